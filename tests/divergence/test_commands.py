@@ -16,7 +16,7 @@ from support.hosts import TIMEOUT, Hosts, poll
 pytestmark = pytest.mark.long
 
 BLOCKS = blocks_of(ROOT / "docs" / "deploying-a-class.md")
-TRY, TRY_WITH_OLD = BLOCKS["Try a deploy"]
+TRY_WITH_OLD, TRY = BLOCKS["Try a deploy"]
 (ACCEPT,) = BLOCKS["A command no longer decodes"]
 (STOP_SERVING,) = BLOCKS["Stop a diverged node from serving"]
 (REPAIR,) = BLOCKS["Repair a node"]

@@ -3,10 +3,11 @@
 import argparse
 import asyncio
 from collections.abc import Mapping
+from functools import partial
 
 from msgspec import to_builtins
 
-from paxos.cli.backup import machine_named
+from paxos.cli._release import run_in_process
 from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, UNKNOWN, Answer, Output
 from paxos.cli.status import (
@@ -22,7 +23,7 @@ from paxos.engine._divergence.findings import EARLIER_STATE
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime._backup.create import machine_in
 from paxos.runtime._backup.repair import repair
-from paxos.runtime._backup.trial import Trial, try_deploy
+from paxos.runtime._backup.trial import try_releases
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import LogClient
 
@@ -30,44 +31,19 @@ from paxos.runtime.log_client import LogClient
 def try_class(options: argparse.Namespace, out: Output) -> Answer:
     """Replay a copy of a data directory with a new class, and report what would differ."""
     data_dir = options.data_dir
-    name = machine_in(data_dir)
-    old = None if options.old is None else machine_named(name, data_dir, options.old)
-    trial = try_deploy(data_dir, machine_named(name, data_dir, options.own), old)
+    machine_in(data_dir)  # raises a clear error for a wrong path
+    old = None if options.old is None else partial(run_in_process, options.old)
+    trial = try_releases(data_dir, partial(run_in_process, options.own), old)
     result: dict[str, object] = to_builtins(trial)
     out.print(f"Replayed {trial.entries} entries of {data_dir}")
-    problems = _problems_of(trial)
-    if problems:
-        return FAILED, result | {"error": "; ".join(problems)}
-    if not trial.has_record:
-        error = "all commands decode, but the node has recorded no results: add --old OLD.py:CLASS"
-        return UNKNOWN, result | {"error": error}
-    if trial.not_compared:
-        error = f"no result differs, but {', '.join(trial.not_compared)} could not be compared: "
-        if old is None:
-            error += "the node has no current checksum for this type. Add --old OLD.py:CLASS"
-        else:
-            error += "the attribute is new, or its type has changed"
-        return UNKNOWN, result | {"error": error}
+    for note in trial.notes:
+        out.print(note)
+    if trial.problems:
+        return FAILED, result | {"error": "; ".join(trial.problems)}
+    if trial.doubts:
+        return UNKNOWN, result | {"error": "; ".join(trial.doubts)}
     out.print("No difference found")
     return OK, result
-
-
-def _problems_of(trial: Trial) -> list[str]:
-    problems = [
-        f"this class cannot decode the command {name} {where}: keep the old command"
-        for name, where in trial.lost_commands.items()
-    ]
-    if trial.difference is not None:
-        problems.append(f"{trial.difference}: make the change in a new version")
-    if trial.unversioned_commands:
-        names = ", ".join(trial.unversioned_commands)
-        problems.append(
-            f"old and new nodes could diverge on calls of {names}: mark new commands with "
-            "`since`, and new parameters with `Since`"
-        )
-    if trial.failed_migration:
-        problems.append(trial.failed_migration)
-    return problems
 
 
 def acknowledge(options: argparse.Namespace, out: Output) -> Answer:

@@ -498,7 +498,7 @@ def _add_deploy_commands(commands: Subparsers) -> None:
     text = "a node's data directory, which is not changed. The node may be running"
     trial.add_argument("data_dir", type=file_name, metavar="DIR", help=text)
     _add(trial, "--with FILE.py:CLASS", "the new class", dest="own", required=True)
-    text = "compare with a replay by this class, instead of the node's record"
+    text = "the deployed class, with which to compare the replay and recent calls"
     _add(trial, "--old FILE.py:CLASS", text)
 
     text = "accept the differences in results that the nodes have reported so far"

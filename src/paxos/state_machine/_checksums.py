@@ -19,6 +19,7 @@ from paxos.state_machine._fingerprints import meanings_in, schema_of
 from paxos.state_machine._on_disk import DiskStateMachine
 from paxos.state_machine._receipts import PARTIAL_HEAD
 from paxos.state_machine._timed import Timed
+from paxos.state_machine._typed.shapes import Shape
 from paxos.state_machine._typed.versions import OBJECTS_MARK
 from paxos.state_machine.application import MachineMethod, StateMachine, TypedStateMachine, name_of
 from paxos.state_machine.errors import MachineError, is_from_signal, words
@@ -183,13 +184,17 @@ def dropped_names(earlier: Mapping[Key, int], machine: StateMachine) -> list[str
     ]
 
 
+def attributes_in(machine: StateMachine) -> Mapping[str, Shape]:
+    """Return the attributes of the user's class. An untyped machine declares none."""
+    own = own_machine(machine)
+    return type(own)._attributes if isinstance(own, TypedStateMachine) else {}  # pyright: ignore[reportPrivateUsage] - same package
+
+
 def meanings_of(machine: StateMachine) -> dict[str, int]:
     """Return `meanings_in` for all attributes of the user's class."""
-    own = own_machine(machine)
     meanings: dict[str, int] = {}
-    if isinstance(own, TypedStateMachine):
-        for name, shape in type(own)._attributes.items():  # pyright: ignore[reportPrivateUsage] - same package
-            meanings |= meanings_in(name, shape.codec.annotation)
+    for name, shape in attributes_in(machine).items():
+        meanings |= meanings_in(name, shape.codec.annotation)
     return meanings
 
 

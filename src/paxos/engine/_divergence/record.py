@@ -18,6 +18,7 @@ from paxos.codec.decoders import msgpack_decoder
 from paxos.engine._divergence.findings import Difference
 from paxos.state_machine._checksums import Checksums
 from paxos.state_machine._command_code import Fingerprints
+from paxos.state_machine._interface import Interface
 from paxos.state_machine.sessions import Outcome, Verdict
 
 VERSION: Final = 1
@@ -64,6 +65,9 @@ class Code(Struct, frozen=True, omit_defaults=True):
 
     orphaned_timers: tuple[str, ...] = ()
     """The former `Timers` attributes whose pending timers the operator has acknowledged."""
+
+    interface: Interface = ()
+    """What `paxos try-deploy` compares a new class with."""
 
     @property
     def fingerprints(self) -> Fingerprints:

@@ -24,6 +24,7 @@ from paxos.state_machine._checksums import (
 )
 from paxos.state_machine._command_code import fingerprints_of
 from paxos.state_machine._effects import effect_attributes
+from paxos.state_machine._interface import interface_of
 from paxos.state_machine._logged_calls import (
     calls_in,
     may_decode,
@@ -422,7 +423,13 @@ def _code_of(machine: StateMachine, record: RunRecord, logged: range) -> Code:
     first = max(recorded_below, logged.stop)
     deploy = Deploy(first, fingerprints_of(machine), unrecorded=first - recorded_below)
     deploys = (record.code or Code({}, {})).deploys_with(deploy)
-    return Code(signatures_of(machine), meanings_of(machine), versions_of(machine), deploys)
+    return Code(
+        signatures_of(machine),
+        meanings_of(machine),
+        versions_of(machine),
+        deploys,
+        interface=interface_of(machine),
+    )
 
 
 def _first_results(record: RunRecord, *, is_rollback: bool) -> dict[int, Result]:

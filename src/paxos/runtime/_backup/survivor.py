@@ -58,7 +58,7 @@ class Survivor:
         self.copy_database: Callable[[str], None] = lambda _path: None
         """Writes the database as it was before the log was read, if the caller has kept that."""
 
-        self._directory = directory
+        self.directory = directory
         self._votes: dict[int, bytes] = {}
         self._unmarked: set[int] = set()
         """The slots with a vote since the last damage, for which no mark has followed yet."""
@@ -97,13 +97,13 @@ class Survivor:
         self.damage.append(f"{self.path / name}: {what}")
 
     def _read_owner(self) -> Owner:
-        header = _contents(self._directory, STATE_FILE, BLOCK_BYTES)
+        header = _contents(self.directory, STATE_FILE, BLOCK_BYTES)
         with suppress(CorruptError, ForeignError):
             owner, _ = state_file.decode_header(self.path, header)
             return owner
         self._report(STATE_FILE, "the header is damaged")
         for number in range(self._manifest.first, self._manifest.last + 1):
-            header = _contents(self._directory, segments.segment_name(number), SECTOR_BYTES)
+            header = _contents(self.directory, segments.segment_name(number), SECTOR_BYTES)
             if state_file.is_good(header):
                 return segments.owner_in(header)
         raise BackupError(f"every header that names the node of {self.path} is damaged")
@@ -114,7 +114,7 @@ class Survivor:
             return None
         name = snapshot_files.snapshot_name(expected.number)
         with suppress(LostError, DiskError):
-            snapshot = StoredSnapshot(self._directory.open(name), expected.size)
+            snapshot = StoredSnapshot(self.directory.open(name), expected.size)
             if digest_of(snapshot).value() == expected.digest:
                 return snapshot
         self._report(name, "the snapshot is damaged or missing")
@@ -126,7 +126,7 @@ class Survivor:
         lost_tail: tuple[str, int] | None = None
         for number in range(manifest.first, manifest.last + 2):
             name = segments.segment_name(number)
-            image = _contents(self._directory, name, manifest.segment_bytes)
+            image = _contents(self.directory, name, manifest.segment_bytes)
             salt = segments.salt_of(manifest.secret, number)
             free = segments.free_sector(manifest.secret, number)
             end, serial = self._read_batches(name, image, salt)
@@ -179,7 +179,7 @@ class Survivor:
         self._report(STATE_FILE, "one copy of the manifest is damaged, perhaps the newer one")
         listed = snapshot_files.snapshot_name(self._manifest.snapshot.number)
         prefix, _, _ = listed.partition("-")
-        if any(name.startswith(prefix) and name > listed for name in self._directory.names()):
+        if any(name.startswith(prefix) and name > listed for name in self.directory.names()):
             # If that snapshot came from a peer, later marks cover votes that were never chosen.
             self.chosen.clear()
 

@@ -1,134 +1,93 @@
-"""Tries a deploy: replays a copy of a data directory with a new class."""
+"""Tries a deploy: runs the new and the old class on one copy of a data directory."""
 
-from dataclasses import dataclass
-from math import inf
+import os
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
+from typing import TypeAlias
+
+from msgspec.structs import replace
 
 from paxos.durable.disk import Directory, real_disk
-from paxos.engine._divergence.findings import Difference
-from paxos.engine._divergence.observer import Observer
-from paxos.engine._divergence.record import (
-    Code,
-    Page,
-    RecordOwner,
-    RunRecord,
-    Sample,
-    decode_record,
-)
-from paxos.engine._divergence.replay import ReplayCheck
-from paxos.engine.budget import stopped_clock
-from paxos.errors import MisuseError
-from paxos.runtime._backup.create import limits_of, read_directory
-from paxos.runtime._backup.merge import merge
+from paxos.errors import FaultError
+from paxos.runtime._backup.create import read_directory
 from paxos.runtime._backup.survivor import Survivor
-from paxos.runtime._data_dir.machine import machine_for_entries
-from paxos.runtime._data_dir.results import read_results
-from paxos.state_machine._checksums import checksums_of, own_machine
-from paxos.state_machine._logged_calls import commands_of, signatures_of
-from paxos.state_machine._stored import skip_ahead, why_not_migrate
-from paxos.state_machine.application import StateMachine, name_of
-from paxos.state_machine.replica import Make, Replica
-from paxos.state_machine.sessions import DEFAULT_LIMITS
+from paxos.runtime._backup.trial_run import DATABASE_COPY, Job, Report, record_of, run_job
+from paxos.runtime._backup.trial_verdict import Evidence, Pair, Trial, judge
+from paxos.runtime._data_dir.results import RESULTS_FILE, read_results
+from paxos.runtime._data_dir.running import RUNNING_FILE, unfinished_call
+from paxos.state_machine._tracing import RunningCall
+from paxos.state_machine.application import StateMachine
+from paxos.state_machine.replica import Make
 
-
-@dataclass(frozen=True)
-class Trial:
-    """What would happen if a node restarted with the new class.
-
-    `paxos try-deploy --json` prints these fields, so their names are public.
-    """
-
-    entries: int
-    """How many entries it would replay."""
-
-    has_record: bool
-    lost_commands: dict[str, str]
-    """The commands that no longer decode, and where each was first found."""
-
-    difference: Difference | None
-    not_compared: list[str]
-    """The parts of the final state that have another schema, or no recorded checksum."""
-
-    unversioned_commands: list[str]
-    """The commands that old and new nodes would decode differently during a rolling deploy."""
-
-    failed_migration: str
-    """Why the migrations that have not run yet would fail, or ""."""
+Release: TypeAlias = Callable[[Job], Report]
+"""Does a job with one class. Raises `FaultError` if that dies or hangs."""
 
 
 def try_deploy(
     data_dir: Path, make: Make[StateMachine], make_old: Make[StateMachine] | None = None
 ) -> Trial:
-    """Compare a replay with the node's record, or else with a replay by the old class.
+    """Like `try_releases`, for classes that this process has loaded."""
+    old = None if make_old is None else partial(run_job, make_old)
+    return try_releases(data_dir, partial(run_job, make), old)
 
-    The node may be running. Raises the errors with which the new class would refuse the snapshot.
+
+def try_releases(data_dir: Path, new: Release, old: Release | None) -> Trial:
+    """Compare a class with the node's record, and with the old class if there is one.
+
+    The node may be running. Raises the errors with which a class would refuse the snapshot.
     """
     with Directory(real_disk(), data_dir) as directory:
         results = read_results(directory)  # first, so that the copy of the log covers them
     with read_directory(data_dir) as survivor:
-        if make_old is None:
-            record = decode_record(
-                results, RecordOwner(survivor.owner.incarnation, survivor.anchor.machine)
-            )
-        else:
-            record = _record_of(survivor, make_old)
-        record.page.difference = None  # it belongs to an earlier deploy
-        replica, check = _replay(survivor, make, record)
-    entries = replica.applied_below - survivor.start
-    machine = replica.machine
-    return Trial(
-        entries=entries,
-        has_record=record.code is not None,
-        lost_commands=check.lost | check.doubtful,
-        difference=check.difference,
-        not_compared=_not_compared(replica, record.page.state) if entries else [],
-        unversioned_commands=_unversioned(machine, record),
-        failed_migration=why_not_migrate(machine, machine.version, has_time_limit=False),
-    )
+        copy = survivor.directory.path
+        (copy / RESULTS_FILE).write_bytes(results)
+        survivor.copy_database(str(copy / DATABASE_COPY))
+        return judge(_gather(survivor, Job(os.fsencode(data_dir), str(copy)), new, old))
 
 
-def _record_of(survivor: Survivor, make: Make[StateMachine]) -> RunRecord:
-    no_commands = Code(signatures={}, meanings={})  # so that none counts as lost
-    replica, check = _replay(survivor, make, RunRecord(no_commands, Page()))
-    record = check.take_unsaved()
-    record.page.state = Sample(replica.applied_below, checksums_of(replica.machine))
-    return record
+def _gather(survivor: Survivor, job: Job, new: Release, old: Release | None) -> Evidence:
+    record = record_of(survivor)
+    unrecorded = max(survivor.start, max(record.page.results, default=-1) + 1)
+    stuck = unfinished_call(Path(job.copy), unrecorded)
+    if stuck is not None:
+        job = _avoiding(job, stuck, survivor)
+    pair = None
+    if old is not None:
+        job, stuck, before = _run_old(old, job, stuck, survivor)
+        job = replace(job, old_state=before.state)
+        pair = Pair(before, _run(new, replace(job, activates=True)))
+        removed = tuple(name for name in before.commands if name not in pair.new.commands)
+        if removed and job.rehearses:  # only one class has run their calls
+            job = replace(job, omitted=removed)
+            pair = Pair(_run(old, job), _run(new, replace(job, activates=True)))
+    if pair is not None and job.below is None:
+        report = pair.new
+    else:
+        report = _run(new, replace(job, below=None, activates=True))
+    has_whole_log = survivor.anchor.first_kept == 0
+    return Evidence(report, pair, record, survivor.start, stuck, has_whole_log)
 
 
-def _not_compared(replica: Replica[StateMachine], sample: Sample | None) -> list[str]:
-    keys = list(checksums_of(replica.machine))
-    if sample is not None and sample.applied_below == replica.applied_below:
-        keys = [key for key in keys if key not in sample.checksums]
-    return [key.name for key in keys]
+def _run_old(
+    old: Release, job: Job, stuck: RunningCall | None, survivor: Survivor
+) -> tuple[Job, RunningCall | None, Report]:
+    """Return the job that the old class can do, the logged call that it cannot, and its report."""
+    try:
+        return job, stuck, _run(old, job)
+    except FaultError:
+        call = unfinished_call(Path(job.copy))
+        if call is None:
+            raise
+    job = _avoiding(job, call, survivor)
+    return job, None if job.below is None else call, _run(old, job)
 
 
-def _replay(
-    survivor: Survivor, make: Make[StateMachine], record: RunRecord
-) -> tuple[Replica[StateMachine], ReplayCheck]:
-    anchor = survivor.anchor
-    make = machine_for_entries(anchor.machine, survivor.entries(), survivor.path, make)
-    replica = Replica(make, limits=limits_of([survivor]) or DEFAULT_LIMITS, window=anchor.window)
-    name = name_of(replica.machine)
-    if anchor.machine not in {name, ""}:
-        raise MisuseError(f"{survivor.path} holds the state of {anchor.machine}, not of {name}")
-    logged = range(survivor.start, survivor.end)
-    check = ReplayCheck(replica, record, logged, accepts_loss=True, max_state_bytes=inf)
-    Observer(replica, check, epoch=0, clock=stopped_clock)  # attaches itself to the replica
-    merge([survivor], replica)
-    skip_ahead(replica.machine)
-    check.check_code()
-    return replica, check
+def _avoiding(job: Job, stuck: RunningCall, survivor: Survivor) -> Job:
+    """On the state in which one call is stuck, any rehearsed call could be, too."""
+    return replace(job, rehearses=False, below=stuck.slot if stuck.slot < survivor.end else None)
 
 
-def _unversioned(machine: StateMachine, record: RunRecord) -> list[str]:
-    """Return the commands that are new or have other parameters, but need no activation."""
-    if record.code is None or not record.code.signatures:
-        return []
-    active_version = own_machine(machine).active_version
-    signatures = signatures_of(machine)
-    return [
-        method.name
-        for method in commands_of(machine)
-        if method.newest <= active_version
-        and signatures[method.name] != record.code.signatures.get(method.name)
-    ]
+def _run(release: Release, job: Job) -> Report:
+    Path(job.copy, RUNNING_FILE).unlink(missing_ok=True)
+    return release(job)

@@ -1,0 +1,263 @@
+"""Runs one release of a class on a copy of a data directory, for `try_deploy`.
+
+Jobs and reports are plain data, because each release may have a process of its own.
+"""
+
+import gc
+import os
+import shutil
+from contextlib import closing
+from math import inf
+from pathlib import Path
+from time import perf_counter
+from typing import Final
+
+from msgspec import Struct, field
+
+from paxos.durable.disk import Directory, real_disk
+from paxos.engine._divergence.findings import Difference
+from paxos.engine._divergence.observer import Observer
+from paxos.engine._divergence.record import RecordOwner, RunRecord, decode_record
+from paxos.engine._divergence.replay import ReplayCheck
+from paxos.engine.budget import stopped_clock
+from paxos.errors import MisuseError
+from paxos.runtime._backup.create import limits_of
+from paxos.runtime._backup.merge import merge
+from paxos.runtime._backup.rehearsal import (
+    UNTYPED,
+    Recorder,
+    Rehearsal,
+    Run,
+    rehearse,
+    select_calls,
+)
+from paxos.runtime._backup.survivor import Survivor
+from paxos.runtime._data_dir.machine import machine_for_entries
+from paxos.runtime._data_dir.results import read_results
+from paxos.runtime._data_dir.running import RunningFile
+from paxos.state_machine import _stored
+from paxos.state_machine._checksums import (
+    OWN,
+    Checksums,
+    checksums_of,
+    components_of,
+    dropped_names,
+    own_machine,
+)
+from paxos.state_machine._command_code import Fingerprints, fingerprints_of
+from paxos.state_machine._fingerprints import signature_of
+from paxos.state_machine._interface import Interface, interface_of
+from paxos.state_machine._logged_calls import calls_in, commands_of
+from paxos.state_machine._revised_rules import follow_log
+from paxos.state_machine._tracing import Tracer
+from paxos.state_machine.application import StateMachine, name_of
+from paxos.state_machine.errors import MachineError
+from paxos.state_machine.replica import Make, Replica
+from paxos.state_machine.sessions import DEFAULT_LIMITS
+
+DATABASE_COPY: Final = "database.copy"
+
+SAMPLES: Final = 3
+"""How often to checksum a small state for each command."""
+
+
+class Job(Struct, frozen=True):
+    """What to run."""
+
+    data_dir: bytes
+    copy: str
+    """The directory that is read in its place."""
+
+    below: int | None = None
+    """The slot before which the replay stops."""
+
+    rehearses: bool = True
+    activates: bool = False
+    """Whether to try the newest version of the class, too."""
+
+    omitted: tuple[str, ...] = ()
+    """The commands that are not rehearsed."""
+
+    old_state: Checksums = field(default_factory=Checksums)
+
+
+class Stages(Struct):
+    """The rehearsals at one version."""
+
+    present: Rehearsal
+    empty: Rehearsal
+    """The present state rejects many repeated calls, such as one that creates an account."""
+
+
+class Activation(Struct):
+    """What happens when the newest version of a class is activated."""
+
+    failure: str = ""
+    migration_seconds: float | None = None
+    warnings: list[str] = field(default_factory=list[str])
+    stages: Stages | None = None
+
+
+class Report(Struct):
+    """What a class is, and what it has done."""
+
+    version: int
+    """The class's active version at the end of the log, or 0 if it has yet to be added."""
+
+    commands: list[str]
+    """Those in the user's code that exist in that version."""
+
+    signatures: dict[str, int]
+    interface: Interface
+    fingerprints: Fingerprints
+
+    applied_below: int
+    runs: list[Run]
+    state: Checksums
+    initial_state: Checksums
+    dropped: list[str]
+    """The attributes that have data in `Job.old_state`, but that this class lacks."""
+
+    lost: dict[str, str]
+    doubtful: dict[str, str]
+    difference: Difference | None
+    """These three compare the replay with the node's record: see `ReplayCheck`."""
+
+    stages: Stages | None = None
+    activation: Activation = field(default_factory=Activation)
+
+
+def record_of(survivor: Survivor) -> RunRecord:
+    """Return the node's record, with its newest sample as the state to expect."""
+    owner = RecordOwner(survivor.owner.incarnation, survivor.anchor.machine)
+    record = decode_record(read_results(survivor.directory), owner)
+    page = record.page
+    page.difference = None  # it belongs to an earlier deploy
+    samples = [sample for sample in (page.stop_state, page.state) if sample is not None]
+    page.state = max(samples, key=lambda sample: sample.applied_below, default=None)
+    page.stop_state = None
+    for sample in samples:
+        if page.state is not None and sample.applied_below == page.state.applied_below:
+            page.state.checksums.update(sample.checksums)
+    return record
+
+
+def run_job(make: Make[StateMachine], job: Job) -> Report:
+    """Do a job in this process. After an error, the copy names any unfinished call."""
+    copy = Path(job.copy)
+
+    def copy_database(path: str) -> None:
+        if (copy / DATABASE_COPY).exists():
+            shutil.copyfile(copy / DATABASE_COPY, path)
+
+    with Directory(real_disk(), copy) as directory, closing(RunningFile(copy)) as running:
+        survivor = Survivor(directory, Path(os.fsdecode(job.data_dir)))
+        survivor.copy_database = copy_database
+        runner = _Runner(survivor, make, job, running.trace)
+        report, has_newer_version = runner.try_active_version()
+        if job.activates and has_newer_version:
+            gc.collect()  # free the first copy of the state
+            report.activation = runner.try_newest_version()
+        return report
+
+
+class _Runner:
+    def __init__(
+        self, survivor: Survivor, make: Make[StateMachine], job: Job, tracer: Tracer
+    ) -> None:
+        self._survivor = survivor
+        self._job = job
+        self._tracer = tracer
+        stored = survivor.anchor.machine
+        self._make = machine_for_entries(stored, survivor.entries(), survivor.path, make)
+        name = name_of(self._make())
+        if stored not in {name, ""}:
+            raise MisuseError(f"{survivor.path} holds the state of {stored}, not of {name}")
+        calls = (call for entry in survivor.entries() for call in calls_in(entry).values())
+        self._calls = select_calls(calls, job.omitted)
+
+    def try_active_version(self) -> tuple[Report, bool]:
+        """Return the report, and whether the class has a version that is not active."""
+        survivor = self._survivor
+        replica = self._new_replica()
+        logged = range(survivor.start, survivor.end)
+        record = record_of(survivor)
+        check = ReplayCheck(replica, record, logged, accepts_loss=True, max_state_bytes=inf)
+        Observer(replica, check, epoch=0, clock=stopped_clock)  # attaches itself to the replica
+        runs = self._replay(replica)
+        check.check_code()
+        machine = replica.machine
+        own = own_machine(machine)
+        version = own.active_version if OWN in components_of(machine) else 0
+        methods = [method for method in commands_of(machine) if method.since <= version]
+        names = [method.name for method in methods if not _is_built_in(method.function)]
+        is_untyped = not commands_of(machine) and not _is_built_in(type(own).apply)
+        report = Report(
+            version=version,
+            commands=[UNTYPED] if is_untyped else names,
+            signatures={method.name: signature_of(method.arguments, version) for method in methods},
+            interface=interface_of(machine),
+            fingerprints=fingerprints_of(machine),
+            applied_below=replica.applied_below,
+            runs=runs,
+            state=checksums_of(machine),
+            initial_state=checksums_of(self._empty_like(replica).machine, {OWN}),
+            dropped=dropped_names(self._job.old_state, machine),
+            lost=dict(check.lost),
+            doubtful=dict(check.doubtful),
+            difference=check.difference,
+        )
+        report.stages = self._rehearse(replica)
+        return report, own.version > version
+
+    def try_newest_version(self) -> Activation:
+        """Run the pending migrations, and rehearse after them."""
+        replica = self._new_replica()
+        self._replay(replica)
+        machine = replica.machine
+        started = perf_counter()
+        failure = _stored.why_not_migrate(machine, machine.version, has_time_limit=False)
+        seconds = perf_counter() - started
+        if failure:
+            return Activation(failure)
+        machine.active_version = machine.version
+        follow_log(machine, replica.origin)
+        try:
+            _stored.prepare(machine)
+        except MachineError as error:
+            return Activation(str(error))
+        has_migrations = _stored.disk_machine_in(machine) is not None
+        return Activation("", seconds if has_migrations else None, [], self._rehearse(replica))
+
+    def _new_replica(self) -> Replica[StateMachine]:
+        limits = limits_of([self._survivor]) or DEFAULT_LIMITS
+        return Replica(self._make, limits=limits, window=self._survivor.anchor.window)
+
+    def _replay(self, replica: Replica[StateMachine]) -> list[Run]:
+        runs = Recorder(replica, self._tracer).runs
+        merge([self._survivor], replica, below=inf if self._job.below is None else self._job.below)
+        _stored.skip_ahead(replica.machine)
+        return runs
+
+    def _empty_like(self, present: Replica[StateMachine]) -> Replica[StateMachine]:
+        empty = self._new_replica()
+        empty.machine.active_version = present.machine.active_version
+        follow_log(empty.machine, present.origin)
+        return empty
+
+    def _rehearse(self, present: Replica[StateMachine]) -> Stages | None:
+        if not self._job.rehearses:
+            return None
+        empty = self._empty_like(present)
+        # The slot of an unfinished call shows whether it was replayed or rehearsed.
+        present.applied_below = self._survivor.end
+        empty.applied_below = self._survivor.end
+        omitted = self._job.omitted
+        return Stages(
+            present=rehearse(present, self._calls, omitted, self._tracer, samples=0),
+            empty=rehearse(empty, self._calls, omitted, self._tracer, samples=SAMPLES),
+        )
+
+
+def _is_built_in(function: object) -> bool:
+    return function.__module__.startswith("paxos.")

@@ -1,0 +1,178 @@
+"""`paxos try-deploy` is right, or says that it does not know."""
+
+import asyncio
+import sys
+from functools import cache
+from importlib.util import module_from_spec, spec_from_file_location
+from inspect import unwrap
+
+import pytest
+
+from divergence.trial_edits import SAFE, SOURCES, UNSAFE, Edit
+from paxos import FaultError
+from paxos.cli import _release, main
+from paxos.objects import with_objects
+from paxos.runtime import create_backup
+from paxos.runtime._backup.trial import try_deploy
+from paxos.store import create_log_store
+from runtime.event_loop import with_threads
+from sqlite.shop import open_shop
+from support.command_line import told
+
+pytestmark = pytest.mark.long
+
+SECONDS_AFTER_BACKUP = {"no snapshot": None, "right after a backup": 0, "later": 10}
+"""A few seconds after a backup, a database gets a partial snapshot."""
+
+SITUATIONS = [(kind, when) for kind in SOURCES for when in SECONDS_AFTER_BACKUP]
+SITUATIONS.remove(("memory", "later"))
+
+
+def cases(edits):
+    return [
+        (name, kind, when)
+        for name, edit in edits.items()
+        for kind, when in SITUATIONS
+        if edit.only in {"", kind}
+    ]
+
+
+@with_threads
+async def use_node(root, module, when, successor=None):
+    billing = module.Billing
+    async with open_shop(root, "A", billing) as shop:
+        for user in ("alice", "bob"):
+            await shop.nodes["A"].call(billing.enroll.call(user, module.Plan.BASIC))
+        await shop.nodes["A"].call(billing.renew.call("alice", 3))
+        await shop.nodes["A"].call(billing.move.call("alice", "bob"))
+        if SECONDS_AFTER_BACKUP[when] is not None:
+            await create_backup(shop.cluster, root / "backup")
+            await asyncio.sleep(SECONDS_AFTER_BACKUP[when])
+        if successor is not None:
+            await shop.stop("A")
+            await shop.start("A", successor.Billing)
+
+
+@pytest.fixture(scope="module")
+def load(tmp_path_factory):
+    @cache
+    def load(source):
+        path = tmp_path_factory.mktemp("release") / "app.py"
+        path.write_text(source)
+        spec = spec_from_file_location(path.parent.name, path)
+        module = module_from_spec(spec)
+        patch.setitem(sys.modules, spec.name, module)
+        spec.loader.exec_module(module)
+        return module
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(unwrap(create_log_store).__kwdefaults__, "segment_bytes", 1 << 16)
+        yield load
+
+
+@pytest.fixture(scope="module")
+def data_dir(tmp_path_factory, load):
+    @cache
+    def data_dir(kind, when):
+        root = tmp_path_factory.mktemp("node")
+        use_node(root, load(SOURCES[kind]), when)
+        return root / "A"
+
+    return data_dir
+
+
+@pytest.fixture
+def verdict(load):
+    def verdict(path, *sources):
+        """Return the exit code and its reasons."""
+        try:
+            trial = try_deploy(path, *(with_objects(load(source).Billing) for source in sources))
+        except FaultError as error:
+            return 1, [str(error)]
+        if trial.problems:
+            return 1, trial.problems
+        return 3 if trial.doubts else 0, trial.doubts
+
+    return verdict
+
+
+@pytest.mark.parametrize(("name", "kind", "when"), cases(UNSAFE))
+def test_an_unsafe_edit_is_refused_or_else_needs_the_old_class(verdict, data_dir, name, kind, when):
+    new = UNSAFE[name].applied_to(kind)
+    code, reasons = verdict(data_dir(kind, when), new, SOURCES[kind])
+    assert code == 1, reasons
+    code, reasons = verdict(data_dir(kind, when), new)
+    assert code == 1 or "--old" in "".join(reasons)
+
+
+@pytest.mark.parametrize(("name", "kind", "when"), cases(SAFE))
+def test_a_safe_edit_is_approved_or_else_needs_the_old_class(verdict, data_dir, name, kind, when):
+    new = SAFE[name].applied_to(kind)
+    assert verdict(data_dir(kind, when), new, SOURCES[kind]) == (0, [])
+    code, reasons = verdict(data_dir(kind, when), new)
+    assert code == 0 or (code == 3 and "--old" in reasons[0] and name != "nothing"), reasons
+
+
+@pytest.mark.parametrize("kind", SOURCES)
+@pytest.mark.parametrize("what", ["command", "parameter", "branch", "outbox"])
+def test_a_version_that_was_never_active_can_be_rolled_back(tmp_path, verdict, load, kind, what):
+    deployed = SAFE[f"versioned {what}"].applied_to(kind)
+    use_node(tmp_path, load(SOURCES[kind]), "no snapshot", load(deployed))
+    assert verdict(tmp_path / "A", SOURCES[kind], deployed) == (0, [])
+    assert verdict(tmp_path / "A", SOURCES[kind]) == (0, [])
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "doubt"),
+    [
+        ("return 1", "return 2", "unused may have changed"),
+        ("@command\n    def move", "def move", "move was removed"),
+        ("limit: int = 5", "limit: int = 6", "limit has a new initial value"),
+        ("spare: list[int]", "spare: list[str]", "spare could not be compared"),
+    ],
+)
+def test_what_cannot_be_known_is_named(verdict, data_dir, old, new, doubt):
+    path = data_dir("memory", "right after a backup")
+    code, (reason,) = verdict(path, Edit({old: new}).applied_to("memory"), SOURCES["memory"])
+    assert code == 3
+    assert doubt in reason
+
+
+def test_an_old_class_that_is_not_the_deployed_one_proves_nothing(verdict, data_dir):
+    new = UNSAFE["constant"].applied_to("memory")
+    assert verdict(data_dir("memory", "no snapshot"), new, new)[0] == 1
+    assert verdict(data_dir("memory", "right after a backup"), new, new)[0] == 3
+
+
+def run_command(path, new, old=None):
+    options = [] if old is None else ["--old", f"{old}:Billing"]
+    return main(["try-deploy", str(path), "--json", "--with", f"{new}:Billing", *options])
+
+
+def test_each_release_imports_its_own_modules(tmp_path, data_dir, capsys):
+    source = Edit({"PRICE = 900": "from prices import PRICE"}).applied_to("memory")
+    for release, price in {"old": 900, "new": 1200}.items():
+        (tmp_path / release).mkdir()
+        (tmp_path / release / "app.py").write_text(source)
+        (tmp_path / release / "prices.py").write_text(f"PRICE = {price}")
+    path = data_dir("memory", "right after a backup")
+    assert run_command(path, tmp_path / "new/app.py", tmp_path / "old/app.py") == 1
+    assert "accounts differ when both classes repeat a call of renew" in told(capsys)["error"]
+
+
+def test_the_duration_of_a_migration_is_reported(data_dir, load, capsys):
+    new = load(SAFE["unique index"].applied_to("sqlite"))
+    assert run_command(data_dir("sqlite", "later"), new.__file__) == 0
+    result = told(capsys)
+    assert result["migration_seconds"] > 0
+    assert "will block all nodes for" in result["notes"][0]
+
+
+@pytest.mark.parametrize(
+    ("line", "code"), [("while True: pass", 3), ("__import__('os')._exit(0)", 1)]
+)
+def test_a_call_that_hangs_or_exits_is_named(data_dir, load, capsys, monkeypatch, line, code):
+    monkeypatch.setattr(_release, "CALL_TIMEOUT", 0.1)
+    new = load(Edit({"return months": line}).applied_to("memory"))
+    assert run_command(data_dir("memory", "no snapshot"), new.__file__) == code
+    assert "renew (slot" in told(capsys)["error"]
