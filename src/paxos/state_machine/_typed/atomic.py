@@ -19,7 +19,7 @@ def undone_on_error(state: State, journal: Journal) -> Generator[None]:
     records = len(journal.records)
     unsettled = len(journal.unsettled)
     reduced = journal.reduced
-    journal.reduced = set()  # so that each dict logs its present order
+    journal.reduced = set[int]()  # so that each dict logs its present order
     restorers = list(_save_unlogged(state, journal))
     if journal.heaps is not None:
         journal.heaps.make_undoable()
