@@ -8,10 +8,10 @@ An attempt delivers the newest messages first. So its leader moves on with the f
 its code accepts, and the other nodes learn as little as possible.
 """
 
-from itertools import islice
 from random import Random
 
 from paxos.workbench._cluster import VALUES, MessageID, ProcessCluster
+from paxos.workbench._links import Links
 from paxos.workbench._plan import Stage, draw_plan
 
 _MAX_STEPS = 400
@@ -55,8 +55,7 @@ class Adversary:
         self._phases: list[str] = []
         """The kinds of message that the leader has broadcast in this attempt."""
 
-        self._positions: dict[MessageID, int] = {}
-        self._newest_on_link: dict[tuple[str, str], int] = {}
+        self._links = Links(cluster, stage)
         self._replies: dict[tuple[str, str], list[MessageID]] = {}
         """All replies, by their recipient and the kind of message that they answer."""
 
@@ -144,7 +143,7 @@ class Adversary:
         for name in cluster.names:
             if self._happens(self._plan.crash * 0.7):
                 self._reboot(name)
-        self._take_new_messages()
+        self._links.take_new()
         candidates = self._candidates()
         if self._happens(self._plan.straggler):
             # The messages of the attempt that has just ended would only complete it.
@@ -153,7 +152,7 @@ class Adversary:
             stragglers = [id for id in old if id.recipient in candidates and id not in recent]
             for id in self._random.sample(stragglers, min(len(stragglers), 4)):
                 self._deliver(id)
-        self._take_new_messages()
+        self._links.take_new()
         leader = self._random.choice(candidates)
         rival = self._previous_leader
         if rival in candidates and self._happens(self._plan.comeback):
@@ -189,7 +188,7 @@ class Adversary:
             names = self._group if self._happens(0.3) else [self._leader]
             for name in names:
                 cluster.do("timeout", name, ticks=self._random.choice((2, 4, 8, 20)))
-            self._take_new_messages()
+            self._links.take_new()
         sent_before = len(cluster.sent)
         if not cluster.requested or self._has_clients:
             self._request(self._leader)
@@ -202,16 +201,8 @@ class Adversary:
         if len(cluster.sent) == sent_before and not self._has_clients:
             self._has_clients = True
             return self._prompt()
-        self._push(self._take_new_messages())
+        self._push(self._links.take_new())
         return len(cluster.sent) > sent_before
-
-    def _take_new_messages(self) -> list[MessageID]:
-        sent = self._cluster.sent
-        new = list(islice(reversed(sent), len(sent) - len(self._positions)))
-        new.reverse()
-        for id in new:
-            self._positions[id] = len(self._positions)
-        return new
 
     def _push(self, messages: list[MessageID]) -> None:
         """Put one node's new messages on the stack."""
@@ -251,7 +242,7 @@ class Adversary:
             if self._happens(self._plan.duplicate / 3):
                 self._deliver(id)
         last = bundle[-1]
-        new = self._take_new_messages()
+        new = self._links.take_new()
         if new:
             phases_before = len(self._phases)
             self._push(new)
@@ -262,24 +253,16 @@ class Adversary:
                 self._request(self._leader)
         if self._happens(self._plan.crash / 20):
             self._reboot(last.recipient)
-        if new := self._take_new_messages():
+        if new := self._links.take_new():
             self._push(new)
 
     def _deliver(self, id: MessageID) -> None:
         """Deliver a message, unless that takes a fault of a later stage."""
         cluster = self._cluster
-        link = id.sender, id.recipient
-        is_overtaken = self._positions[id] < self._newest_on_link.get(link, 0)
-        is_duplicate = id not in cluster.in_flight
         if id in self._lost:
             return
-        if is_overtaken and self._stage < Stage.DELAY:
-            return
-        if is_duplicate and self._stage < Stage.DUPLICATES:
-            return
-        self._newest_on_link[link] = self._positions[id]
         slots = len(cluster.first_decisions)
-        cluster.do("duplicate" if is_duplicate else "deliver", id.recipient, id)
+        self._links.deliver(id)
         if len(cluster.first_decisions) > slots:
             self._avoided = id.recipient
             if self._happens(self._plan.avoid):

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from paxos.workbench._adversary import Adversary
 from paxos.workbench._cluster import ProcessCluster
+from paxos.workbench._episodes import Episodes
 from paxos.workbench._failure import Failure, FailureKind
 from paxos.workbench._plan import Stage
 from paxos.workbench._run import PlayedRun, Run, Shrinker, finish, stopped
@@ -13,17 +14,36 @@ from paxos.workbench._submission import Submission
 
 RUNS = {
     Stage.NO_FAULTS: 150,
-    Stage.LOSS: 1000,
-    Stage.DELAY: 2000,
-    Stage.DUPLICATES: 1000,
-    Stage.CRASHES: 2000,
+    Stage.LOSS: 2000,
+    Stage.DELAY: 4000,
+    Stage.DUPLICATES: 2000,
+    Stage.CRASHES: 4000,
 }
+
+
+class _Schedule(NamedTuple):
+    """A way to generate the faults of a run."""
+
+    driver: type[Adversary] | type[Episodes]
+    four_nodes_from: float
+    five_nodes_from: float
+    """Shares of a stage. Small clusters come first, since their failures are shorter."""
+
+    healing_interval: int
+    """Healing costs more than the faults do, so only one in this many runs checks progress."""
+
+    def size(self, share_done: float) -> int:
+        """Return the number of nodes."""
+        if share_done < self.four_nodes_from:
+            return 3
+        return 4 if share_done < self.five_nodes_from else 5
+
+
+_ATTEMPTS = _Schedule(Adversary, 0.85, 0.93, healing_interval=10)
+_EPISODES = _Schedule(Episodes, 0.75, 0.85, healing_interval=5)
 
 _AUDITED_RUNS = 10
 """The first runs of each stage are also checked for the use of real time."""
-
-_HEALING_INTERVAL = 10
-"""Healing costs more than the faults do, so only one in this many runs checks progress."""
 
 _SHORT_ENOUGH = 35
 _MAX_FAILURES = 5
@@ -55,7 +75,7 @@ def grade(
 
 
 def grade_stage(submission: Submission, stage: Stage, seeds: range, *, is_log: bool) -> StageResult:
-    """Play one run for each seed, until a short failure is found."""
+    """Play as many runs as there are seeds, until a short failure is found."""
     with submission.supervised():
         result = _search(submission, stage, seeds, is_log)
     shared_state = submission.shared_state_failure()
@@ -67,11 +87,9 @@ def grade_stage(submission: Submission, stage: Stage, seeds: range, *, is_log: b
 def _search(submission: Submission, stage: Stage, seeds: range, is_log: bool) -> StageResult:
     found: list[Shrinker] = []
     runs = 0
-    for seed in seeds:
-        heals = stage is Stage.NO_FAULTS or runs % _HEALING_INTERVAL == 0
-        empty = Run(_size(runs / len(seeds)), seed, is_log, heals=heals)
+    for schedule, empty in _empty_runs(stage, seeds, is_log):
         with submission.without_real_time() if runs < _AUDITED_RUNS else nullcontext():
-            run, failure = _play(submission, stage, empty)
+            run, failure = _play(submission, stage, schedule, empty)
         runs += 1
         if failure is None:
             continue
@@ -92,18 +110,22 @@ def _search(submission: Submission, stage: Stage, seeds: range, is_log: bool) ->
     return StageResult(stage, runs, FailedRun(shortest.failure, shortest.run))
 
 
-def _size(share_done: float) -> int:
-    """Return the number of nodes. Small clusters come first, since their failures are shorter."""
-    if share_done < 0.85:
-        return 3
-    return 4 if share_done < 0.93 else 5
+def _empty_runs(stage: Stage, seeds: range, is_log: bool) -> Iterator[tuple[_Schedule, Run]]:
+    """Yield runs without steps. The schedules take turns, and each begins with the first seed."""
+    has_faults = stage is not Stage.NO_FAULTS
+    schedules = (_ATTEMPTS, _EPISODES) if has_faults else (_ATTEMPTS,)
+    for index in range(len(seeds)):
+        turn, position = divmod(index, len(schedules))
+        schedule = schedules[position]
+        heals = not has_faults or turn % schedule.healing_interval == 0
+        yield schedule, Run(schedule.size(index / len(seeds)), seeds[turn], is_log, heals=heals)
 
 
-def _play(submission: Submission, stage: Stage, run: Run) -> PlayedRun:
+def _play(submission: Submission, stage: Stage, schedule: _Schedule, run: Run) -> PlayedRun:
     cluster = ProcessCluster(submission, run.size, run.seed)
     try:
         cluster.start()
-        Adversary(cluster, stage, heals=run.heals).play()
+        schedule.driver(cluster, stage, heals=run.heals).play()
     except Failure as failure:
         return stopped(cluster, run, failure)
     return finish(cluster, run)

@@ -52,16 +52,17 @@ class FaultMix(NamedTuple):
     distinct_values: int = len(VALUES)
 
 
+def draw_rate(random: Random, stage: Stage, fault: Stage) -> float:
+    """Return the probability of a fault in one run of a stage."""
+    if fault > stage:
+        return 0
+    return random.choice((0.3, 0.6, 0.9) if fault is stage else (0, 0, 0.6))
+
+
 def draw_plan(random: Random, stage: Stage, *, heals: bool) -> FaultMix:
     """Return a random plan, which emphasizes the fault that this stage adds."""
     choice = random.choice
-
-    def rate(fault: Stage) -> float:
-        if fault > stage:
-            return 0
-        return choice((0.3, 0.6, 0.9) if fault is stage else (0, 0, 0.6))
-
-    delay = rate(Stage.DELAY)
+    delay = draw_rate(random, stage, Stage.DELAY)
     # Unfinished attempts leave conflicting votes behind, and finished ones expose them.
     unfinished = [choice((0, 1, 1, 2, 2, 3)) for _ in range(choice((1, 1, 2)))]
     unfinished.append(choice((0, 0, 1)))
@@ -69,8 +70,8 @@ def draw_plan(random: Random, stage: Stage, *, heals: bool) -> FaultMix:
         loss=choice((0, 0, 0, 0.15)),
         delay=delay,
         straggler=choice((0, delay)),
-        duplicate=rate(Stage.DUPLICATES),
-        crash=rate(Stage.CRASHES),
+        duplicate=draw_rate(random, stage, Stage.DUPLICATES),
+        crash=draw_rate(random, stage, Stage.CRASHES),
         disorder=choice((0, 0, 0, 0.5)),
         regroup=choice((0.1, 0.8)),
         resume=choice((0, 0.4, 0.9)),
