@@ -49,7 +49,8 @@ def test_an_exhausted_exploration_exits_with_zero(capsys: Capture) -> None:
     assert "exhausted: all states within these bounds were seen" in said.out
     for heading in ("always", "sometimes", "when quiet"):
         assert f"\n{heading}\n" in said.out
-    assert "holds   agreement " in said.out
+    assert "holds   promise-kept " in said.out
+    assert "untried agreement " in said.out  # there is only one value
     assert "Not tested: more than 2 ballots (--ballots), any crash (--crashes), logs" in said.out
     assert said.err == ""
 
@@ -69,7 +70,8 @@ def test_json_output_has_exact_counts_and_each_verdict(capsys: Capture) -> None:
     assert (answer["ok"], answer["exhausted"], answer["stopped"]) == (True, True, None)
     assert answer["states"] > answer["quiet"] > 0
     assert answer["depth"] > 0
-    assert {(each["holds"], each["verdict"]) for each in answer["always"]} == {(True, "holds")}
+    verdicts = {(each["holds"], each["tested"], each["verdict"]) for each in answer["always"]}
+    assert verdicts == {(True, True, "holds"), (True, False, "untried")}
     assert answer["bytes"] > 0
     assert answer["when_quiet"][0]["id"] == "decides-when-quiet"
     assert {"id", "sentence", "reached"} == answer["sometimes"][0].keys()

@@ -308,12 +308,15 @@ class Exploration:
         is_exhausted = self.stopped is None and self.last.violation is None
         unbroken = "holds" if is_exhausted else "so far"
         checks = {check.id: check for result in self.results for check in result.always}
+        tested = {check.id for result in self.results for check in result.always if check.tested}
         rows: list[dict[str, Any]] = []
         for check in checks.values():
             is_about_quiet_states = check.id == DECIDES
             if is_about_quiet_states == when_quiet:
                 verdict = unbroken if check.holds else "broken"
-                rows.append(asdict(check) | {"verdict": verdict})
+                if is_exhausted and check.id not in tested:
+                    verdict = "untried"
+                rows.append(asdict(check) | {"tested": check.id in tested, "verdict": verdict})
         return rows
 
     @property

@@ -279,6 +279,9 @@ def untested(bounds: Collection[Bounds | LogBounds]) -> list[str]:
         missing.append("logs (--kind log)")
     elif not any(isinstance(search, LogBounds) and search.reads for search in bounds):
         missing.append("reads (--reads)")
+    logs = [search for search in bounds if isinstance(search, LogBounds)]
+    if logs and all(min(log.ballots, log.slots, log.window) < 2 for log in logs):
+        missing.append("holes in the log (--ballots 2 --slots 2 --window 2)")
     if not any(search.timeouts for search in bounds):
         missing.append("timers (--kind heartbeat)")
     if ballots > 1 and all(map(_has_one_ballot_per_node, bounds)):

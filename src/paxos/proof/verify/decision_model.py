@@ -274,6 +274,7 @@ class DecisionModel(NodeModel):
         accepts = [message for message in messages if isinstance(message, Accept)]
         if any(accept.proposal.value != node.proposer.value for accept in accepts):
             reached.append("adopted")
+        reached += ["promise-kept" for message in messages if isinstance(message, Nack)]
 
         # Collect the decisions to check, in a dict that serves as an ordered set.
         announced = [event.proposal for event in events if isinstance(event, ValueChosen)]
@@ -324,6 +325,7 @@ class DecisionModel(NodeModel):
             elif local.durable.ballot:  # the node is down, but its disk has its last ballot number
                 highest_ballot = max(highest_ballot, ProposalID(local.durable.ballot, node_id))
         is_decision_known = any(node.chosen is not NOTHING_CHOSEN for node in running)
+        self.was_decision_due |= is_decision_known  # a due one that is missing ends the search
         must_know: list[Node[str]] = []
         running_ids = [node.node_id for node in running]
         if has_quorums(cluster.real_quorums, running_ids) and not is_decision_known:

@@ -9,7 +9,7 @@ from paxos.errors import MisuseError
 from paxos.immutable import Immutable
 from paxos.proof.rules.rule import FoundBy, Rule
 from paxos.proof.scenario.cluster import ClusterModel
-from paxos.proof.scenario.invariants import INVARIANTS, NO_CONFLICT
+from paxos.proof.scenario.invariants import IN_ORDER, INVARIANTS, NO_CONFLICT
 from paxos.proof.verify.counterexample import (
     Counterexample,
     LogCounterexample,
@@ -18,6 +18,7 @@ from paxos.proof.verify.counterexample import (
 )
 from paxos.proof.verify.decision_model import Bounds, DecisionModel
 from paxos.proof.verify.log_bounds import LogBounds
+from paxos.proof.verify.log_invariants import BELIEVED, SAFE_REMOVAL
 from paxos.proof.verify.log_node_model import model_of
 from paxos.proof.verify.model import Action, NodeModel
 from paxos.proof.verify.search import Progress, Search, Watch
@@ -35,6 +36,8 @@ class Always(Immutable):
     id: str
     sentence: str
     holds: bool
+    tested: bool = True
+    """Whether the search reached a situation that tests it. If not, `holds` proves little."""
 
 
 class Sometimes(Immutable):
@@ -103,7 +106,8 @@ class Explored(Generic[AnyBounds, AnyCounterexample]):
             # `judge.only` names the only invariant that was checked, or is None for all.
             if table.judge.only in (None, claim_id):
                 holds = violation is None or violation.invariant != claim_id
-                invariants.append(Always(claim_id, description, holds))
+                tested = not holds or _is_tested(claim_id, table)
+                invariants.append(Always(claim_id, description, holds, tested))
         coverage = [
             Sometimes(claim_id, description, claim_id in table.reached)
             for claim_id, description in model.sometimes.items()
@@ -121,6 +125,25 @@ class Explored(Generic[AnyBounds, AnyCounterexample]):
             violation=violation,
             counterexample=counterexample,
         )
+
+
+_TESTED_BY = {
+    BELIEVED.id: "learns-what-is-chosen",
+    IN_ORDER.id: "learns-what-is-chosen",
+    NO_CONFLICT.id: "learns-what-is-chosen",
+    SAFE_REMOVAL.id: "released",
+}
+"""The coverage conditions of the invariants that have none under their own ID."""
+
+
+def _is_tested(claim_id: str, table: Table) -> bool:
+    bounds = table.model.bounds
+    has_one_value = isinstance(bounds, Bounds) and len({v for _, v in bounds.proposals}) < 2
+    if has_one_value and claim_id in ("agreement", "one-value-an-id", NO_CONFLICT.id):
+        return False
+    if claim_id == DECIDES:
+        return table.model.was_decision_due
+    return claim_id == NO_ERROR.id or _TESTED_BY.get(claim_id, claim_id) in table.reached
 
 
 class Result(Explored[Bounds, Counterexample]):

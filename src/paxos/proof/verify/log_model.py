@@ -94,7 +94,7 @@ SHOWN_BY: dict[type, str] = {
 
 ALWAYS_WHEN_QUIET = (
     "Once the cluster is quiet, the proposer of the highest ballot leads, and all its proposals "
-    "are chosen, unless it crashed or a node is down."
+    "are chosen, with no hole left, unless it crashed or a node is down."
 )
 
 
@@ -253,6 +253,8 @@ class LogModel(NodeModel):
         node, and commutes with the actions of other nodes. If it reports something to the
         application, that is checked in every state in which the action is possible.
         """
+        if isinstance(effect.local, Running) and _withholds_a_command(log_of(effect.local)):
+            return False  # the check of progress must see this state
         if not self.bounds.steps_wait:
             return super().is_unnoticed(before, effect, judgement)
         return (judgement is None or judgement.wrong is None) and not effect.wrong
@@ -374,8 +376,8 @@ class LogModel(NodeModel):
     def undecided(self, nodes: list[Local]) -> str | None:
         """Describe the violation if the highest ballot is stuck in this quiescent state.
 
-        The proposer of that ballot must lead, and must know a decision for each slot in which it
-        has proposed. Return None if it does, or if the bounds or a fault explain why it cannot.
+        The proposer of that ballot must lead, and must know a decision for each slot up to its last
+        one. Return None if it does, or if the bounds or a fault explain why it cannot.
         `nodes` has the state of each node.
         """
         bounds = self.bounds
@@ -407,7 +409,9 @@ class LogModel(NodeModel):
         prefix = f"no ballot exceeds {ballot_owner.ballot}, but "
         if not ballot_owner.leads:
             return f"{prefix}{ballot_owner.node_id} does not lead"
-        for slot in range(ballot_owner.chosen_below, ballot_owner.proposer.next_slot):
+        due_below = _due_below(ballot_owner)
+        self.was_decision_due |= due_below > 0
+        for slot in range(ballot_owner.chosen_below, due_below):
             if ballot_owner.slots.at(slot).learner.chosen is NOTHING_CHOSEN:
                 return f"{prefix}{ballot_owner.node_id} knows no decision in slot {slot}"
         return None
@@ -417,6 +421,23 @@ def log_of(local: Running) -> Log[str]:
     """Return the log of a running node."""
     log: Log[str] = local.snapshot.node.log
     return log
+
+
+def _due_below(leader: Log[str]) -> int:
+    """Return the slot below which a leader must get everything chosen."""
+    next_slot = leader.proposer.next_slot
+    if leader.slots.at(next_slot).proposer.phase is not Phase.LEADING:
+        return next_slot  # no quorum of that slot's members has promised
+    if leader.proposer.queue:
+        next_slot += 1
+    return max(next_slot, leader.slots.end)
+
+
+def _withholds_a_command(log: Log[str]) -> bool:
+    """Whether a leader has not proposed a command, although it has nothing to wait for."""
+    if not log.leads or not log.proposer.queue:
+        return False
+    return log.slots.window_start == log.proposer.next_slot < _due_below(log)
 
 
 def _learned(

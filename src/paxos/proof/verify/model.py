@@ -156,6 +156,9 @@ class NodeModel(ABC):
     alike: tuple[str, ...]
     """The nodes that are interchangeable, because they differ only in their names."""
 
+    was_decision_due = False
+    """Whether `undecided` has seen a state in which some node had to know a decision."""
+
     always: dict[str, str]
     """The description of each invariant that is checked, by ID."""
 

@@ -359,10 +359,10 @@ class Table:
                 only_sends = not delta and not path.actions
                 is_reply = self._may_reply and only_sends and self._is_harmless(result)
                 move = Move(delta, result.sent, result.judgement, is_duty, actions, is_reply)
+            self.reached.update(result.effect.reached)
             # Keep a move that checks a deferred step, always violates an invariant, or changes the
             # state. `only_tells` means that it changes nothing.
             if is_deferred or move.is_wrong or not move.only_tells:
-                self.reached.update(result.effect.reached)
                 moves.append(move)
             if move.is_reply and move.judgement is not None and self.model.checks_replies:
                 # `with_replies` checks nothing, so add a move with no effect here, too.
