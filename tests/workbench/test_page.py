@@ -97,6 +97,10 @@ def test_a_student_opens_a_failure_steps_back_and_branches(page, tmp_path):
     expect(culprit.locator(".changed", has_text="chosen")).to_be_visible()
     page.screenshot(path=Path(os.environ.get("PICTURES", tmp_path)) / "workbench.png")
 
+    page.keyboard.press("Home")
+    expect(position).to_have_text(f"0 / {last}")
+    page.keyboard.press("End")
+    expect(headline).to_have_text(failure)
     page.keyboard.press("ArrowLeft")
     expect(position).to_have_text(f"{last - 1} / {last}")
     expect(culprit).to_contain_text("chosenNone")

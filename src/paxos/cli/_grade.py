@@ -59,20 +59,17 @@ def _report_failure(
     report = {"problem": failure.problem.value, "message": failure.sentence}
     if run is None:
         out.print(f"\n{failure.sentence}", style="bold")
-        return {**report, "steps": [], "link": None}
+        return {**report, "steps": [], "healing": [], "link": None}
     recording = Recording(submission, run)
     frames = recording.frames[1 : len(run.steps) + 1]
     if frames:
         out.print(f"\nThe shortest failure found, with {run.size} nodes:")
-    _print_output(recording.frames[:1], out)
-    for number, frame in enumerate(frames, 1):
-        out.print(f"{number:4}. {frame.caption}")
-        if frame.step is not None and frame.step.verb == "drop all":
-            _print_in_flight(recording, number - 1, out)
-        _print_output([frame], out)
+    _print_output(recording.frames[0], out)
+    _print_steps(recording, range(1, len(frames) + 1), out)
+    healing = range(len(frames) + 1, recording.last)
     if run.heals:
-        out.print("      From here on, there are no faults.")
-        _print_output(recording.frames[len(frames) + 1 :], out)
+        out.print("      From here on, there are no faults. Idle ticks and repeats are left out.")
+        _print_steps(recording, healing, out)
         _print_final_state(recording, out)
     out.print(f"\n{failure.sentence}", style="bold")
     command = ["paxos", "lab", "--with", options.own]
@@ -81,13 +78,26 @@ def _report_failure(
     elif options.log:
         command.append("--log")
     out.print(f"Step through it: {shell_command(command)}")
-    return {**report, "steps": [frame.caption for frame in frames], "link": link_to(run)}
+    return {
+        **report,
+        "steps": [frame.caption for frame in frames],
+        "healing": [recording.frames[number].caption for number in healing],
+        "link": link_to(run),
+    }
 
 
-def _print_output(frames: list[Frame], out: Output) -> None:
-    for frame in frames:
-        for line in frame.printed.splitlines():
-            out.print(f"        | {line}", style="dim")
+def _print_steps(recording: Recording, numbers: range, out: Output) -> None:
+    for number in numbers:
+        frame = recording.frames[number]
+        out.print(f"{number:4}. {frame.caption}")
+        if frame.step is not None and frame.step.verb == "drop all":
+            _print_in_flight(recording, number - 1, out)
+        _print_output(frame, out)
+
+
+def _print_output(frame: Frame, out: Output) -> None:
+    for line in frame.printed.splitlines():
+        out.print(f"        | {line}", style="dim")
 
 
 def _print_in_flight(recording: Recording, at: int, out: Output) -> None:

@@ -80,6 +80,11 @@ class ProcessCluster:
         self._sent_in_step: dict[tuple[str, str, str], int] = {}
         self._violation: Failure | None = None
 
+    @property
+    def sent_kinds(self) -> frozenset[str]:
+        """The kinds of message that the last step has sent."""
+        return frozenset(kind for _, _, kind in self._sent_in_step)
+
     def start(self) -> None:
         """Start all nodes."""
         random.seed(self.seed)

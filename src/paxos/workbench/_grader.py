@@ -5,6 +5,7 @@ from contextlib import nullcontext
 from typing import NamedTuple
 
 from paxos.workbench._adversary import Adversary
+from paxos.workbench._capture import without_output
 from paxos.workbench._cluster import ProcessCluster
 from paxos.workbench._episodes import Episodes
 from paxos.workbench._failure import Failure, FailureKind
@@ -76,7 +77,7 @@ def grade(
 
 def grade_stage(submission: Submission, stage: Stage, seeds: range, *, is_log: bool) -> StageResult:
     """Play as many runs as there are seeds, until a short failure is found."""
-    with submission.supervised():
+    with submission.supervised(), without_output():
         result = _search(submission, stage, seeds, is_log)
     shared_state = submission.shared_state_failure()
     if shared_state is not None:  # it is the likely cause of any other failure

@@ -69,7 +69,8 @@ class Process:
 
     **Determinism.** A run must be repeatable. You may call the functions of `random`, which the
     grader seeds. Do not use clocks, threads or files, and keep no state in global variables or
-    class attributes, which all nodes would share. A handler must return promptly, and not raise.
+    class attributes, which all nodes would share. Timestamps and counters that are only printed
+    or logged are fine. A handler must return promptly, and not raise.
 
     Attributes:
         name: This node's name, such as `"A"`.

@@ -1,16 +1,16 @@
 """Replays a run, and describes each step for the terminal and the lab."""
 
-from contextlib import redirect_stdout
+from collections.abc import Callable
 from io import StringIO
 from typing import NamedTuple
 
+from paxos.workbench._capture import output_to
 from paxos.workbench._cluster import Decision, MessageID, ProcessCluster, RunStep
-from paxos.workbench._run import Run, replay
+from paxos.workbench._highlights import StepOutcome, highlights
+from paxos.workbench._rows import rows_of
+from paxos.workbench._run import PlayedRun, Run, replay
 from paxos.workbench._submission import Submission
 from paxos.workbench._values import describe
-
-_HEALING_STEPS = 30
-"""How many steps are recorded after the network heals. One more frame shows the end."""
 
 _MAX_PRINTED = 1000
 _BUILT_IN = ("name", "nodes", "disk", "_workbench")
@@ -32,6 +32,54 @@ class Frame(NamedTuple):
     nodes: dict[str, NodeView]
     in_flight: tuple[MessageID, ...]
     decisions: list[Decision]
+    steps_done: int
+    """The number of steps so far. After the network heals, not each has a frame."""
+
+
+class _Replay:
+    """Plays a run, and reports the output and the decisions of each step."""
+
+    def __init__(self, submission: Submission, run: Run) -> None:
+        self.cluster = ProcessCluster(submission, run.size, run.seed)
+        self._submission = submission
+        self._run = run
+        self._printed = StringIO()
+        self._decided: dict[str, dict[int, str]] = {name: {} for name in self.cluster.names}
+
+    def play(self, after_step: Callable[[str, list[Decision]], None]) -> PlayedRun:
+        self.cluster.after_step = lambda: after_step(self._take_output(), self._take_decisions())
+        with self._submission.supervised(), output_to(self._printed):
+            return replay(self.cluster, self._run)
+
+    def _take_output(self) -> str:
+        printed = self._printed.getvalue()[:_MAX_PRINTED].rstrip()
+        self._printed.seek(0)
+        self._printed.truncate()
+        return printed
+
+    def _take_decisions(self) -> list[Decision]:
+        decisions: list[Decision] = []
+        for name, decided in self.cluster.decided.items():
+            if decided != self._decided[name]:
+                new = sorted(decided.items() - self._decided[name].items())
+                decisions += [Decision(name, slot, value) for slot, value in new]
+                self._decided[name] = dict(decided)
+        return decisions
+
+
+def _healing_highlights(submission: Submission, run: Run) -> set[int]:
+    """Rehearse a run, and return the IDs of the steps to show after its network heals."""
+    rehearsal = _Replay(submission, run)
+    cluster = rehearsal.cluster
+    outcomes: list[StepOutcome] = []
+
+    def note(printed: str, decisions: list[Decision]) -> None:
+        if len(cluster.steps) > len(run.steps):
+            step = cluster.steps[-1]
+            outcomes.append(StepOutcome(step, cluster.sent_kinds, bool(decisions), printed))
+
+    rehearsal.play(note)
+    return highlights(outcomes)
 
 
 class Recording:
@@ -40,11 +88,10 @@ class Recording:
     def __init__(self, submission: Submission, run: Run) -> None:
         self.run = run
         self.frames: list[Frame] = []
-        self._printed = StringIO()
-        self._cluster = ProcessCluster(submission, run.size, run.seed)
-        self._cluster.after_step = self._record_step
-        with submission.supervised(), redirect_stdout(self._printed):
-            performed, self.failure = replay(self._cluster, run)
+        self._highlights = _healing_highlights(submission, run) if run.heals else set[int]()
+        player = _Replay(submission, run)
+        self._cluster = player.cluster
+        performed, self.failure = player.play(self._record_step)
         self.healed_at = min(len(run.steps), len(performed.steps))
         """The last frame before the network heals, if it does."""
 
@@ -52,8 +99,8 @@ class Recording:
             skipped = len(self._cluster.steps) - self.last
             caption = "The network healed at the dashed line."
             if skipped:
-                caption += f" The last {skipped:,} steps are not drawn."
-            self._record(None, caption)
+                caption += f" Steps not drawn, such as idle ticks and repeats: {skipped:,}."
+            self._record(None, caption, "", [])
 
     @property
     def last(self) -> int:
@@ -64,33 +111,38 @@ class Recording:
         """Describe a message."""
         return describe(self._cluster.sent[id])
 
-    def _record_step(self) -> None:
+    def steps_until(self, at: int) -> tuple[RunStep, ...]:
+        """Return all steps that lead to a frame, including those that are not shown."""
+        frame = self.frames[max(0, min(at, self.last))]
+        return tuple(self._cluster.steps[: frame.steps_done])
+
+    def _record_step(self, printed: str, decisions: list[Decision]) -> None:
         steps = self._cluster.steps
         if not steps:
-            self._record(None, "The nodes start.")
-        elif len(steps) <= len(self.run.steps) + _HEALING_STEPS:
-            self._record(steps[-1], self._caption(steps[-1]))
-        self._printed.seek(0)
-        self._printed.truncate()
+            self._record(None, "The nodes start.", printed, [])
+        elif len(steps) <= len(self.run.steps) or steps[-1].id in self._highlights:
+            caption = self._caption(steps[-1])
+            gap = len(steps) - self.frames[-1].steps_done
+            if gap > 1:
+                caption = f"({gap:,} steps later) {caption}"
+            self._record(steps[-1], caption, printed, decisions)
 
-    def _record(self, step: RunStep | None, caption: str) -> None:
-        nodes = {name: self._view(name) for name in self._cluster.names}
-        decisions: list[Decision] = []
-        if step is not None and step.node in nodes:
-            before = self.frames[-1].nodes[step.node].decided
-            for slot, value in nodes[step.node].decided.items():
-                if before.get(slot) != value:
-                    decisions.append(Decision(step.node, slot, value))
-                    caption += f" {step.node} decides {value!r} in slot {slot}."
-        printed = self._printed.getvalue()[:_MAX_PRINTED].rstrip()
-        in_flight = tuple(self._cluster.in_flight)
-        self.frames.append(Frame(step, caption, printed, nodes, in_flight, decisions))
+    def _record(
+        self, step: RunStep | None, caption: str, printed: str, decisions: list[Decision]
+    ) -> None:
+        cluster = self._cluster
+        nodes = {name: self._view(name) for name in cluster.names}
+        for node, slot, value in decisions:
+            caption += f" {node} decides {value!r} in slot {slot}."
+        in_flight = tuple(cluster.in_flight)
+        frame = Frame(step, caption, printed, nodes, in_flight, decisions, len(cluster.steps))
+        self.frames.append(frame)
 
     def _view(self, name: str) -> NodeView:
         process = self._cluster.running.get(name)
         attributes = {} if process is None else vars(process)
-        memory = {key: describe(value) for key, value in attributes.items() if key not in _BUILT_IN}
-        disk = {key: describe(value) for key, value in vars(self._cluster.disks[name]).items()}
+        memory = rows_of({key: value for key, value in attributes.items() if key not in _BUILT_IN})
+        disk = rows_of(vars(self._cluster.disks[name]))
         return NodeView(process is not None, disk, memory, dict(self._cluster.decided[name]))
 
     def _caption(self, step: RunStep) -> str:

@@ -2,14 +2,14 @@
 
 import ast
 import ctypes
-import os
+import logging
 import random
 import re
 import sys
 import threading
 import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager, redirect_stdout
+from contextlib import contextmanager
 from datetime import datetime
 from difflib import get_close_matches
 from inspect import getmodule, iscoroutinefunction, isgeneratorfunction, signature
@@ -20,6 +20,8 @@ from types import FrameType, FunctionType, ModuleType
 
 from paxos._own_files import imported
 from paxos.errors import MisuseError
+from paxos.workbench._capture import output_to
+from paxos.workbench._debug_values import DebugValues
 from paxos.workbench._failure import Failure, FailureKind
 from paxos.workbench._process import Process
 from paxos.workbench._values import describe
@@ -29,15 +31,8 @@ HANDLERS = ("start", "on_request", "on_message", "on_timeout")
 MAX_HANDLER_SECONDS = 1.0
 """This is CPU time, so that a busy host does not fail a correct solution."""
 
-_REAL_TIME = (
-    time.sleep,
-    time.time,
-    time.time_ns,
-    time.monotonic,
-    time.perf_counter,
-    datetime.now,
-    input,
-)
+_CLOCKS = (time.time, time.time_ns, time.monotonic, time.perf_counter, datetime.now)
+_WAITS = (time.sleep, input)
 
 
 class NoProcessError(MisuseError):
@@ -59,7 +54,7 @@ def split_name(named: str) -> tuple[Path, str | None]:
 def load(named: str) -> "Submission":
     """Import `mine.py:Mine`, or the only subclass of `Process` in `mine.py`."""
     file, class_name = split_name(named)
-    with redirect_stdout(sys.stderr):  # standard output may be reserved for JSON
+    with output_to(sys.stderr):  # standard output may be reserved for JSON
         module = imported(file)
     classes = {name: cls for name, cls in vars(module).items() if isinstance(cls, type)}
     processes = {name: cls for name, cls in classes.items() if issubclass(cls, Process)}
@@ -109,9 +104,9 @@ def _own_modules(cls: type[Process]) -> dict[str, ModuleType]:
     return modules
 
 
-def _check_loops(file: Path) -> None:
+def _check_loops(file: Path, tree: ast.Module) -> None:
     """Refuse a loop that neither the watchdog nor Ctrl-C could stop."""
-    loops = [node for node in ast.walk(ast.parse(file.read_bytes())) if isinstance(node, ast.While)]
+    loops = [node for node in ast.walk(tree) if isinstance(node, ast.While)]
     for loop in loops:
         for node in ast.walk(loop):
             if not isinstance(node, ast.ExceptHandler):
@@ -137,8 +132,10 @@ class Submission:
         self._interrupted_call = 0
         self._modules = _own_modules(cls)
         self._files = [module.__file__ or "" for module in self._modules.values()]
-        for file in self._files:
-            _check_loops(Path(file))
+        trees = {file: ast.parse(Path(file).read_bytes()) for file in self._files}
+        for file, tree in trees.items():
+            _check_loops(Path(file), tree)
+        self._debug_values = DebugValues(trees)
         self._initial_state = dict(self._shared_state())
 
     def call(self, node: str, handler: Callable[..., object], *arguments: object) -> None:
@@ -170,14 +167,13 @@ class Submission:
 
     @contextmanager
     def supervised(self) -> Generator[None]:
-        """Interrupt endless loops, discard printed text, and restore `random` afterward."""
+        """Interrupt endless loops, and restore `random` afterward."""
         done = threading.Event()
         watchdog = threading.Thread(target=self._watch, args=(threading.get_ident(), done))
         random_state = random.getstate()
         watchdog.start()
         try:
-            with Path(os.devnull).open("w", encoding="utf-8") as null, redirect_stdout(null):
-                yield
+            yield
         finally:
             done.set()
             watchdog.join()
@@ -199,11 +195,11 @@ class Submission:
 
     @contextmanager
     def without_real_time(self) -> Generator[None]:
-        """Fail a handler that sleeps, reads a clock or starts a thread. This slows a run down."""
+        """Fail a handler that sleeps, uses a clock or starts a thread. This slows a run down."""
 
         def check(frame: FrameType, event: str, function: Callable[..., object]) -> None:
             file = frame.f_code.co_filename
-            if event == "c_call" and file in self._files and function in _REAL_TIME:
+            if event == "c_call" and file in self._files and self._uses_real_time(frame, function):
                 sentence = (
                     f"{Path(file).name}:{frame.f_lineno} calls {function.__name__}(), but time is "
                     "simulated: count the calls of on_timeout instead."
@@ -220,6 +216,11 @@ class Submission:
         finally:
             sys.setprofile(previous)
 
+    def _uses_real_time(self, frame: FrameType, function: object) -> bool:
+        if function in _CLOCKS:
+            return not self._debug_values.has_call(frame)
+        return function in _WAITS
+
     def shared_state_failure(self) -> Failure | None:
         """Return a failure if anything that all nodes can see has changed since the import."""
         for name, text in self._shared_state():
@@ -230,9 +231,11 @@ class Submission:
 
     def _shared_state(self) -> Iterator[tuple[str, str]]:
         for module in self._modules.values():
-            yield from _variables(module, "the global variable ")
+            yield from _variables(module, "the global variable ", self._debug_values)
         for cls in self._own_classes():
-            yield from _variables(cls, f"the class attribute {cls.__qualname__}.")
+            yield from _variables(
+                cls, f"the class attribute {cls.__qualname__}.", self._debug_values
+            )
 
     def _own_classes(self) -> list[type]:
         """Return the classes that the student's files define, including nested ones."""
@@ -246,7 +249,7 @@ class Submission:
         return classes
 
 
-def _variables(owner: object, prefix: str) -> Iterator[tuple[str, str]]:
+def _variables(owner: object, prefix: str, debug_values: DebugValues) -> Iterator[tuple[str, str]]:
     """Name and describe the variables and default arguments in a module or a class."""
     for name, value in list(vars(owner).items()):
         is_wrapped = type(value) in (staticmethod, classmethod)
@@ -254,5 +257,7 @@ def _variables(owner: object, prefix: str) -> Iterator[tuple[str, str]]:
         if isinstance(function, FunctionType):
             defaults = function.__defaults__, function.__kwdefaults__
             yield f"a default argument of {function.__qualname__}", describe(defaults)
-        elif not name.endswith("_"):  # Python keeps caches under such names
+        elif name.startswith("__") or name.endswith("_"):
+            continue  # Python and its debugger keep caches under such names
+        elif not isinstance(value, logging.Logger) and not debug_values.has_variable(name):
             yield prefix + name, describe(value)

@@ -1,12 +1,15 @@
 """Copies and describes messages and variables, which may be of any type."""
 
+import re
 from collections.abc import Sequence
 from copy import deepcopy
 from enum import Enum
+from inspect import isroutine
 from reprlib import Repr
 from typing import Any
 
 _ATOMS = frozenset({str, int, float, bool, bytes, type(None)})
+_ADDRESS = re.compile(r"( object)? at 0x[0-9a-fA-F]+")
 _TAG_FIELDS = ("type", "kind", "tag", "msg_type", "message_type")
 
 
@@ -62,6 +65,13 @@ def _possible_tags(message: Any) -> Sequence[object]:
     return [message, *(getattr(message, field, None) for field in _TAG_FIELDS)]
 
 
+def attributes_of(value: object) -> dict[str, object]:
+    """Return the attributes of an instance, whether they are in slots or in a dict."""
+    slots = [name for cls in type(value).__mro__ for name in vars(cls).get("__slots__", ())]
+    filled = [name for name in slots if hasattr(value, name) and not name.startswith("__")]
+    return {name: getattr(value, name) for name in filled} | dict(getattr(value, "__dict__", {}))
+
+
 class _Describer(Repr):
     """Like `repr`, but it limits sizes, sorts sets, and shows the attributes of plain objects."""
 
@@ -82,11 +92,13 @@ class _Describer(Repr):
 
     def repr_instance(self, x: object, level: int) -> str:
         kind: Any = type(x)
+        if isroutine(x):
+            return f"<{getattr(x, '__name__', 'function')}>"
         if kind.__repr__ is not object.__repr__:
-            return super().repr_instance(x, level)
+            return _ADDRESS.sub("", super().repr_instance(x, level))
         if hasattr(x, "_workbench"):  # a role's reference to its process
             return f"<{kind.__name__}>"
-        return type(x).__name__ + self.repr_dict(getattr(x, "__dict__", {}), level)
+        return type(x).__name__ + self.repr_dict(attributes_of(x), level)
 
 
 describe = _Describer().repr

@@ -91,8 +91,7 @@ class Workbench:
         if verb == "link" or click.state is None:
             return self._first, 0
         run, at = parse_link(f"{click.state.at}.{click.state.run}")
-        frames = self._record(run).frames[: at + 1]
-        steps = tuple(frame.step for frame in frames if frame.step is not None)
+        steps = self._record(run).steps_until(at)
         match verb:
             case "go":
                 return run, int(argument or click.value)
@@ -106,6 +105,6 @@ class Workbench:
             case "act":
                 next_id = max((step.id for step in steps), default=0) + 1
                 step = replace(json_decoder(RunStep).decode(argument), id=next_id)
-                return replace(run, steps=(*steps, step), heals=False), at + 1
+                return replace(run, steps=(*steps, step), heals=False), len(steps) + 1
             case _:
                 return run, at

@@ -52,8 +52,9 @@ class Diagram:
         next_color = 0
         for number, frame in enumerate(self._frames):
             received = None if frame.step is None else frame.step.message
-            color = next_color if received is None else self.colors[received]
-            for id in frame.in_flight:
+            color = next_color if received is None else self.colors.get(received, next_color)
+            # If a class is not deterministic, the sending of a message may have no frame.
+            for id in frame.in_flight if received is None else (received, *frame.in_flight):
                 if id not in self.colors:
                     self.colors[id] = color
                     self._sent_at[id] = number

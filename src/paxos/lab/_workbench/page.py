@@ -69,6 +69,8 @@ def _controls(recording: Recording, at: int) -> Html:
         button("◀ Back", "move -1", data_keys="ArrowLeft", disabled=at == 0, data_home=True),
         button("Next ▶", "move 1", cls="primary", data_keys="ArrowRight", disabled=at == last),
         el("input", type="range", min=0, max=last, value=at, data_do="go", aria_label="Step"),
+        el("button", hidden=True, data_do="go 0", data_keys="Home"),
+        el("button", hidden=True, data_do=f"go {last}", data_keys="End"),
         el("output", f"{at} / {last}"),
         button(
             "Heal the network",
@@ -91,7 +93,7 @@ class _Card:
         self._frame = recording.frames[at]
         self._view = self._frame.nodes[name]
         self._before = recording.frames[max(0, at - 1)].nodes[name]
-        self._steps = [frame.step for frame in recording.frames[: at + 1] if frame.step]
+        self._steps = recording.steps_until(at)
         self._is_over = _is_over(recording, at)
 
     def html(self) -> Html:
@@ -144,7 +146,7 @@ class _Card:
         text = [el("b", f"{id.sender}→{id.recipient} "), self._recording.text_of(id)]
         deliver = self._button(text, verb, id, cls="open")
         drop = self._button("✕", "drop", id, cls="lose") if verb == "deliver" else None
-        return el("div", deliver, drop, cls=f"letter b{self._colors[id] % COLORS}")
+        return el("div", deliver, drop, cls=f"letter b{self._colors.get(id, 0) % COLORS}")
 
 
 def _variables(now: dict[str, str], before: dict[str, str], prefix: str) -> Html | None:
