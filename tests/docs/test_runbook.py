@@ -30,6 +30,7 @@ SPEAKING = (
 """The modules whose errors end in a node's log, or end the node. Others may warn, too."""
 
 ROOMS = (
+    "sqlite/_storage.py",
     "codec/compatibility.py",
     "runtime/**/*.py",
     "engine/**/*.py",

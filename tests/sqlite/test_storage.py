@@ -237,12 +237,13 @@ def test_a_trial_of_migrations_waits_for_a_slow_restart_of_the_wal(tmp_path, mon
         yield
 
     monkeypatch.setattr(_storage, "LOCK_TIMEOUT", 0)
-    storage = _storage.SQLiteStorage(Place(str(tmp_path), "the owner"), Orders.migrations, 60)
+    orders = _stored.made_at(Place(str(tmp_path), "the owner"), Orders)
+    storage = _stored.durable_receipts(orders).storage
     storage.commit(storage.open(), b"")
     with closing(storage), closing(sqlite3.connect(tmp_path / "state-1.sqlite")) as syncing:
         syncing.execute("begin immediate")
         storage._write_lock = finishing_first(syncing)
-        assert storage.why_migrations_fail(range(1, 2), has_time_limit=False) == ""
+        assert storage.why_migrations_fail(range(1, 2), has_time_limit=True) == ""
 
 
 def test_a_copy_is_synced_while_it_is_loaded(tmp_path, monkeypatch):

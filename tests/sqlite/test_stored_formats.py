@@ -1,5 +1,6 @@
 """What release 0.8.0 stores and sends for a class with a database. Never edit these bytes."""
 
+import json
 import tarfile
 from dataclasses import replace
 from pathlib import Path
@@ -10,6 +11,7 @@ from paxos.runtime._backup.trial import try_deploy
 from paxos.state_machine._checksums import Key, checksums_of
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import log_loopback
+from sqlite.released_log import effects
 from sqlite.shop import Orders, runs
 
 FIXTURES = Path(__file__).parent / "fixtures"
@@ -70,3 +72,7 @@ async def test_a_backup_is_restored(tmp_path):
         restore(FIXTURES / "backup-1", renamed, "A", data_dir)
         async with join(renamed, "A", data_dir=data_dir, machine=Orders) as cluster:
             assert await cluster.ask(Orders.items.call()) == ["tea", "refused"]
+
+
+def test_refused_commands_and_a_cascading_migration_keep_their_effects():
+    assert effects() == json.loads((FIXTURES / "effects-0.8.0.json").read_text())

@@ -21,6 +21,7 @@ class OfferKind(Enum):
     HEADROOM = (0, 3)
     WANT_COPY = (0, 4)
     CLOCK = (0, 7)
+    DATABASE = (0, 8)
 
     def wrap(self, payload: bytes = b"") -> Offer:
         """Return a message of this kind."""

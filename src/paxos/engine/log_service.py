@@ -13,7 +13,9 @@ from typing import Any, Generic, TypeVar, assert_never
 from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible
 from paxos.codec.compatibility import ACKNOWLEDGMENT
+from paxos.engine._database_checks import DatabaseChecks
 from paxos.engine._deferred import DeferredMessages
+from paxos.engine._extensions import OfferKind, kind_of
 from paxos.engine._heartbeat_pace import HeartbeatPace
 from paxos.engine._host_health import HostHealth
 from paxos.engine._preface import Preface
@@ -68,6 +70,7 @@ from paxos.engine.rpc import (
     LogReply,
     LogStatus,
     NotLeader,
+    Offer,
     Overloaded,
     Part,
     Submit,
@@ -249,6 +252,7 @@ class LogService(Generic[M]):
         self._connected: dict[str, int] = {}
         """The connected peers, each with the highest command version that it supports."""
 
+        self._database = DatabaseChecks(replica, self._connected, self._out, value_bytes)
         self._preface = Preface(unix_time)
         self._first_entry = FirstEntry(origin, machine, self._connected, self._preface)
         self._leader_transfer = LeaderTransfer(machine, self._connected)
@@ -442,6 +446,9 @@ class LogService(Generic[M]):
     def _on_part(self, sender: str, part: Part) -> None:
         if part == KNOWS_ORIGINS:
             self._first_entry.upgraded_peers.add(sender)
+        elif isinstance(part, Offer) and kind_of(part) is OfferKind.DATABASE:
+            self._database.receive(sender, part)
+            self._advance_migrations()
         else:
             self._catch_up.allow_for(self.node.heartbeats.timing)
             self._catch_up.receive(sender, part, self.node.log.chosen_below, self._now)
@@ -454,6 +461,7 @@ class LogService(Generic[M]):
             self._election_paused_until = self._now + heartbeats.timeout
 
     def _on_peer_change(self, input: PeerConnected | PeerLost | RefusedByNode) -> None:
+        self._database.forget(input.node_id)
         match input:
             case PeerConnected(node_id, version, incarnation):
                 self._members.incarnations[node_id] = incarnation
@@ -747,12 +755,20 @@ class LogService(Generic[M]):
     def _activate(self, client: Client, number: int, version: int) -> None:
         """Activate a version only if all nodes support it, because older code would stop."""
         version, reason = self._activation(version)
+        if not reason and self._database.applies_to(version):
+            self._database.begin(client, number, version, self._now)
+            self._advance_migrations()
+            return
         reason = reason or why_not_migrate(self.replica.machine, version, has_time_limit=True)
         if reason:
             self._reply(client, Declined(number, reason))
         else:
             request = encode_request(ActivateVersion(version, number))
             self._propose(client, Submit(number, request))
+
+    def _advance_migrations(self) -> None:
+        for client, call in self._database.advance(self._now, self.node.heartbeats.timeout):
+            self._propose(client, call)
 
     def _activation(self, version: int) -> tuple[int, str]:
         """Return the version to activate for this request, and why not yet, or an empty string."""
@@ -935,6 +951,8 @@ class LogService(Generic[M]):
             self._snapshot.gather()
         self._requests.tick()
         self._admission.expire(now)
+        if self._database.exists:
+            self._advance_migrations()
         is_machine_due = now >= max(self.node.deadline, self._election_paused_until)
         if self._machine.stopped is None and is_machine_due:
             self._machine.receive(Tick(), now)

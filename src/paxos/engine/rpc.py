@@ -80,6 +80,10 @@ class AskForTransfer(Wire, tag="transfer", frozen=True):
     node_id: Name
 
 
+UNIQUE_NUMBERS = range(1 << 61, 1 << 62)
+"""An `AskToActivate` with a random one of these numbers is recognized if it is sent again."""
+
+
 class AskToActivate(Wire, tag="activate", frozen=True):
     """Request: activate this command version, if all nodes support it."""
 

@@ -3,20 +3,40 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable
-from typing import Any, NoReturn, Self
+from collections.abc import Iterable, Iterator
+from functools import partial
+from itertools import islice
+from typing import Any, Final, NoReturn, Self
 from weakref import ref
 
-from paxos.sqlite._guard import MAX_ROWID, MAX_ROWID_REFUSED, Guard, Parameters, Role
-from paxos.sqlite._sql import (
-    statements_in,
+from paxos.sqlite._guard import Guard, Parameters, Role, RowFactory
+from paxos.sqlite._rowids import MAX_ROWID, MAX_ROWID_REFUSED
+from paxos.sqlite._rules import ATOMIC_SAVEPOINT
+from paxos.sqlite._sql import special_verb, statements_in
+
+_BLOCK: Final = '"with self.db"'
+"""The savepoint of a block."""
+
+_NEEDS_REVISED_RULES: Final = (
+    "is not available in a command beside nodes of release 0.8.0, or under `serve_log` without "
+    "`with_objects`"
 )
 
 
 class _Cursor(sqlite3.Cursor):
     """A cursor that passes each step through the guard, because any step can fail."""
 
-    _guard: Guard
+    __slots__ = ("_guard", "_rest", "_sql")  # Python 3.11.0 would free a `__dict__` twice
+
+    def __init__(self, guard: Guard) -> None:
+        super().__init__(guard.connection)
+        self.row_factory = guard.row_factory
+        self._guard = guard
+        self._sql = ""
+        self._rest: Iterator[Any] | None = None
+        """The remaining rows, if they were read ahead."""
+
+        guard.cursors.add(ref(self, guard.cursors.discard))
 
     @property
     def connection(self) -> NoReturn:
@@ -24,14 +44,24 @@ class _Cursor(sqlite3.Cursor):
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
         guard = self._guard
-        guard.run_statement(super().execute, sql, parameters)
+        verb = self._begin(sql)
+        if guard.is_revised:
+            parameters = guard.context.adapters.convert(parameters)
+        if guard.role is Role.READER and guard.has_dates(sql):
+            self._query_dates(sql, parameters)
+            return self
+        guard.run_statement(super().execute, sql, parameters, verb)
         # Check now, because one more insert with AUTOINCREMENT would look like a full disk.
-        if self.lastrowid == MAX_ROWID and guard.role is Role.COMMAND:
+        if self.lastrowid == MAX_ROWID and guard.role is not Role.READER:
             guard.refuse(MAX_ROWID_REFUSED)
         return self
 
     def executemany(self, sql: str, rows: Iterable[Any], /) -> Self:
-        self._guard.run_statement(super().executemany, sql, rows)
+        guard = self._guard
+        verb = self._begin(sql)
+        if guard.is_revised:
+            rows = map(guard.context.adapters.convert, rows)
+        guard.run_statement(super().executemany, sql, rows, verb)
         return self
 
     def executescript(self, script: str, /) -> Self:
@@ -41,16 +71,90 @@ class _Cursor(sqlite3.Cursor):
         return self
 
     def fetchone(self) -> Any:
+        if self._rest is not None:
+            return next(self, None)
         return self._guard.call(super().fetchone)
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
-        return self._guard.call(super().fetchmany, self.arraysize if size is None else size)
+        size = self.arraysize if size is None else size
+        if self._rest is not None:
+            return list(islice(self, size if size > 0 else None))
+        return self._guard.call(super().fetchmany, size)
 
     def fetchall(self) -> list[Any]:
+        if self._rest is not None:
+            return list(self)
         return self._guard.call(super().fetchall)
 
     def __next__(self) -> Any:
-        return self._guard.call(super().__next__)
+        if self._rest is None:
+            return self._guard.call(super().__next__)
+        row = next(self._rest)
+        if isinstance(row, sqlite3.Error):
+            raise row
+        return row if self.row_factory is None else self.row_factory(self, row)
+
+    def close(self) -> None:
+        self._rest = None
+        super().close()
+
+    def _begin(self, sql: str) -> str:
+        """Prepare for a statement, and return its `special_verb`."""
+        guard = self._guard
+        verb = special_verb(sql.lower())
+        if verb and guard.role is not Role.READER and (guard.is_revised or ATOMIC_SAVEPOINT in sql):
+            for reference in list(guard.cursors):
+                cursor = reference()
+                if isinstance(cursor, _Cursor):
+                    cursor._make_way(verb)
+        self._rest = None
+        self._sql = sql
+        return verb
+
+    def _make_way(self, verb: str) -> None:
+        """Read the remaining rows, if they are in the way of a statement with this `special_verb`.
+
+        SQLite refuses a savepoint while a write has rows left. Whether a rollback or a change of
+        the schema aborts a read depends on when this node last committed.
+        """
+        if self._rest is not None or not self.description:
+            return
+        if verb in {"savepoint", "release"} and "returning" not in self._sql.lower():
+            return
+        rows: list[Any] = []
+        try:
+            self._read_ahead(rows)
+        except sqlite3.Error as error:  # it belongs to whoever reads that far
+            rows.append(error)
+
+    def _read_ahead(self, rows: list[Any]) -> None:
+        row_factory = self.row_factory
+        self.row_factory = None
+        self._rest = iter(rows)
+        try:
+            self._guard.call(rows.extend, iter(super().fetchone, None))
+        finally:
+            self.row_factory = row_factory
+
+    def _query_dates(self, sql: str, parameters: Any) -> None:
+        """Run a query with SQLite's own date functions, unless it is not worth a commit."""
+        guard = self._guard
+        start = partial(guard.run_statement, super().execute, sql, parameters, "")
+
+        def run_to_end() -> None:
+            start()
+            self._read_ahead([])
+
+        if guard.connection.in_transaction and guard.run_briefly(run_to_end):
+            return
+        super().execute("")  # ends its statement
+        self._rest = None
+        row_factory = self.row_factory
+        arraysize = self.arraysize
+        super().__init__(guard.fastest_connection())
+        self.row_factory = row_factory
+        self.arraysize = arraysize
+        start()
 
 
 class Database:
@@ -66,14 +170,44 @@ class Database:
         self._guard = guard
 
     def cursor(self) -> sqlite3.Cursor:
-        """Return a new cursor, for example to set its `row_factory`."""
+        """Return a new cursor."""
         guard = self._guard
         if guard.failure is not None:
             raise guard.failure
-        cursor = _Cursor(guard.connection)
-        cursor._guard = guard  # pyright: ignore[reportPrivateUsage] - same module
-        guard.cursors.add(ref(cursor, guard.cursors.discard))
-        return cursor
+        return _Cursor(guard)
+
+    @property
+    def row_factory(self) -> RowFactory:
+        """The row factory of new cursors, such as `sqlite3.Row`. Each call starts without one."""
+        self._require_revised_rules(AttributeError, "row_factory")
+        return self._guard.row_factory
+
+    @row_factory.setter
+    def row_factory(self, factory: RowFactory) -> None:
+        self._require_revised_rules(AttributeError, "row_factory")
+        self._guard.row_factory = factory
+
+    def __enter__(self) -> Self:
+        """Begin a block whose SQL is undone if it raises. Unlike in `sqlite3`, nothing commits."""
+        self._require_revised_rules(TypeError, "`with self.db:`")
+        if self._guard.role is not Role.READER:
+            self.execute(f"savepoint {_BLOCK}")
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """Keep or undo the SQL of the block."""
+        guard = self._guard
+        # The garbage collector may close a generator at any time, even during another command.
+        if guard.role is Role.READER or kind is GeneratorExit:
+            return
+        if kind is not None:
+            self.execute(f"rollback to {_BLOCK}")
+        self.execute(f"release {_BLOCK}")
+
+    def _require_revised_rules(self, error: type[Exception], feature: str) -> None:
+        """Fail as a command did before this feature existed."""
+        if not self._guard.is_revised:
+            raise error(f"{feature} {_NEEDS_REVISED_RULES}")
 
     def execute(self, sql: str, parameters: Parameters = (), /) -> sqlite3.Cursor:
         """Run one statement, and return its cursor."""

@@ -8,33 +8,41 @@ from __future__ import annotations
 
 import ctypes
 import os
+import shutil
 import sqlite3
 import sys
 import time
-from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from contextlib import closing, suppress
 from enum import Enum
 from functools import partial
+from itertools import chain, repeat
 from pathlib import Path
 from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 from weakref import ref
 
 from paxos.errors import MisuseError
 from paxos.sqlite import _rows
+from paxos.sqlite._clock import at_time, reads_clock, why_ambiguous, with_explicit_time
+from paxos.sqlite._context import Context
 from paxos.sqlite._files import connect
+from paxos.sqlite._rowids import EXHAUSTED, MAX_ROWID_REFUSED, REPORT_LARGE_ID, Rowids
 from paxos.sqlite._rules import (
     CHECKED_FUNCTIONS,
-    OWN_TABLES,
+    DATE_FUNCTIONS,
     REFUSED_FUNCTIONS,
+    is_newly_allowed,
     why_refuse_action,
     why_refuse_call,
 )
+from paxos.sqlite._schema import Schema, refers_to_own_table
 from paxos.sqlite._sql import (
+    SCHEMA_VERBS,
     alters_rowid_name,
-    changes_schema,
     confined,
     may_count_table,
-    quoted,
+    names_in,
 )
 from paxos.sqlite._timer import NativeTimer
 from paxos.state_machine._storage import REMEDY
@@ -44,11 +52,19 @@ R = TypeVar("R")
 
 Parameters: TypeAlias = Sequence[Any] | Mapping[str, Any]
 
-MAX_ROWID: Final = (1 << 63) - 1
+RowFactory: TypeAlias = Callable[[sqlite3.Cursor, Any], object] | None
 
-MAX_ROWID_REFUSED: Final = (
-    f"the rowid {MAX_ROWID} is refused, because SQLite would pick later ones at random"
-)
+MAX_STATEMENTS: Final = 1024
+"""For how many statements a guard remembers, between two commands, which tables they write."""
+
+AMPLE_SPACE: Final = 16 << 20
+"""With this many free bytes right after a statement, it has not failed on a full disk."""
+
+CALLBACK_DEPTH: Final = 10
+"""How many frames of Python's stack a callback from SQLite may need."""
+
+BRIEF_STEPS: Final = 1000
+"""How many steps a query may take with the overridden date functions, to save a commit."""
 
 CLOCK_STEPS: Final = 2000
 """How many steps of SQLite's virtual machine a query takes between checks of its deadline."""
@@ -70,6 +86,10 @@ _SELECT_DEFINITIONS: Final = """
 
 _DAMAGED: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 
+_READ_ERRORS: Final = {sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_SHORT_READ}
+
+_WRITES: Final = {sqlite3.SQLITE_DELETE, sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE}
+
 
 class Role(Enum):
     """Who uses the connection.
@@ -80,6 +100,7 @@ class Role(Enum):
 
     LIBRARY = ""
     COMMAND = " "
+    MIGRATION = "\n"
     READER = "\t"
 
 
@@ -88,7 +109,10 @@ def local_error(path: Path, error: BaseException) -> MachineError:
     remedy = "Fix the cause, and restart the node"
     if is_damage(error):
         remedy = REMEDY
-    failure = MachineError(f"cannot use the database {path}: {words(error)}. {remedy}")
+    cause = words(error)
+    if name := getattr(error, "sqlite_errorname", ""):
+        cause += f" ({name})"
+    failure = MachineError(f"cannot use the database {path}: {cause}. {remedy}")
     failure.__cause__ = error
     return failure
 
@@ -103,7 +127,7 @@ def is_busy(error: BaseException) -> bool:
     return _code_of(error) == sqlite3.SQLITE_BUSY
 
 
-def _is_denial(error: sqlite3.Error) -> bool:
+def _is_denial(error: BaseException) -> bool:
     """Whether the authorizer denied a function, as it also does if a signal interrupts it."""
     is_generic = _code_of(error) == sqlite3.SQLITE_ERROR
     return is_generic and str(error).startswith("not authorized to use function")
@@ -134,23 +158,18 @@ def _execute_unmasked(execute: Callable[[str, Any], object], sql: str, parameter
     raise hidden
 
 
-def _rowid_check(connection: sqlite3.Connection) -> str:
-    """Return a statement that has the row `(1,)` if any table has `MAX_ROWID`."""
-    rows = ["(0)"]
-    for (table,) in connection.execute("select name from sqlite_master where type = 'table'"):
-        if table in {*OWN_TABLES, "sqlite_sequence"}:
-            continue
-        if rowid := _rows.rowid_of(connection, table):
-            select = f"select 1 from {quoted(table)} where {rowid} = {MAX_ROWID}"  # noqa: S608 - it is quoted
-            rows.append(f"(exists ({select}))")
-    return f"values {', '.join(rows)}"
+def _use_stack(frames: int) -> None:
+    """Raise `RecursionError` unless this many frames are left."""
+    if frames:
+        _use_stack(frames - 1)
 
 
 class Guard:
     """Enforces the rules on one connection."""
 
-    def __init__(self, connection: sqlite3.Connection, path: Path) -> None:
+    def __init__(self, connection: sqlite3.Connection, path: Path, context: Context) -> None:
         self.connection = connection
+        self.context = context
         self.role = Role.READER
         self.failure: MachineError | None = None
         """An error that may be specific to this node. The connection stays unusable."""
@@ -158,6 +177,14 @@ class Guard:
         self.refusal: BaseException | None = None
         """Why the running command or query fails, even if it catches the error."""
 
+        self.reason = ""
+        """If a rule has caused `refusal`, the part of its message that all nodes agree on."""
+
+        self.written = set[str]()
+        """The tables that the statements of the running command can have written."""
+
+        self.row_factory: RowFactory = None
+        self.has_clock = True
         self.cursors: set[ref[sqlite3.Cursor]] = set()
         """The cursors that are still in use. A `WeakSet` is several times slower."""
 
@@ -167,19 +194,68 @@ class Guard:
         self._deadline: float | None = None
         self._seconds = 0.0
         self._timer: NativeTimer | None = None
-        self._rowid_check = ""
-        """A statement that looks for `MAX_ROWID` in each table, or "" after a schema change."""
+        self._schema: Schema | None = None
+        self._rowids: Rowids | None = None
+        self._has_triggers = False
+        self._has_changed_schema = False
+        self._other_changes = 0
+        self._changes_at_savepoints: list[int] = []
+        self._targets_of: dict[str, set[str]] = {}
+        """The tables that each statement can write. SQLite tells them only when it compiles it."""
+
+        self._targets = set[str]()
+        self._has_seen_large_id = False
+        self._is_indexing = False
+        """These three describe the running statement."""
+
+        self._reader: sqlite3.Connection | None = None
+        """A connection for queries, whose date functions are SQLite's own, and far faster."""
 
         self._builtins: sqlite3.Connection | None = None
         """A second connection, which has the built-in functions that this one overrides."""
 
         connection.set_authorizer(self._authorize)
+        connection.create_function(REPORT_LARGE_ID, 0, self._see_large_id)
         for name, is_deterministic in CHECKED_FUNCTIONS.items():
             function = partial(self._call_function, name)
             # SQLite prefers an exact argument count to -1 (any), so override those variants too.
             arities = (-1, 0, 1, 2) if name in REFUSED_FUNCTIONS else (-1,)
             for arity in arities:
                 connection.create_function(name, arity, function, deterministic=is_deterministic)
+
+    @property
+    def is_revised(self) -> bool:
+        """Whether the revised rules apply. They always do where no logged result could change."""
+        return self.role is not Role.COMMAND or self.context.is_revised
+
+    @property
+    def schema(self) -> Schema:
+        """The present definitions."""
+        if self._schema is None:
+            self._schema = self.inspect(Schema)
+        return self._schema
+
+    @property
+    def rowids(self) -> Rowids:
+        """The checks of the present tables."""
+        if self._rowids is None:
+            self._rowids = Rowids(self.connection, self.schema)
+        return self._rowids
+
+    def inspect(self, function: Callable[[sqlite3.Connection], R]) -> R:
+        """Run the library's SQL on the user's tables. Only a local error stops the node."""
+        role = self.role
+        if role is Role.READER:
+            self.refusal = None  # it belongs to an earlier call
+        self.role = Role.LIBRARY
+        try:
+            return self.call(function, self.connection)
+        finally:
+            self.role = role
+
+    def reset_history(self) -> None:
+        """Reset `last_insert_rowid()` and `changes()`, which a restart would change."""
+        self.execute("replace into _paxos_receipts values (0, null)")
 
     def execute(self, sql: str, parameters: Parameters = ()) -> list[Any]:
         """Run a statement of the library, and return its rows. Any error stops the node."""
@@ -203,24 +279,46 @@ class Guard:
         """Run the user's command or query, and raise any error that it has hidden."""
         self.role = role
         self.refusal = None
+        self.reason = ""
+        self.row_factory = None
+        self.written.clear()
+        self._other_changes = self.connection.total_changes
+        self._changes_at_savepoints.clear()
         try:
+            if role is Role.MIGRATION:
+                self.watch_counters()
             return method()
         finally:
             self.role = Role.READER
+            self._end_call()
+
+    def _end_call(self) -> None:
+        self.row_factory = None
+        try:
             self.close_cursors()
             self.raise_hidden()
-            if role is Role.COMMAND:
-                self._check_rowids()
+            tables = self.schema.tables if self._has_changed_schema else self.written
+            if tables and self.inspect(lambda _: self.rowids.has_maximum(tables)):
+                self.refuse(MAX_ROWID_REFUSED)
+        finally:
+            if self._has_changed_schema or len(self._targets_of) > MAX_STATEMENTS:
+                self._has_changed_schema = False
+                self.forget_schema()  # the command may yet be undone
 
-    def _check_rowids(self) -> None:
-        if not self._rowid_check:
-            self._rowid_check = self.call(_rowid_check, self.connection)
-        if (1,) in self.execute(self._rowid_check):
-            self.refuse(MAX_ROWID_REFUSED)
+    def watch_counters(self) -> None:
+        """Make sure that the tables with AUTOINCREMENT have their triggers: see `_rowids`."""
+        if not self._has_triggers:
+            self.inspect(lambda _: self.rowids.update_triggers())
+            self._has_triggers = True
 
     def forget_schema(self) -> None:
         """Call this whenever the tables may have changed."""
-        self._rowid_check = ""
+        self._schema = None
+        self._rowids = None
+        self._has_triggers = False
+        self._targets_of.clear()
+        if self.failure is None:
+            self.connection.set_authorizer(self._authorize)  # so that SQLite compiles them again
 
     def run_limited(self, role: Role, method: Callable[[], R], seconds: float) -> R:
         """Like `run`, but fail if the method uses the database for longer than this."""
@@ -238,7 +336,12 @@ class Guard:
         """Interrupt the query at its deadline, even in a step that reads a whole table."""
         if self._deadline is None or self._timer is not None:
             return
-        self._timer = NativeTimer(self._deadline - time.monotonic(), self.connection.interrupt)
+        self._timer = NativeTimer(self._deadline - time.monotonic(), self._interrupt)
+
+    def _interrupt(self) -> None:
+        self.connection.interrupt()
+        if self._reader is not None:
+            self._reader.interrupt()
 
     def _stop_timer(self) -> None:
         timer = self._timer
@@ -246,36 +349,13 @@ class Guard:
         if timer is not None:
             timer.stop()  # it must never interrupt a command
 
-    def close_cursors(self) -> None:
+    def close_cursors(self, keep: AbstractSet[ref[sqlite3.Cursor]] = frozenset()) -> None:
         """End the unfinished statements, which would block a commit or a `DROP TABLE`."""
-        while self.cursors:
-            cursor = self.cursors.pop()()
+        for reference in self.cursors - keep:
+            self.cursors.discard(reference)
+            cursor = reference()
             if cursor is not None:
                 cursor.close()
-
-    @contextmanager
-    def closing_new_cursors(self) -> Generator[None]:
-        """End the statements that a block leaves unfinished, but not earlier ones."""
-        earlier = set(self.cursors)
-        try:
-            yield
-        finally:
-            self.cursors -= earlier
-            self.close_cursors()
-            self.cursors |= earlier
-
-    def begin_savepoint(self, name: str) -> None:
-        """Begin a savepoint of the library in the middle of a command."""
-        self.raise_hidden()
-        self.role = Role.LIBRARY
-        try:
-            self.connection.execute(f"savepoint {name}")
-        except sqlite3.Error as error:
-            if not is_busy(error):
-                self.fail(error)
-            self.refuse("fetch all rows of RETURNING before you call an atomic command")
-        finally:
-            self.role = Role.COMMAND
 
     def raise_hidden(self) -> None:
         """Raise `failure` or `refusal`, if there is one."""
@@ -284,70 +364,185 @@ class Guard:
         if self.refusal is not None:
             raise self.refusal
 
-    def refuse(self, reason: str) -> NoReturn:
-        """Make the running command or query fail."""
-        self.refusal = MisuseError(reason)
+    def refuse(self, reason: str, detail: str = "") -> NoReturn:
+        """Make the running command or query fail. `detail` may differ between nodes."""
+        self.reason = reason
+        self.refusal = MisuseError(f"{reason}: {detail}" if detail else reason)
         raise self.refusal
 
-    def run_statement(self, execute: Callable[[str, Any], object], sql: str, values: Any) -> None:
-        """Call `execute` or `executemany` of a cursor for the user."""
+    def run_statement(
+        self, execute: Callable[[str, Any], object], sql: str, values: Any, verb: str
+    ) -> None:
+        """Call `execute` or `executemany` of a cursor for the user. See `special_verb`."""
+        is_revised = self.is_revised
         try:
-            text = self.role.value + confined(sql)
+            text = self.role.value + confined(sql, is_revised=is_revised)
         except MisuseError as error:
             self.refuse(str(error))
-        # SQLite can count a whole table in one step, without calling the progress handler.
-        if self.role is Role.READER and may_count_table(sql):
-            self._start_timer()
-        if self.role is not Role.COMMAND or not changes_schema(sql):
+        if self.role is Role.READER:
+            # SQLite can count a whole table in one step, without calling the progress handler.
+            if may_count_table(sql):
+                self._start_timer()
             self.call(_execute_unmasked, execute, text, values)
-            return
-        if alters_rowid_name(sql):
+        elif verb in SCHEMA_VERBS:
+            self._change_schema(execute, text, values)
+        else:
+            if is_revised and self.schema.indexed_calls and "'now'" in text.lower():
+                text = with_explicit_time(text, self.schema.indexed_calls)
+            self._write(execute, text, values)
+            if verb:
+                self._follow_savepoint(verb)
+
+    def _follow_savepoint(self, verb: str) -> None:
+        if verb == "savepoint":
+            self._changes_at_savepoints.append(self.changes)
+        elif verb == "release":
+            self._changes_at_savepoints.pop()
+        else:
+            self._other_changes += self.changes - self._changes_at_savepoints[-1]
+            if self._has_changed_schema:
+                self.forget_schema()
+
+    @property
+    def changes(self) -> int:
+        """Estimate how many rows the running command has changed, and not undone."""
+        return self.connection.total_changes - self._other_changes
+
+    def _write(self, execute: Callable[[str, Any], object], text: str, values: Any) -> None:
+        outer_targets = self._targets  # the rows of `executemany` may come from other statements
+        self._targets = self._targets_of.setdefault(text, set())
+        self._has_seen_large_id = False
+        try:
+            self.call(_execute_unmasked, execute, text, values)
+        finally:
+            self.written |= self._targets
+            self._targets = outer_targets
+
+    def _change_schema(self, execute: Callable[[str, Any], object], text: str, values: Any) -> None:
+        if alters_rowid_name(text):
             self.refuse(
                 "ALTER TABLE is refused for the names rowid, oid and _rowid_, because only some "
                 "releases of SQLite allow it: choose another name, or rebuild the table"
             )
-        self.forget_schema()
+        # The first migration has no gate, so it must accept whatever it once did.
+        if self.is_revised and self.has_clock and refers_to_own_table(text):
+            self.refuse("a foreign key to a table of the library is refused")
+        self._has_changed_schema = True
         before = set(self.execute(_SELECT_DEFINITIONS))
-        self.call(_execute_unmasked, execute, text, values)
-        changed = set(self.execute(_SELECT_DEFINITIONS)) - before
+        _ = self.schema  # a function cannot read it in the middle of the statement
+        self._is_indexing = not {"alter", "index"}.isdisjoint(names_in(text)[:3])
+        try:
+            self._write(execute, text, values)
+            self._check_copies(set(self.execute(_SELECT_DEFINITIONS)) - before)
+        finally:
+            self._is_indexing = False
+            self.forget_schema()
+        if self.is_revised:
+            self.watch_counters()
+
+    def _check_copies(self, changed: set[tuple[str, str]]) -> None:
         for table in sorted({table for table, _ in changed}):
             try:
                 self.call(_rows.try_copy, self.connection, table)
             except sqlite3.Error as error:
-                self.refuse(f"a copy of the table {table} could not be restored: {error}")
+                self.refuse(f"a copy of the table {table} could not be restored", str(error))
 
     def call(self, method: Callable[..., R], *arguments: object) -> R:
         """Call a method of a cursor for the user."""
-        if self.role is not Role.COMMAND:
+        if self.role is Role.READER:
             self.refusal = None  # nothing depends on it, and the caller may be outside of `run`
             self._check_deadline()
         self.raise_hidden()
         had_transaction = self.connection.in_transaction
         try:
             return method(*arguments)
-        except MemoryError as error:  # SQLite may have rolled back
-            self.fail(error)
-        except sqlite3.Error as error:
+        except (sqlite3.Error, MemoryError) as error:
             if had_transaction and not self.connection.in_transaction:
                 self.fail(error)
-            if self._timer is not None and _code_of(error) == sqlite3.SQLITE_INTERRUPT:
-                self._time_out()
-            if self.refusal is not None:
-                raise self.refusal from None
-            if _code_of(error) not in _SAME_EVERYWHERE or _is_denial(error):
-                self.fail(error)
+            self._judge(error)
             raise
+
+    def _judge(self, error: sqlite3.Error | MemoryError) -> None:
+        """Raise what an error stands for. Return if the user's code may handle it."""
+        code = sqlite3.SQLITE_NOMEM if isinstance(error, MemoryError) else _code_of(error)
+        if self._timer is not None and code == sqlite3.SQLITE_INTERRUPT:
+            self._time_out()
+        if self.refusal is not None:
+            raise self.refusal from None
+        if code in _SAME_EVERYWHERE and not _is_denial(error):
+            return
+        is_unreadable = is_damage(error) or getattr(error, "sqlite_errorcode", 0) in _READ_ERRORS
+        if self.role is Role.READER and not is_unreadable:
+            return  # a query changes nothing, so it fails by itself
+        if code == sqlite3.SQLITE_FULL and self._has_run_out_of_ids():
+            self.refuse(EXHAUSTED)
+        if code == sqlite3.SQLITE_AUTH or _is_denial(error):
+            try:  # Python's module turns an exception in the authorizer into a denial
+                _use_stack(CALLBACK_DEPTH)
+            except RecursionError as overflow:
+                self.refusal = overflow
+                raise
+        self.fail(error)
+
+    def _has_run_out_of_ids(self) -> bool:
+        """Whether that explains `SQLITE_FULL`. If the disk may be full too, it does not."""
+        with suppress(OSError, sqlite3.Error):
+            if self._has_seen_large_id or self.rowids.may_be_exhausted(self._targets):
+                return shutil.disk_usage(self._path.parent).free >= AMPLE_SPACE
+        return False
+
+    # Queries with date functions.
+
+    def has_dates(self, query: str) -> bool:
+        """Whether a query may call a date function."""
+        return self.schema.mention_of_dates.search(query) is not None
+
+    def run_briefly(self, query: Callable[[], object]) -> bool:
+        """Run a query for about `BRIEF_STEPS`, and return whether it has succeeded by then."""
+        # SQLite keeps counting from the statement's last run, so the first call may come at once.
+        interrupts = chain([False], repeat(True))
+        self.connection.set_progress_handler(partial(next, interrupts), BRIEF_STEPS)
+        try:
+            query()
+        except sqlite3.OperationalError:
+            return False
+        finally:
+            handler = None if self._deadline is None else self._check_deadline
+            self.connection.set_progress_handler(handler, CLOCK_STEPS)
+        return True
+
+    def fastest_connection(self) -> sqlite3.Connection:
+        """Return a connection that sees all commands, if possible with SQLite's own functions."""
+        cursors = self.cursors
+        self.cursors = set()  # or the commit would close those of the running query
+        try:
+            with suppress(MachineError):  # a replay may forbid it
+                self.context.commit()
+        finally:
+            self.cursors = cursors
+        if self.failure is not None or self.connection.in_transaction:
+            return self.connection
+        if self._reader is None:
+            with suppress(sqlite3.Error):  # such as a lack of file descriptors
+                reader = connect(self._path, "ro")
+                reader.execute("pragma cache_size = -8192")
+                reader.set_authorizer(self._authorize)
+                reader.set_progress_handler(self._check_deadline, CLOCK_STEPS)
+                self._reader = reader
+        return self._reader or self.connection
 
     def close(self) -> None:
         """Close the connection, unless this is a forked child."""
         if os.getpid() != self._process:
             # Even the garbage collector must not close it: its rollback would change the index of
             # the WAL, which the parent shares.
-            ctypes.pythonapi.Py_IncRef(ctypes.py_object(self.connection))
+            ctypes.pythonapi.Py_IncRef(ctypes.py_object((self.connection, self._reader)))
             return
         self.failure = self.failure or MachineError(
             f"the database {self._path} is closed: its node has stopped, or installed a snapshot"
         )
+        if self._reader is not None:
+            self._reader.close()
         if not self.checkpoints_on_close:
             # SQLite checkpoints when its last connection closes, unless that one is read-only.
             with suppress(sqlite3.Error), closing(connect(self._path, "ro", timeout=0)) as reader:
@@ -376,11 +571,21 @@ class Guard:
     ) -> int:
         if self.role is Role.LIBRARY:
             return sqlite3.SQLITE_OK
-        may_write = self.role is Role.COMMAND
+        may_write = self.role is not Role.READER
+        if may_write and action in _WRITES:
+            self._targets.add(str(first))
         reason = why_refuse_action(action, first, second, schema, may_write=may_write)
+        if reason and may_write and self.is_revised:
+            is_migration = self.role is Role.MIGRATION
+            if is_newly_allowed(action, first, second, is_migration=is_migration):
+                return sqlite3.SQLITE_OK
         if reason and self.refusal is None:
+            self.reason = reason
             self.refusal = MisuseError(reason)
         return sqlite3.SQLITE_DENY if reason else sqlite3.SQLITE_OK
+
+    def _see_large_id(self) -> None:
+        self._has_seen_large_id = True
 
     def _call_function(self, name: str, *arguments: Any) -> Any:
         try:
@@ -390,11 +595,22 @@ class Guard:
             raise
 
     def _call_builtin(self, name: str, arguments: Sequence[object]) -> Any:
-        reason = why_refuse_call(name, arguments, is_replicated=self.role is Role.COMMAND)
+        is_replicated = self.role in {Role.COMMAND, Role.MIGRATION}
+        if is_replicated and self.has_clock and self.is_revised and reads_clock(name, arguments):
+            if self._may_be_indexing(name):
+                self.refuse(why_ambiguous(name))
+            name, arguments = at_time(name, arguments, self.context.now())
+        reason = why_refuse_call(name, arguments, is_replicated=is_replicated)
         if reason:
-            raise MisuseError(reason)
+            self.refuse(reason)
         if self._builtins is None:
             self._builtins = sqlite3.connect(":memory:", check_same_thread=False)
         marks = ", ".join("?" * len(arguments))
         (result,) = self._builtins.execute(f'select "{name}"({marks})', arguments).fetchone()
         return result
+
+    def _may_be_indexing(self, name: str) -> bool:
+        """Whether an index or a generated column may be the caller of this function."""
+        if self._is_indexing:
+            return name in DATE_FUNCTIONS
+        return not self._targets.isdisjoint(self.schema.indexed_calls.get(name, ()))

@@ -1,10 +1,16 @@
-"""Which SQL is refused, because it could differ between nodes or affect other commands."""
+"""Which SQL is refused, because it could differ between nodes or affect other commands.
+
+Under the revised rules, the reason is part of the command's result, so never reword one.
+"""
 
 import sqlite3
 from collections.abc import Sequence
 from typing import Final
 
 OWN_TABLES: Final = ("_paxos", "_paxos_migrations", "_paxos_receipts")
+
+ATOMIC_SAVEPOINT: Final = "_paxos_atomic"
+"""The savepoint of `@command(atomic=True)`, which needs no revised rules."""
 
 _LOCAL_TABLES: Final = {
     *OWN_TABLES,
@@ -54,7 +60,10 @@ _REFUSED_ACTIONS: Final = {
     sqlite3.SQLITE_SAVEPOINT: f"SAVEPOINT {_IS_A_TRANSACTION}",
 }
 
-_CLOCKS: Final = ("current_date", "current_time", "current_timestamp")
+NOW: Final = "_paxos_now"
+"""A function like CURRENT_TIMESTAMP, but with milliseconds."""
+
+CLOCKS: Final = ("current_date", "current_time", "current_timestamp", NOW)
 _RANDOM: Final = ("random", "randomblob")
 _BUILD: Final = (
     "sqlite_compileoption_get",
@@ -90,7 +99,7 @@ REFUSED_FUNCTIONS: Final = (
 )
 """Refused even in a query. The list is fixed, so that every build of SQLite refuses the same."""
 
-_TIME_ARGUMENT: Final = {
+DATE_FUNCTIONS: Final = {
     "date": 0,
     "datetime": 0,
     "julianday": 0,
@@ -102,14 +111,17 @@ _TIME_ARGUMENT: Final = {
 """The date functions, and the position of their time. Without one, they use the clock."""
 
 _HOST_WORDS: Final = {b"now", b"localtime", b"utc"}
-_SUBSECONDS: Final = {b"subsec", b"subsecond"}
+SUBSECONDS: Final = {b"subsec", b"subsecond"}
 """As a modifier, these are harmless. In place of the time, they mean "now"."""
 
-_USE_THE_LOG: Final = "pass the time as an argument, or use `self.timers.now()`"
+_USE_THE_LOG: Final = (
+    "pass the time as an argument. The log's time is not available in the first migration, beside "
+    "nodes of release 0.8.0, or under `serve_log` without `with_objects`"
+)
 
 CHECKED_FUNCTIONS: Final = {
-    **dict.fromkeys((*_CLOCKS, *_RANDOM, *_BUILD, *REFUSED_FUNCTIONS), False),
-    **dict.fromkeys(_TIME_ARGUMENT, True),
+    **dict.fromkeys((*CLOCKS, *_RANDOM, *_BUILD, *REFUSED_FUNCTIONS), False),
+    **dict.fromkeys(DATE_FUNCTIONS, True),
 }
 """The functions for `why_refuse_call`, and whether an index or a generated column may use them."""
 
@@ -118,6 +130,8 @@ def why_refuse_action(
     action: int, first: str | None, second: str | None, schema: str | None, *, may_write: bool
 ) -> str:
     """Return why a part of a statement is refused, or "". The arguments are an authorizer's."""
+    if action == sqlite3.SQLITE_SAVEPOINT and second == ATOMIC_SAVEPOINT and may_write:
+        return ""
     if action in _REFUSED_ACTIONS:
         return _REFUSED_ACTIONS[action]
     if action == sqlite3.SQLITE_TRANSACTION:
@@ -139,6 +153,18 @@ def why_refuse_action(
     return ""
 
 
+def is_newly_allowed(
+    action: int, first: str | None, second: str | None, *, is_migration: bool
+) -> bool:
+    """Whether the revised rules allow a write that `why_refuse_action` refuses."""
+    names = {str(first).lower(), str(second).lower()}
+    if any(name in _LOCAL_TABLES or name.startswith("_paxos") for name in names):
+        return False
+    if action == sqlite3.SQLITE_PRAGMA:
+        return is_migration and str(first).lower() == "legacy_alter_table"
+    return action == sqlite3.SQLITE_SAVEPOINT or (is_migration and action in _CREATIONS)
+
+
 def why_refuse_call(name: str, arguments: Sequence[object], *, is_replicated: bool) -> str:
     """Return why a call of one of the `CHECKED_FUNCTIONS` is refused, or ""."""
     if name in REFUSED_FUNCTIONS or (is_replicated and name in _BUILD):
@@ -147,19 +173,20 @@ def why_refuse_call(name: str, arguments: Sequence[object], *, is_replicated: bo
         return ""
     if name in _RANDOM:
         return f"{name}() is refused, because it differs between nodes: pass a random argument"
-    if name in _CLOCKS:
+    if name in CLOCKS:
         return f"{name.upper()} is refused, because it differs between nodes: {_USE_THE_LOG}"
-    words = [_word_in(argument) for argument in arguments[_TIME_ARGUMENT[name] :]]
-    if not words or words[0] in _SUBSECONDS:
+    words = [word_in(argument) for argument in arguments[DATE_FUNCTIONS[name] :]]
+    if not words or words[0] in SUBSECONDS:
         words = [b"now"]
     for word in words:
         if word in _HOST_WORDS:
             call = f"{name}() with '{word.decode()}'"
-            return f"{call} is refused, because it differs between nodes: {_USE_THE_LOG}"
+            remedy = _USE_THE_LOG if word == b"now" else "store UTC, and convert it in a query"
+            return f"{call} is refused, because it differs between nodes: {remedy}"
     return ""
 
 
-def _word_in(argument: object) -> bytes:
+def word_in(argument: object) -> bytes:
     """Return an argument as the date functions compare it."""
     if isinstance(argument, str):
         argument = argument.encode()

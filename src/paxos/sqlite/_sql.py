@@ -3,8 +3,9 @@
 import re
 import sqlite3
 from collections.abc import Iterator
-from itertools import pairwise
-from typing import Final
+from itertools import islice, pairwise
+from string import ascii_lowercase, ascii_uppercase
+from typing import Final, NamedTuple
 
 from paxos.errors import MisuseError
 
@@ -20,16 +21,40 @@ _TOKEN: Final = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 
-_SCHEMA_CHANGE: Final = re.compile(
-    r"(?: [\s;\ufeff] | --[^\n]* | /\*.*?\*/ )*+ (?: create | alter | drop )",
+_VERB: Final = re.compile(
+    r"(?: [\s;\ufeff] | --[^\n]* | /\*.*?\*/ )*+ (create|alter|drop|savepoint|release|rollback)",
     re.VERBOSE | re.DOTALL | re.IGNORECASE,
 )
+
+SCHEMA_VERBS: Final = frozenset({"alter", "create", "drop"})
 
 _COUNT: Final = re.compile(r"count\s*\([\s*]*\)", re.IGNORECASE)
 
 _BEFORE_COLUMN: Final = {"add", "column", "drop", "rename", "to"}
 
 _BEFORE_ROLLBACK: Final = {("insert", "or"), ("update", "or"), ("on", "conflict"), ("raise", "(")}
+
+_BEFORE_TABLE: Final = {"exists", "into", "references", "table"}
+
+_NAME: Final = re.compile(
+    r"""(?:'[^']*')+ | (?:"[^"]*")+ | (?:`[^`]*`)+ | """ + _TOKEN.pattern, _TOKEN.flags
+)
+"""Like `_TOKEN`, but a doubled quote does not end a token."""
+
+_LOWERCASE: Final = str.maketrans(ascii_uppercase, ascii_lowercase)
+
+_MAX_NAMES: Final = 12
+
+
+class Call(NamedTuple):
+    """A word that is followed by parentheses, such as a function."""
+
+    name: str
+    enclosing: list[str]
+    """The names of the calls around it."""
+
+    arguments: list[re.Match[str]]
+    """The tokens between its parentheses, except for those in further parentheses."""
 
 
 def _tokens(sql: str) -> Iterator[re.Match[str]]:
@@ -41,11 +66,40 @@ def words_in(sql: str) -> list[str]:
     return [token[0].lower().lstrip("\ufeff") for token in _tokens(sql)]
 
 
-def confined(sql: str) -> str:
+def names_in(statement: str) -> list[str]:
+    """Return the first few tokens, `folded` and without quotes, `main.` or the semicolon."""
+    tokens = (it[0].lstrip("\ufeff") for it in _NAME.finditer(statement) if it["comment"] is None)
+    names: list[str] = []
+    for token in islice(tokens, _MAX_NAMES):
+        if token == "." and names[-1:] == ["main"]:  # noqa: S105 - not a password
+            names.pop()
+        elif token not in {"", ";"}:
+            names.append(folded(unquoted(token)))
+    return names
+
+
+def calls_in(sql: str) -> Iterator[Call]:
+    """Yield the calls in a statement, the inner ones first."""
+    unclosed: list[Call] = []
+    previous = ("", "")
+    for token in _tokens(sql):
+        word = token[0].lower().lstrip("\ufeff")
+        if word == ")" and unclosed:
+            yield unclosed.pop()
+        elif unclosed:
+            unclosed[-1].arguments.append(token)
+        if word == "(":
+            name = "" if previous[0] in _BEFORE_TABLE else unquoted(previous[1])
+            unclosed.append(Call(name, [call.name for call in unclosed], []))
+        if word:
+            previous = (previous[1], word)
+
+
+def confined(sql: str, *, is_revised: bool) -> str:
     """Return a statement that cannot affect the earlier commands in the same transaction.
 
-    `ROLLBACK` as a conflict resolution becomes `ABORT`. Raises `MisuseError` for a deferred
-    constraint, which would only fail at the commit.
+    `ROLLBACK` as a conflict resolution becomes `ABORT`. A deferred constraint, which would only
+    fail at the commit, becomes immediate. Before the revised rules, it raises `MisuseError`.
     """
     lowercase = sql.lower()
     if "rollback" not in lowercase and "deferred" not in lowercase:
@@ -55,21 +109,28 @@ def confined(sql: str) -> str:
     previous = ("", "")
     for token in _tokens(sql):
         word = token[0].lower()
+        if is_revised:
+            word = word.lstrip("\ufeff")  # SQLite takes it for a space
         if word == "rollback" and previous in _BEFORE_ROLLBACK:
             parts += [sql[copied_to : token.start()], "ABORT"]
             copied_to = token.end()
         if word == "deferred" and previous[1] == "initially":
-            raise MisuseError(
-                "INITIALLY DEFERRED is refused, because many commands share one commit: remove it, "
-                "and write the parent row first"
-            )
-        previous = (previous[1], word)
+            if not is_revised:
+                raise MisuseError(
+                    "INITIALLY DEFERRED is refused, because many commands share one commit: remove "
+                    "it, and write the parent row first"
+                )
+            parts += [sql[copied_to : token.start()], "IMMEDIATE"]
+            copied_to = token.end()
+        if word:
+            previous = (previous[1], word)
     return "".join([*parts, sql[copied_to:]])
 
 
-def changes_schema(sql: str) -> bool:
-    """Whether a statement is a `CREATE`, `ALTER` or `DROP`."""
-    return _SCHEMA_CHANGE.match(sql) is not None
+def special_verb(sql: str) -> str:
+    """Return the first word of a statement that changes the schema or uses a savepoint, or ""."""
+    found = _VERB.match(sql)
+    return found[1].lower() if found else ""
 
 
 def alters_rowid_name(sql: str) -> bool:
@@ -104,3 +165,16 @@ def quoted(name: str) -> str:
     """Return a name as an SQL identifier."""
     escaped = name.replace('"', '""')
     return f'"{escaped}"'
+
+
+def unquoted(word: str) -> str:
+    """Return the name or the text that a token stands for."""
+    quote = word[:1]
+    if quote in {"'", '"', "`"}:
+        return word[1:-1].replace(2 * quote, quote)
+    return word[1:-1] if quote == "[" else word
+
+
+def folded(name: str) -> str:
+    """Return a name as SQLite compares it, which ignores the case only of ASCII letters."""
+    return name.translate(_LOWERCASE)

@@ -1,5 +1,6 @@
 """The `Storage` of `SQLiteStateMachine`: one database in WAL mode, with three tables of its own."""
 
+import logging
 import sqlite3
 import weakref
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
@@ -9,12 +10,12 @@ from hashlib import blake2b
 from math import inf
 from pathlib import Path
 from threading import Lock
-from time import monotonic
 from typing import Final, TypeVar
 
 from paxos.errors import MisuseError
 from paxos.runtime._large_files import sync_periodically
 from paxos.sqlite import _rows
+from paxos.sqlite._context import Context
 from paxos.sqlite._database import Database
 from paxos.sqlite._files import (
     CREATE_COUNTERS,
@@ -25,10 +26,19 @@ from paxos.sqlite._files import (
     sync_file,
 )
 from paxos.sqlite._guard import Guard, Role, is_busy, is_damage, local_error
-from paxos.state_machine._storage import JOURNAL_BYTES, REMEDY, Place, Progress, Space, Storage
+from paxos.sqlite._lint import warnings_about
+from paxos.sqlite._rules import ATOMIC_SAVEPOINT
+from paxos.sqlite._schema import Schema
+from paxos.sqlite._scripts import Batch, ScriptError, batch_size
+from paxos.sqlite._temporary import keep_temporary_files_in
+from paxos.sqlite._trials import try_as_commands, try_on_copy, try_without_rows
+from paxos.state_machine._scripted import MigrationTrial, ScriptedStorage
+from paxos.state_machine._storage import JOURNAL_BYTES, REMEDY, Place, Progress, Space
 from paxos.state_machine.errors import CommandError, MachineError, words
 
 R = TypeVar("R")
+
+log = logging.getLogger("paxos.runtime")
 
 FORMAT: Final = 1
 
@@ -36,9 +46,6 @@ MIN_SQLITE: Final = (3, 31)
 
 LOCK_TIMEOUT: Final = 1.0
 """Seconds to wait for another program's lock, before the node stops."""
-
-MAX_CAUSE_LENGTH: Final = 800
-"""How many characters of an error are quoted to a client, so that the reply fits its limit."""
 
 _OWN_SCHEMA: Final = (
     "create table _paxos(id integer primary key, format, owner, commands)",
@@ -67,15 +74,14 @@ _TEMPORARY: Final = ("pragma synchronous = off",)
 _SELECT_MIGRATIONS: Final = "select checksum from _paxos_migrations order by version"
 
 
-class SQLiteStorage(Storage):
+class SQLiteStorage(ScriptedStorage):
     """A database that is durable if its place is on the local file system, or else temporary."""
 
     database: Database
     """The connection for the user's code, once the storage is open."""
 
+    _context: Context
     _guard: Guard
-    _earlier_changes = 0
-    """How many changes of rows preceded the running command, or were undone."""
 
     def __init__(
         self, place: Place | None, migrations: Sequence[str], query_seconds: float
@@ -95,10 +101,20 @@ class SQLiteStorage(Storage):
         self._write_lock = Lock()
         """Makes a transaction wait for `_restart_wal`, however slow the disk is."""
 
+        self._has_run_command = False
+        self._has_migrated = False
+        """Whether the connection may have the settings and temporary tables of a migration."""
+
+        self._fit: tuple[int, list[str]] | None = None
+        """The version and the definitions that have last passed `why_unfit`."""
+
         self._is_open = False
         self._close: Callable[[], object] = lambda: None
 
     # Opening.
+
+    def attach(self, machine: object) -> None:
+        self._context = Context(machine)
 
     def open(self) -> Progress:
         if sqlite3.sqlite_version_info < MIN_SQLITE:
@@ -122,14 +138,32 @@ class SQLiteStorage(Storage):
         self._path = self._files.current()
         if self._place.borrow is not None:
             self._place.borrow(str(self._path))
-        self._guard = self._new_guard()
+        if self.is_durable:
+            keep_temporary_files_in(self._files.directory)
+        self._use(self._new_guard())
+
+    def _use(self, guard: Guard) -> None:
+        self._guard = guard
         self._close = weakref.finalize(self, self._guard.close)
         self._is_open = True
         self.database = Database(self._guard)
         self._configure(self._guard)
 
     def _new_guard(self) -> Guard:
-        return Guard(connect(self._path, "rwc", LOCK_TIMEOUT), self._path)
+        return Guard(connect(self._path, "rwc", LOCK_TIMEOUT), self._path, self._context)
+
+    def _new_scratch(self) -> Guard:
+        """Return a guard of an empty database in one of SQLite's temporary files."""
+        return Guard(sqlite3.connect("", isolation_level=None), self._path, self._context)
+
+    def _reconnect(self) -> None:
+        close_earlier = self._close
+        try:
+            self._use(self._new_guard())
+        except sqlite3.Error as error:
+            self._guard.fail(error)
+        finally:
+            close_earlier()  # last, because closing the only connection would cause a checkpoint
 
     def _configure(self, guard: Guard) -> None:
         durability = _DURABLE if self.is_durable else _TEMPORARY
@@ -172,43 +206,105 @@ class SQLiteStorage(Storage):
     # Migrations.
 
     def migrate(self, version: int) -> None:
-        script = self._script(version)
+        script = self.script(version)
+        before = self._guard.schema
         try:
-            self.change(partial(self.database.executescript, script))
-        except (sqlite3.Error, MisuseError) as error:
+            if version == 1 or self._context.is_revised:
+                # A new cluster has no rows to lose, and a later script may restore a parent.
+                is_new = not (self._context.is_plain_instance and self._has_run_command)
+                is_last = version >= len(self._migrations)
+                batch = self._begin_batch(version, [script])
+                batch.run(may_lose_rows=is_new, may_leave_orphans=is_new and not is_last)
+            else:
+                self.change(partial(self.database.executescript, script))
+        except (ScriptError, sqlite3.Error, MisuseError) as error:
+            cause = error.cause if isinstance(error, ScriptError) else error
             raise MachineError(
-                f"migration {version} failed, and was rolled back: {words(error)}. Correct its "
+                f"migration {version} failed, and was rolled back: {words(cause)}. Correct its "
                 "script on all nodes, and restart them"
-            ) from error
-        row = (version, _checksum(script))
-        self._guard.execute("insert into _paxos_migrations values (?, ?)", row)
+            ) from cause
+        self._record_migrations(version, [script], before)
+
+    def batch_size(self, scripts: Sequence[str]) -> int:
+        return batch_size(scripts)
+
+    def run_scripts(self, first: int, scripts: Sequence[str]) -> str:
+        before = self._guard.schema
+        try:
+            self._begin_batch(first, scripts).run()
+        except ScriptError as error:
+            log.warning("an activation was refused, because %s", error)
+            return str(error)
+        self._record_migrations(first, scripts, before)
+        return ""
+
+    def _begin_batch(self, first: int, scripts: Sequence[str]) -> Batch:
+        self._guard.close_cursors()
+        self._has_migrated = True
+        batch = Batch(self._guard, first, scripts)
+        self._begin()
+        return batch
+
+    def _record_migrations(self, first: int, scripts: Sequence[str], before: Schema) -> None:
+        for version, script in enumerate(scripts, start=first):
+            row = (version, _checksum(script))
+            self._guard.execute("insert into _paxos_migrations values (?, ?)", row)
+        has_clock = self._context.may_be_revised
+        for warning in warnings_about(before, self._guard.schema, has_clock=has_clock):
+            log.warning("after a migration, %s", warning)
+
+    def _pending(self, version: int) -> tuple[int, list[str]]:
+        """Return the first version that has not run, and the scripts from there to this one."""
+        done = len(self._guard.execute(_SELECT_MIGRATIONS)) if self._is_open else 0
+        return done + 1, [self.script(each) for each in range(done + 1, version + 1)]
+
+    def why_unfit(self, version: int) -> str:
+        definitions = [*CREATE_COUNTERS]
+        try:
+            if self._is_open:
+                everything = self._guard.schema.definitions
+                definitions += [sql for _, name, _, sql in everything if name != "sqlite_sequence"]
+            if self._fit == (version, definitions):  # a slow trial must not depose each leader
+                return ""
+            with closing(self._new_scratch()) as guard:
+                reason = try_without_rows(guard, definitions, *self._pending(version))
+        except MachineError as error:
+            return str(error)
+        self._fit = None if reason else (version, definitions)
+        return reason
+
+    def try_migrations(self, version: int) -> MigrationTrial:
+        first, scripts = self._pending(version)
+        if not scripts:
+            return MigrationTrial()
+        if not self._context.may_be_revised:
+            return self._try_as_commands(first, scripts, inf)
+        with self._local_errors(), closing(self._new_scratch()) as guard:
+            self._guard.connection.backup(guard.connection)
+            self._configure(guard)
+            return try_on_copy(guard, first, scripts)
 
     def why_migrations_fail(self, versions: range, *, has_time_limit: bool) -> str:
+        if has_time_limit:
+            return self._try_as_commands(*self._pending(versions[-1]), self._query_seconds).failure
+        return self.try_migrations(versions[-1]).failure
+
+    def _try_as_commands(self, first: int, scripts: list[str], seconds: float) -> MigrationTrial:
         # The time limit can leave a connection unusable, so the trial has its own.
         with self._local_errors(), closing(self._new_guard()) as guard:
             self._configure(guard)
             with self._write_lock:
                 guard.execute("begin immediate")
-            deadline = monotonic() + (self._query_seconds if has_time_limit else inf)
-            for version in versions:
-                migrate = partial(Database(guard).executescript, self._script(version))
-                try:
-                    guard.run_limited(Role.COMMAND, migrate, deadline - monotonic())
-                except Exception as error:  # noqa: BLE001 - any error would stop the nodes
-                    if isinstance(guard.refusal, CommandError):  # the time is up
-                        break
-                    cause = words(error)[:MAX_CAUSE_LENGTH]
-                    return f"migration {version} would fail: {cause}. Correct it, and deploy again"
-        return ""
+            return try_as_commands(guard, first, scripts, seconds)
 
-    def _script(self, version: int) -> str:
+    def script(self, version: int) -> str:
         if version > max(len(self._migrations), 1):
             raise MachineError(f"this class lacks migration {version}: install newer code")
         return self._migrations[version - 1] if self._migrations else ""
 
     def _check_migrations(self, checksums: list[bytes]) -> None:
         for version, checksum in enumerate(checksums, start=1):
-            if checksum != _checksum(self._script(version)):
+            if checksum != _checksum(self.script(version)):
                 raise MachineError(
                     f"migration {version} was edited after it ran, so new nodes would get a "
                     "different schema: restore its exact text, and append a new migration instead"
@@ -225,41 +321,55 @@ class SQLiteStorage(Storage):
     def change(self, command: Callable[[], R]) -> R:
         execute = self._guard.execute
         self._begin()
-        # This resets `last_insert_rowid()` and `changes()`, which a restart would change.
-        execute("replace into _paxos_receipts values (0, null)")
-        execute("savepoint command")
-        self._earlier_changes = self._guard.connection.total_changes
+        if self._context.is_revised:
+            self._guard.watch_counters()
+        self._guard.reset_history()
+        execute("savepoint _paxos_command")
         self.is_in_use = True
+        self._has_run_command = True
         try:
             return self._guard.run(Role.COMMAND, command)
         except CommandError:  # its changes are kept
             raise
         except BaseException:
-            execute("rollback to command")
-            self._guard.forget_schema()
+            execute("rollback to _paxos_command")
             raise
         finally:
             self.is_in_use = False
-            execute("release command")
+            execute("release _paxos_command")
 
     @contextmanager
     def savepoint(self) -> Generator[None]:
-        guard = self._guard
-        guard.begin_savepoint("_paxos_atomic")
-        kept = guard.connection.total_changes - self._earlier_changes
+        execute = self.database.execute
+        execute(f"savepoint {ATOMIC_SAVEPOINT}")
+        earlier = self._guard.cursors.copy()
         try:
-            with guard.closing_new_cursors():
-                yield
+            yield
         except BaseException:
-            guard.execute("rollback to _paxos_atomic")
-            guard.forget_schema()
-            self._earlier_changes = guard.connection.total_changes - kept
+            self._guard.close_cursors(keep=earlier)  # or the rollback would read all their rows
+            execute(f"rollback to {ATOMIC_SAVEPOINT}")
             raise
         finally:
-            guard.execute("release _paxos_atomic")
+            execute(f"release {ATOMIC_SAVEPOINT}")
 
     def has_changed(self) -> bool:
-        return self._guard.connection.total_changes != self._earlier_changes
+        return self._guard.changes > 0
+
+    def why_refused(self, error: BaseException) -> str:
+        is_refusal = self._is_open and error is self._guard.refusal
+        return self._guard.reason if is_refusal and self._context.is_revised else ""
+
+    def conversions(self) -> dict[str, str]:
+        return self._context.adapters.describe()
+
+    @contextmanager
+    def isolated(self) -> Generator[None]:
+        row_factory = self._guard.row_factory if self._is_open else None
+        try:
+            yield
+        finally:
+            if self._is_open:
+                self._guard.row_factory = row_factory
 
     def read(self, query: Callable[[], R]) -> R:
         if self._guard.failure is not None:
@@ -279,6 +389,12 @@ class SQLiteStorage(Storage):
             execute("insert into _paxos_receipts values (?, ?)", (progress.commands, receipts))
         execute("update _paxos set commands = ?", (progress.commands,))
         execute("commit")
+        if self._has_migrated:
+            self._has_migrated = False
+            self._reconnect()
+            # In a transaction that has created triggers, each undo would reload the schema.
+            if self._context.is_plain_instance:
+                self._guard.watch_counters()
 
     def receipts_after(self, commands: int) -> bytes:
         select = "select page from _paxos_receipts where commands > ? order by commands limit 1"

@@ -3,8 +3,8 @@
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
-from functools import partial
-from typing import Self, TypeVar
+from functools import partial, wraps
+from typing import ParamSpec, Self, TypeVar
 
 from paxos.errors import MisuseError
 from paxos.state_machine._effects import effects_of
@@ -13,6 +13,7 @@ from paxos.state_machine._storage import Place, Storage
 from paxos.state_machine._typed.undo import Changes, State
 from paxos.state_machine.application import TypedStateMachine
 
+P = ParamSpec("P")
 R = TypeVar("R")
 
 
@@ -34,6 +35,14 @@ class _StoredChanges(Changes):
             return run(*args)
         self.receipts.prepare(state["active_version"])
         return self.receipts.storage.change(partial(super().run, state, run, args))
+
+    def isolated(self, function: Callable[P, R]) -> Callable[P, R]:
+        @wraps(function)
+        def run(*args: P.args, **kwargs: P.kwargs) -> R:
+            with self.receipts.storage.isolated():
+                return function(*args, **kwargs)
+
+        return run
 
     def run_and_undo(self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
         if self.journal.is_open:
@@ -66,6 +75,7 @@ class DiskStateMachine(TypedStateMachine):
         changes = _StoredChanges(cls._attributes)
         state[Changes.KEY] = changes
         changes.receipts = Receipts(cls._new_storage(None), effects_of(machine).recorded)
+        changes.receipts.storage.attach(machine)
         changes.accept(state)
         return machine
 
@@ -106,3 +116,4 @@ def receipts_of(machine: DiskStateMachine) -> Receipts:
 def set_place(machine: DiskStateMachine, place: Place) -> None:
     """Tell a new machine where its storage is."""
     receipts_of(machine).storage = machine._new_storage(place)  # pyright: ignore[reportPrivateUsage] - same module
+    receipts_of(machine).storage.attach(machine)

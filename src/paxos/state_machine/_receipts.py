@@ -79,6 +79,9 @@ class Receipts:
         self.early_commits = 0
         """How often `commit_early` has committed. The caller resets this."""
 
+        self.failed_migration: dict[int, str] = {}
+        """Why the latest failed migration has failed, by the number of its request."""
+
         self._effects = effects
         self._is_open = False
         self._stored = 0
@@ -97,9 +100,24 @@ class Receipts:
         """Open the storage, and migrate it to the active version."""
         self._open()
         while self._version < version:
+            self.commit()
             self.storage.migrate(self._version + 1)
             self._version += 1
-            self._unsaved_bytes += COMMIT_BYTES  # so that a restart does not repeat it
+            self.commit()
+
+    def migrate(self, scripts: bytes, version: int, run: Callable[[bytes], bytes]) -> None:
+        """Like `apply`, for an entry's migrations up to a version, in their own transaction."""
+        if self.applied < self._stored:
+            self._replay(scripts)
+            return
+        self.commit()
+        try:
+            self.apply(scripts, run)
+        except CommandError:
+            self.commit()
+            raise
+        self._version = version
+        self.commit()
 
     def why_not_migrate(self, version: int, *, has_time_limit: bool) -> str:
         """Try the migrations up to a version without keeping them, and return their error or "".

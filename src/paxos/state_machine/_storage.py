@@ -5,7 +5,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from typing import Final, NamedTuple, TypeVar
 
 from paxos.state_machine.errors import MachineError
@@ -65,6 +65,9 @@ class Storage(ABC):
     is_durable: bool = False
     """Whether the state survives a restart. If not, each snapshot contains all of it."""
 
+    def attach(self, machine: object) -> None:  # noqa: B027 - most storages need nothing of it
+        """Learn which machine the storage belongs to. Keep no strong reference to it."""
+
     @abstractmethod
     def open(self) -> Progress:
         """Open the result of `load`, or else the last commit, or else a new, empty state.
@@ -88,9 +91,13 @@ class Storage(ABC):
     def read(self, query: Callable[[], R]) -> R:
         """Run a query, which sees uncommitted changes, and must make none."""
 
+    def isolated(self) -> AbstractContextManager[None]:
+        """Keep the settings that a block makes, outside of `read`, from reaching later calls."""
+        return nullcontext()
+
     @abstractmethod
     def migrate(self, version: int) -> None:
-        """Change the state as this version requires."""
+        """Change the state as this version requires, between two commits."""
 
     @abstractmethod
     def why_migrations_fail(self, versions: range, *, has_time_limit: bool) -> str:

@@ -1,7 +1,7 @@
 """Operations on the storage of a machine. They do nothing if its state is in memory."""
 
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import TypeVar
 
 from paxos.state_machine._checksums import OWN, components_of, own_machine
@@ -99,3 +99,9 @@ def takes_partial_snapshot(machine: StateMachine) -> bool:
     """Whether `snapshots_of` has chosen partial snapshots."""
     own = disk_machine_in(machine)
     return own is not None and receipts_of(own).is_partial
+
+
+def isolated(machine: StateMachine) -> AbstractContextManager[None]:
+    """Keep the settings that a block makes on the storage from reaching later calls."""
+    own = disk_machine_in(machine)
+    return nullcontext() if own is None else receipts_of(own).storage.isolated()

@@ -270,10 +270,13 @@ class MachineMethod(Generic[S, P, R]):
         method: Callable[P, R] = self._body.__get__(machine, owner)
         changes = getattr(machine, "__dict__", {}).get(Changes.KEY)
         # Only a direct call of a command, as in a test, needs a transaction of its own.
-        if changes is None or self.kind == "query":
+        if changes is None:
             return method
         if changes.journal.is_open or changes.journal.is_bypassed:
             return method
+        if self.kind == "query":
+            isolated: Callable[P, R] = changes.isolated(method)
+            return isolated
         return self._in_transaction(machine, method, changes)
 
     def _in_transaction(

@@ -21,7 +21,9 @@ SHORTAGES: Final = frozenset(
 """Operating system errors that depend on the load of one host."""
 
 
-_OURS: Final = __file__.removesuffix("errors.py")
+_PACKAGE: Final = __file__.removesuffix("errors.py")
+_OURS: Final = (_PACKAGE, "sqlite".join(_PACKAGE.rsplit("state_machine", maxsplit=1)))
+"""The directories of the library's code that runs inside a command."""
 
 MAX_REASON_LENGTH = 1000
 """The maximum length of a `CommandError` message in characters. Sessions store these messages."""

@@ -21,6 +21,7 @@ from paxos.state_machine._effects import check_needs_no_objects
 from paxos.state_machine._heap_checks import DISPUTED, DisputedCommandError, is_disputed, journal_of
 from paxos.state_machine._incidents import Incidents
 from paxos.state_machine._logged_calls import name_of_call, why_slow
+from paxos.state_machine._migrations import apply_migrations, why_refused
 from paxos.state_machine._revised_rules import follow_log
 from paxos.state_machine._timed import Fired, Timed
 from paxos.state_machine._tracing import RunningCall, Tracer
@@ -48,10 +49,12 @@ from paxos.state_machine.errors import (
 )
 from paxos.state_machine.sessions import (
     MAX_POSITION,
+    NO_REQUEST,
     ActivateVersion,
     ClientRequest,
     CloseSession,
     DetailedOutcome,
+    Migrate,
     OpenSession,
     Origin,
     Outcome,
@@ -297,12 +300,14 @@ class Executor(Generic[M]):
         return f"slot {slot}, command {place}"
 
     def _apply_control(
-        self, request: OpenSession | CloseSession | ActivateVersion | str
+        self, request: OpenSession | CloseSession | ActivateVersion | Migrate | str
     ) -> Outcome:
         """Apply a request that contains no command for the machine."""
         match request:
             case str():  # the result must not quote this error, whose text may change with msgspec
-                return Outcome(None, 0, Verdict.MALFORMED, b"this is no request")
+                return NO_REQUEST
+            case Migrate():
+                return self._migrate(request)
             case OpenSession(number):
                 return self.sessions.open(self._position, number)
             case CloseSession(session):
@@ -358,6 +363,7 @@ class Executor(Generic[M]):
         causes = causes_of(error, before=being_handled())
         reach = max(map(reach_of, causes))
         disputed = is_disputed(self.machine, self.sessions.origin)
+        rule = why_refused(self.machine, error)
         self._undo(causes)
         journal = journal_of(self.machine)
         if journal is not None and not journal.drops_early_uses and _is_too_early(causes):
@@ -376,6 +382,8 @@ class Executor(Generic[M]):
         self._report_error(error, disputed=disputed)
         # Exception messages differ between Python releases, so the result has only the name.
         name = ENDLESS if type(error) is RecursionError else type(error).__name__
+        if rule:
+            name += f": {rule}"
         result = CommandError(f"{CRASHED} {name}")
         _stored.record_failure(self.machine, result)
         raise result from error
@@ -446,6 +454,17 @@ class Executor(Generic[M]):
         if len(mistakes) == MAX_MISTAKES and isinstance(mistakes[0], DisputedCommandError):
             del mistakes[1]  # a long replay must not push out the warning of lost data
         mistakes.append(kind(f"{where}: {text}"))
+
+    def _migrate(self, request: Migrate) -> Outcome:
+        def activate(version: int) -> None:
+            self._activate(ActivateVersion(version, request.number))
+
+        try:
+            return apply_migrations(self.machine, request, activate)
+        except OutdatedError:
+            raise
+        except BaseException as error:  # noqa: BLE001 - an interrupt also leaves half a change
+            self._fail(error)
 
     def _activate(self, request: ActivateVersion) -> Outcome:
         if not knows(self.machine.version, request.version):

@@ -127,7 +127,23 @@ class ActivateVersion(Wire, tag="activate", frozen=True):
     """A number that the outcome echoes."""
 
 
-Request: TypeAlias = ClientRequest | OpenSession | CloseSession | ActivateVersion
+class Migrate(Wire, tag="migrate", frozen=True):
+    """Run these migrations, and activate their versions unless they fail. Only a leader sends it.
+
+    :meta private:
+    """
+
+    first: Number
+    """The version of the first script."""
+
+    scripts: bytes
+    """A list of strings in msgpack, compressed with zlib."""
+
+    number: Number
+    """A number that the outcome echoes."""
+
+
+Request: TypeAlias = ClientRequest | OpenSession | CloseSession | ActivateVersion | Migrate
 
 _encode = msgspec.msgpack.Encoder().encode
 _decoder: msgspec.msgpack.Decoder[Request] = msgpack_decoder(Request)
@@ -227,6 +243,9 @@ class Outcome(Struct, frozen=True, array_like=True, gc=False):
         error = _ERRORS.get(self.verdict, RequestError)
         reason = self.answer.decode(errors="ignore")
         raise error(reason or self.verdict.name.lower().replace("_", " "))
+
+
+NO_REQUEST: Final = Outcome(None, 0, Verdict.MALFORMED, b"this is no request")
 
 
 class DetailedOutcome(Outcome, frozen=True, eq=False):

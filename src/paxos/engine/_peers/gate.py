@@ -206,7 +206,8 @@ class PeerGate:
                         inputs.append(reduced)
                 case Offer() | Piece() if kind := kind_of(message):
                     self._on_extension(peer, kind, message)
-                    if message == KNOWS_ORIGINS or kind is OfferKind.WANT_COPY:  # for the service
+                    is_for_service = kind in {OfferKind.WANT_COPY, OfferKind.DATABASE}
+                    if is_for_service or message == KNOWS_ORIGINS:
                         inputs.append(PartReceived(peer.node_id, message))
                 case _:
                     inputs.append(PartReceived(peer.node_id, message))

@@ -23,10 +23,13 @@ from paxos.engine.snapshot_taking import info_of
 from paxos.errors import MisuseError
 from paxos.log.entries import Configurations
 from paxos.runtime._backup.format import BackupChunks, read_backup
+from paxos.runtime._data_dir.machine import place_in
 from paxos.runtime._data_dir.recover import OtherMachineError
 from paxos.runtime._driver.disk_thread import on_the_loop
 from paxos.runtime._driver.loading import made_on_the_loop, read_on_the_loop, restore
 from paxos.runtime.cluster_file import Cluster
+from paxos.state_machine import _stored
+from paxos.state_machine._storage import STORAGE_DIR, Place
 from paxos.state_machine.application import StateMachine, name_of
 from paxos.state_machine.replica import Make, Replica, adapted
 from paxos.state_machine.snapshots import Description
@@ -71,11 +74,11 @@ def begin_restored(
             secret=token_bytes(SECRET_BYTES),
         )
         with open_log_store(build_dir) as store:
-            _load(store, backup, plan, make)
+            _load(store, backup, plan, make, place_in(build_dir, owner))
         gc.collect()  # free the machine's reference cycles before the node loads the same state
         # The state file makes the log valid, so move it only once the others are durable.
         for file in build_dir.iterdir():
-            if file.name not in {STATE_FILE, LOCK_FILE}:
+            if file.name not in {STATE_FILE, LOCK_FILE, STORAGE_DIR}:
                 file.replace(data_dir / file.name)
         directory.sync()
         (build_dir / STATE_FILE).replace(data_dir / STATE_FILE)
@@ -84,7 +87,9 @@ def begin_restored(
         backup.unlink()
 
 
-def _load(store: LogStore, backup: Path, plan: BootstrapPlan, make: Make[StateMachine]) -> None:
+def _load(
+    store: LogStore, backup: Path, plan: BootstrapPlan, make: Make[StateMachine], place: Place
+) -> None:
     """Install the state in this backup as the first snapshot of an empty log."""
     metadata = read_backup(backup)
     first_slot = plan.first_slot
@@ -92,7 +97,7 @@ def _load(store: LogStore, backup: Path, plan: BootstrapPlan, make: Make[StateMa
         raise MisuseError(
             f"{backup} differs from the backup of the other members: restore it again"
         )
-    make = made_on_the_loop(adapted(make, metadata.machine))
+    make = made_on_the_loop(partial(_stored.made_at, place, adapted(make, metadata.machine)))
     replica: Replica[StateMachine] = Replica(make, limits=metadata.limits, window=store.window)
     machine_name = name_of(replica.machine)
     if machine_name != metadata.machine:
@@ -119,3 +124,4 @@ def _load(store: LogStore, backup: Path, plan: BootstrapPlan, make: Make[StateMa
         incoming.add(offset=incoming.wanted, data=chunk)
     incoming.info = info_of(stream.description)
     store.install(incoming)
+    _stored.close(replica.machine)

@@ -18,7 +18,7 @@ from inspect import currentframe
 from math import inf
 from operator import is_
 from traceback import clear_frames
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeAlias, TypeVar
 
 from paxos.errors import MisuseError
 from paxos.state_machine._incidents import Incidents
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from paxos.state_machine._typed.shapes import RecordShape, Shape, View
     from paxos.state_machine._typed.versions import VersionedCodec
 
+P = ParamSpec("P")
 R = TypeVar("R")
 
 State: TypeAlias = dict[str, Any]
@@ -346,6 +347,10 @@ class Changes:
         finally:
             self._undo_all(state, inf)  # even the raw order of dicts must match other replicas
             self.journal.close()
+
+    def isolated(self, function: Callable[P, R]) -> Callable[P, R]:
+        """Wrap a direct read, if it could leave settings of a storage behind."""
+        return function
 
     def clean_up(self, state: State, run: Callable[[], object]) -> None:
         """Like `run_and_undo`, for code that may reference the last failed command's records."""

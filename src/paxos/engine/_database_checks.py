@@ -1,0 +1,263 @@
+"""What the members of a class with a database compare: its migrations, and its adapters. No I/O.
+
+A migration that fails is undone, and the cluster goes on. That is safe only if it fails on every
+node. So before the leader proposes one, each member confirms that it has the same scripts, and that
+its own SQLite accepts them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from hashlib import blake2b
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from msgspec import Struct, msgpack
+
+from paxos.codec.decision import UNREADABLE, Number
+from paxos.codec.decoders import msgpack_decoder
+from paxos.engine._extensions import OfferKind
+from paxos.engine.events import Client, Note, Outputs
+from paxos.engine.rpc import UNIQUE_NUMBERS, Answered, Declined, LogReply, Offer, Overloaded, Submit
+from paxos.errors import MisuseError
+from paxos.state_machine._checksums import own_machine
+from paxos.state_machine._migrations import REFUSED, request_for, scripted_storage_of, why_failed
+from paxos.state_machine._revised_rules import REVISED_RULES, has_revised_rules
+from paxos.state_machine._scripted import ScriptedStorage
+from paxos.state_machine._stored import disk_machine_in, why_not_migrate
+from paxos.state_machine._typed.versions import added_of, knows, parts_of, version_of
+from paxos.state_machine.replica import Replica
+from paxos.state_machine.sessions import ActivateVersion, Verdict, encode_request
+
+MAX_CHECKS: Final = 16
+"""How many activations may wait for the members."""
+
+MAX_ATTEMPTS: Final = 4
+"""How often a member is asked. The wait starts at an election timeout, and then doubles."""
+
+REPORT_INTERVAL: Final = 1.0
+"""Seconds between two looks at this process's adapters."""
+
+MAX_REASON_LENGTH: Final = 1000
+
+_REVISED: Final = version_of(REVISED_RULES, 1)
+
+
+class _Question(Struct, array_like=True, frozen=True, tag="question"):
+    number: Number
+    checksums: tuple[bytes, ...]
+    """Those of the leader's scripts, from the first version to the requested one."""
+
+
+class _Answer(Struct, array_like=True, tag="answer"):
+    question: _Question
+    objection: str
+
+
+class _Conversions(Struct, array_like=True, tag="conversions"):
+    by_type: dict[str, str]
+
+
+_Message: TypeAlias = _Question | _Answer | _Conversions
+_messages: msgpack.Decoder[_Message] = msgpack_decoder(_Message)
+
+
+@dataclass
+class _Check:
+    client: Client
+    version: int
+    question: _Question
+    awaited: list[str]
+    ask_at: float
+    attempts: int = 0
+
+
+class _Requester(NamedTuple):
+    """Stands in for a client, which would take any outcome of an activation for a success."""
+
+    client: Client
+    replica: Replica[Any]
+
+    def reply(self, reply: LogReply) -> None:
+        if isinstance(reply, Answered) and reply.outcome.verdict is not Verdict.ACTIVATED:
+            reply = Declined(
+                reply.number, why_failed(self.replica.machine, reply.number) or REFUSED
+            )
+        if self.client is not None:
+            self.client.reply(reply)
+
+
+class DatabaseChecks:
+    """Both sides of these comparisons."""
+
+    def __init__(
+        self,
+        replica: Replica[Any],
+        connected: Mapping[str, int],
+        out: Outputs,
+        value_bytes: int,
+    ) -> None:
+        """`connected` maps each connected peer to the highest version that it supports."""
+        self.exists = scripted_storage_of(replica.machine) is not None
+        """Whether the machine has a database. If not, there is nothing to do."""
+
+        self._replica = replica
+        self._connected = connected
+        self._out = out
+        self._value_bytes = value_bytes
+        self._checks: list[_Check] = []
+        self._report_at = 0.0
+        self._reported: dict[str, dict[str, str]] = {}
+        self._uncompared: dict[str, dict[str, str]] = {}
+        """The conversions that each peer was told, and those of its own that await a comparison."""
+
+    @property
+    def _storage(self) -> ScriptedStorage:
+        storage = scripted_storage_of(self._replica.machine)
+        assert storage is not None  # noqa: S101 - all machines of a replica have the same class
+        return storage
+
+    def applies_to(self, version: int) -> bool:
+        """Whether this activation runs migrations, and all nodes know how to check those."""
+        machine = self._replica.machine
+        supported = (machine.version, *self._connected.values())
+        if not self.exists or not all(knows(each, _REVISED) for each in supported):
+            return False
+        own = disk_machine_in(machine)
+        if own is None:
+            return bool(added_of(version))
+        _, own_version = parts_of(version)
+        return own_version > own.active_version
+
+    def begin(self, client: Client, number: int, version: int, now: float) -> None:
+        """Start an activation that all nodes support. Call `advance` next."""
+        _, own_version = parts_of(version)
+        question = _Question(number, self._checksums(own_version))
+        if len(self._checks) >= MAX_CHECKS:
+            self._out.replies.append((client, Overloaded(number)))
+        elif objection := self._objection(question):
+            self._decline(client, number, objection)
+        else:
+            self._checks.append(_Check(client, version, question, sorted(self._connected), now))
+
+    def receive(self, sender: str, offer: Offer) -> None:
+        """Handle a peer's message. One of a later release is ignored."""
+        if not self.exists:
+            return
+        try:
+            message = _messages.decode(offer.description)
+        except UNREADABLE:
+            return
+        match message:
+            case _Question():
+                self._send(sender, _Answer(message, self._objection(message)))
+            case _Answer():
+                self._on_answer(sender, message)
+            case _Conversions():
+                self._uncompared[sender] = message.by_type
+
+    def forget(self, node_id: str) -> None:
+        """Handle a peer that has connected or disconnected, and so may run other code now."""
+        self._reported.pop(node_id, None)
+        self._uncompared.pop(node_id, None)
+
+    def advance(self, now: float, timeout: float) -> Iterator[tuple[Client, Submit]]:
+        """Send what is due, and yield the requests to propose. Heartbeats cause enough calls."""
+        for check in self._checks.copy():
+            if not check.awaited and has_revised_rules(self._replica.machine):
+                yield from self._finish(check)
+            elif now >= check.ask_at:
+                check.ask_at = now + timeout * 2**check.attempts
+                yield from self._ask(check)
+        if self.exists and now >= self._report_at:
+            self._report_at = now + REPORT_INTERVAL
+            self._compare_conversions()
+
+    def _ask(self, check: _Check) -> Iterator[tuple[Client, Submit]]:
+        if check.attempts == MAX_ATTEMPTS:
+            self._checks.remove(check)
+            silent = ", ".join(check.awaited) or "a quorum"
+            reason = f"{silent} did not confirm the migrations: check `paxos status`, and try again"
+            self._decline(check.client, check.question.number, reason)
+            return
+        check.attempts += 1
+        for node_id in check.awaited:
+            self._send(node_id, check.question)
+        if not has_revised_rules(self._replica.machine) and self.applies_to(check.version):
+            request = encode_request(ActivateVersion(_REVISED, 0))
+            yield _Requester(None, self._replica), Submit(0, request)
+
+    def _on_answer(self, sender: str, answer: _Answer) -> None:
+        for check in self._checks.copy():
+            if check.question != answer.question or sender not in check.awaited:
+                continue
+            if answer.objection:
+                self._checks.remove(check)
+                self._decline(
+                    check.client, check.question.number, f"on {sender}, {answer.objection}"
+                )
+            else:
+                check.awaited.remove(sender)
+
+    def _finish(self, check: _Check) -> Iterator[tuple[Client, Submit]]:
+        machine = self._replica.machine
+        self._checks.remove(check)
+        number = check.question.number
+        versions = range(own_machine(machine).active_version + 1, len(check.question.checksums) + 1)
+        migrate = request_for(self._storage, versions, number)
+        is_active = disk_machine_in(machine) is not None
+        if is_active and versions and len(migrate.scripts) <= self._value_bytes:
+            request = encode_request(migrate)
+            reason = self._earlier_failure(number)
+        else:  # each node runs its own scripts, as in a new cluster
+            request = encode_request(ActivateVersion(check.version, number))
+            reason = why_not_migrate(machine, check.version, has_time_limit=False)
+        if reason:
+            self._decline(check.client, number, reason)
+        else:
+            yield _Requester(check.client, self._replica), Submit(number, request)
+
+    def _objection(self, question: _Question) -> str:
+        version = len(question.checksums)
+        if version > own_machine(self._replica.machine).version:
+            return f"migration {version} is missing: deploy the same code on all nodes"
+        for index, checksum in enumerate(self._checksums(version)):
+            if checksum != question.checksums[index]:
+                return (
+                    f"the script of migration {index + 1} differs from the leader's: deploy the "
+                    "same code on all nodes"
+                )
+        return self._earlier_failure(question.number) or self._storage.why_unfit(version)
+
+    def _earlier_failure(self, number: int) -> str:
+        # A slow migration makes its client resend the request, which must not block all again.
+        return why_failed(self._replica.machine, number) if number in UNIQUE_NUMBERS else ""
+
+    def _checksums(self, version: int) -> tuple[bytes, ...]:
+        scripts = map(self._storage.script, range(1, version + 1))
+        encoded = (script.encode(errors="replace") for script in scripts)
+        return tuple(blake2b(data, digest_size=16).digest() for data in encoded)
+
+    def _compare_conversions(self) -> None:
+        own = self._storage.conversions()
+        for node_id in self._connected:
+            if self._reported.get(node_id) != own:
+                self._reported[node_id] = own
+                self._send(node_id, _Conversions(own))
+        for node_id, theirs in self._uncompared.items():
+            for name in sorted(own.keys() & theirs.keys()):
+                conversion = theirs.pop(name)
+                if conversion != own[name]:
+                    text = (
+                        f"has another sqlite3 adapter for {name} than {node_id}, so their rows may "
+                        f"diverge: it {own[name]}, but {node_id} {conversion}. Register the same "
+                        "adapters on all nodes, or convert the value in the command"
+                    )
+                    self._out.notes.append(Note(text, MisuseError(text)))
+
+    def _send(self, node_id: str, message: _Message) -> None:
+        if knows(self._connected.get(node_id, 0), _REVISED):
+            self._out.parts.append((node_id, OfferKind.DATABASE.wrap(msgpack.encode(message))))
+
+    def _decline(self, client: Client, number: int, reason: str) -> None:
+        self._out.replies.append((client, Declined(number, reason[:MAX_REASON_LENGTH])))

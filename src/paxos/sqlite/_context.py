@@ -1,0 +1,47 @@
+"""What a database needs from its machine."""
+
+from datetime import UTC, datetime
+from typing import cast
+from weakref import proxy
+
+from paxos.sqlite._adapters import Adapters
+from paxos.state_machine._effects import Effects, effect_attributes, effects_of
+from paxos.state_machine._on_disk import DiskStateMachine, receipts_of
+from paxos.state_machine._receipts import Receipts
+
+
+class Context:
+    """It outlives each connection, and does not keep its machine alive."""
+
+    def __init__(self, machine: object) -> None:
+        self.adapters = Adapters()
+        self._effects = cast("Effects", proxy(effects_of(machine)))
+        self._receipts = cast("Receipts", proxy(receipts_of(cast("DiskStateMachine", machine))))
+        self._has_timers = any(it.jobs is None for it in effect_attributes(type(machine)))
+
+    @property
+    def is_revised(self) -> bool:
+        """Whether the log has activated the revised rules."""
+        return self._effects.journal.has_revised_rules
+
+    @property
+    def may_be_revised(self) -> bool:
+        """False under a plain `serve_log`, whose log can never activate the revised rules."""
+        return self.is_revised or self._effects.clock is not None
+
+    @property
+    def is_plain_instance(self) -> bool:
+        """Whether the machine runs outside of a replica, as in a unit test."""
+        return self.is_revised and self._effects.clock is None
+
+    def now(self) -> datetime:
+        """Return the log's time. A unit test that cannot set it gets the time that queries see."""
+        if self.is_plain_instance and not self._has_timers:
+            return datetime.now(UTC)
+        return self._effects.log_time()
+
+    def commit(self) -> None:
+        """Commit the commands so far, unless the node may still refuse its replay."""
+        if not self._receipts.is_provisional:
+            self._receipts.commit_early()  # which counts it toward the next checkpoint
+            self._receipts.commit()

@@ -1,0 +1,147 @@
+"""Turns a plain SQLite file into a backup."""
+
+# ruff: noqa: S608 - all names are quoted
+
+import sqlite3
+import time
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+from paxos.errors import MisuseError
+from paxos.runtime._backup.format import BackupError, LogBackup, write_backup
+from paxos.runtime._backup.scratch import scratch_dir
+from paxos.sqlite._children import check_parents
+from paxos.sqlite._files import connect, current_in
+from paxos.sqlite._machine import SQLiteStateMachine
+from paxos.sqlite._rowids import MAX_ROWID_REFUSED, Rowids
+from paxos.sqlite._rows import rowid_of
+from paxos.sqlite._schema import Schema
+from paxos.sqlite._sql import folded, quoted
+from paxos.state_machine import _stored
+from paxos.state_machine._storage import Place
+from paxos.state_machine.application import name_of
+from paxos.state_machine.sessions import DEFAULT_LIMITS
+
+_CLUSTER: Final = "sqlite-file"
+"""The cluster that such a backup claims to come from."""
+
+_SELECT_PARTS: Final = """
+    with parts as (
+        select type, name from {0}.sqlite_master
+        where name not glob 'sqlite_*' and name not glob '_paxos*'
+    )
+    select type, name from parts
+    union all
+    select 'column', parts.name || '.' || columns.name
+    from parts, pragma_table_xinfo(parts.name, '{0}') columns where parts.type = 'table'
+"""
+
+
+def import_database(
+    source: Path | str, backup: Path | str, machine: type[SQLiteStateMachine]
+) -> None:
+    """Write the rows of an SQLite file to a backup, from which a cluster can be restored.
+
+    The class's migrations create the tables, and all count as active. The file's rows replace any
+    that they insert, and fire no triggers. This call blocks, and does not change the file.
+
+    Args:
+        source: A database with the tables and columns that the migrations create.
+        backup: The file to create. Its directory needs room for three times the database.
+        machine: Your class.
+
+    Raises:
+        BackupError: A file cannot be read or written.
+        MachineError: A migration fails.
+        MisuseError: `backup` exists, or the database does not fit the migrations.
+    """
+    backup = Path(backup)
+    if backup.exists():
+        raise MisuseError(f"{backup} already exists: choose a different path")
+    try:
+        with scratch_dir(backup.parent) as scratch:
+            instance = _stored.made_at(Place(str(scratch), owner=""), machine)
+            try:
+                instance.active_version = machine.version
+                instance.open_reader().close()  # runs the migrations
+                _copy(Path(source), current_in(scratch))
+                write_backup(backup, _metadata_of(instance), instance.snapshot())
+            finally:
+                _stored.close(instance)
+    except (sqlite3.IntegrityError, MisuseError) as error:
+        raise MisuseError(
+            f"{source} does not fit the migrations of {machine.__name__}: {error}. Correct the "
+            "file or the migrations"
+        ) from error
+    except (sqlite3.Error, OSError) as error:
+        raise BackupError(f"cannot turn {source} into {backup}: {error}") from error
+
+
+def _metadata_of(machine: SQLiteStateMachine) -> LogBackup:
+    return LogBackup(
+        cluster=_CLUSTER,
+        node_id="",
+        machine=name_of(machine),
+        taken_at=int(time.time()),
+        chosen_below=0,
+        undecided=0,
+        active_version=machine.version,
+        limits=DEFAULT_LIMITS,
+    )
+
+
+def _copy(source: Path, target: Path) -> None:
+    with closing(connect(target, "rw")) as connection:
+        execute = connection.execute
+        execute("pragma foreign_keys = off")
+        execute("attach ? as source", [f"{source.absolute().as_uri()}?mode=ro"])
+        execute("begin")
+        _compare_parts(connection)
+        schema = Schema(connection)
+        triggers = {name: sql for kind, name, _, sql in schema.definitions if kind == "trigger"}
+        for name in triggers:
+            execute(f"drop trigger main.{quoted(name)}")
+        execute("delete from main.sqlite_sequence")
+        for table in schema.tables:
+            _copy_table(connection, table)
+        for sql in triggers.values():
+            execute(sql)
+        check_parents(connection)
+        if Rowids(connection, schema).has_maximum(schema.tables):
+            raise MisuseError(MAX_ROWID_REFUSED)
+        execute("commit")
+
+
+def _compare_parts(connection: sqlite3.Connection) -> None:
+    """Refuse to drop anything silently. The migrations may add indexes, views and triggers."""
+    given = _parts_of(connection, "source")
+    created = _parts_of(connection, "main")
+    for kind, name in sorted(given - created, reverse=True):
+        raise MisuseError(f"only the file has the {kind} {name}")
+    for kind, name in sorted(created - given, reverse=True):
+        if kind in {"table", "column"}:
+            raise MisuseError(f"the file lacks the {kind} {name}")
+
+
+def _parts_of(connection: sqlite3.Connection, database: str) -> set[tuple[str, str]]:
+    parts = connection.execute(_SELECT_PARTS.format(database))
+    return {(kind, folded(name)) for kind, name in parts}
+
+
+def _copy_table(connection: sqlite3.Connection, table: str) -> None:
+    execute = connection.execute
+    stored = execute("select name from pragma_table_xinfo(?, 'main') where not hidden", [table])
+    columns = [quoted(name) for (name,) in stored]
+    rowid = rowid_of(connection, table)
+    if rowid:
+        columns.insert(0, rowid)  # first, so that a column that is the rowid overrides it
+    names = ", ".join(columns)
+    name = quoted(table)
+    execute(f"delete from main.{name}")
+    execute(f"insert or abort into main.{name}({names}) select {names} from source.{name}")
+    if execute("select 1 from source.sqlite_master where name = 'sqlite_sequence'").fetchall():
+        select = "select seq from source.sqlite_sequence where name = ? collate nocase"
+        for (counter,) in execute(select, [table]).fetchall():
+            execute("delete from main.sqlite_sequence where name = ?", [table])
+            execute("insert into main.sqlite_sequence values (?, ?)", [table, counter])

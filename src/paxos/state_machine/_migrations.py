@@ -1,0 +1,107 @@
+"""Activations whose entry carries the scripts, so that a failure is an ordinary result."""
+
+import zlib
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from msgspec import msgpack
+
+from paxos.codec.decision import UNREADABLE
+from paxos.codec.decoders import msgpack_decoder
+from paxos.state_machine._checksums import own_machine
+from paxos.state_machine._on_disk import DiskStateMachine, receipts_of
+from paxos.state_machine._receipts import Receipts
+from paxos.state_machine._revised_rules import has_revised_rules
+from paxos.state_machine._scripted import MigrationTrial, ScriptedStorage
+from paxos.state_machine._stored import disk_machine_in
+from paxos.state_machine.application import StateMachine
+from paxos.state_machine.errors import CommandError
+from paxos.state_machine.sessions import NO_REQUEST, Migrate, Outcome, Verdict
+
+MAX_SCRIPT_BYTES: Final = 1 << 30
+"""More than any entry can unpack to."""
+
+REFUSED: Final = "a migration has failed, and was undone"
+"""The replicated result. SQLite's own words differ between its releases."""
+
+_scripts = msgpack_decoder(list[str])
+
+
+def scripted_storage_of(machine: StateMachine) -> ScriptedStorage | None:
+    """Return the storage of the user's machine, even before its activation, if it has scripts."""
+    own = own_machine(machine)
+    storage = receipts_of(own).storage if isinstance(own, DiskStateMachine) else None
+    return storage if isinstance(storage, ScriptedStorage) else None
+
+
+def request_for(storage: ScriptedStorage, versions: range, number: int) -> Migrate:
+    """Return the request that activates these versions with this code's scripts."""
+    scripts = [storage.script(version) for version in versions]
+    return Migrate(versions.start, zlib.compress(msgpack.encode(scripts)), number)
+
+
+def apply_migrations(
+    machine: StateMachine, request: Migrate, activate: Callable[[int], object]
+) -> Outcome:
+    """Run the scripts of a chosen request, and activate each batch that succeeds."""
+    own = disk_machine_in(machine)
+    storage = scripted_storage_of(machine)
+    if own is None or storage is None or not has_revised_rules(machine):
+        return NO_REQUEST
+    scripts = _unpack(request.scripts)
+    if not scripts or request.first > own.active_version + 1:
+        return NO_REQUEST
+    receipts = receipts_of(own)
+    receipts.prepare(own.active_version)
+    while pending := scripts[own.active_version + 1 - request.first :]:
+        batch = pending[: storage.batch_size(pending)]
+        run = partial(storage.run_scripts, own.active_version + 1, batch)
+        last = own.active_version + len(batch)
+        try:
+            receipts.migrate(request.scripts, last, partial(_run, run, receipts, request.number))
+        except CommandError:
+            return Outcome(None, request.number, Verdict.REJECTED, REFUSED.encode())
+        activate(last)
+    return Outcome(None, request.number, Verdict.ACTIVATED)
+
+
+def _run(run_scripts: Callable[[], str], receipts: Receipts, number: int, _: bytes) -> bytes:
+    failure = run_scripts()
+    if failure:
+        receipts.failed_migration = {number: failure}
+        raise CommandError(REFUSED)
+    return b""
+
+
+def _unpack(data: bytes) -> list[str]:
+    try:
+        scripts: list[str] = _scripts.decode(
+            zlib.decompressobj().decompress(data, MAX_SCRIPT_BYTES)
+        )
+    except (zlib.error, *UNREADABLE):
+        return []
+    return scripts
+
+
+def why_failed(machine: StateMachine, number: int) -> str:
+    """Return why the latest failed migration has failed, if its request had this number, or ""."""
+    own = disk_machine_in(machine)
+    return "" if own is None else receipts_of(own).failed_migration.get(number, "")
+
+
+def try_migrations(machine: StateMachine) -> MigrationTrial:
+    """Run all migrations that are not active yet on a copy of the storage."""
+    own = own_machine(machine)
+    storage = scripted_storage_of(machine)
+    if storage is None or not isinstance(own, DiskStateMachine):
+        return MigrationTrial()
+    receipts_of(own).prepare(0)
+    receipts_of(own).commit()
+    return storage.try_migrations(own.version)
+
+
+def why_refused(machine: StateMachine, error: BaseException) -> str:
+    """Return the rule of the storage that has just failed a command with this error, or ""."""
+    storage = scripted_storage_of(machine)
+    return "" if storage is None else storage.why_refused(error)

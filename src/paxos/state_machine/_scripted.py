@@ -1,0 +1,52 @@
+"""The interface to a storage whose migrations are scripts, which an entry can carry."""
+
+from abc import abstractmethod
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from paxos.state_machine._storage import Storage
+
+
+class MigrationTrial(NamedTuple):
+    """What the pending migrations would do."""
+
+    failure: str = ""
+    seconds: float = 0.0
+    """How long they would block a node."""
+
+    warnings: Sequence[str] = ()
+
+
+class ScriptedStorage(Storage):
+    """A storage that can undo a failed migration, and describe itself to the other members."""
+
+    @abstractmethod
+    def script(self, version: int) -> str:
+        """Return this code's migration to a version."""
+
+    @abstractmethod
+    def batch_size(self, scripts: Sequence[str]) -> int:
+        """Return how many of these scripts, from the first, can run as one transaction."""
+
+    @abstractmethod
+    def run_scripts(self, first: int, scripts: Sequence[str]) -> str:
+        """Run a batch between two commits. If it fails as on every node, undo it, and return why.
+
+        `first` is the version of the first script. The wording may differ between nodes.
+        """
+
+    @abstractmethod
+    def why_unfit(self, version: int) -> str:
+        """Return why the migrations up to a version fail even without rows, or "". It is quick."""
+
+    @abstractmethod
+    def try_migrations(self, version: int) -> MigrationTrial:
+        """Run the migrations up to a version on a copy of the last commit."""
+
+    @abstractmethod
+    def conversions(self) -> dict[str, str]:
+        """Describe how this process stores each Python type that is in use, by its name."""
+
+    @abstractmethod
+    def why_refused(self, error: BaseException) -> str:
+        """Return the rule that has just failed a command with this error, for its result, or ""."""

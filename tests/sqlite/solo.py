@@ -1,0 +1,118 @@
+"""One replica with a database, whose log a test writes by hand."""
+
+from contextlib import suppress
+from functools import partial
+
+from paxos.log.entries import Commands
+from paxos.objects import with_objects
+from paxos.sqlite import SQLiteStateMachine
+from paxos.state_machine import (
+    ActivateVersion,
+    ClientRequest,
+    Replica,
+    _stored,
+    command,
+    encode_request,
+    query,
+)
+from paxos.state_machine._migrations import request_for, scripted_storage_of, why_failed
+from paxos.state_machine._storage import Place
+from paxos.state_machine._typed.versions import version_of
+
+NOW = 1_000_000_000.25
+"""2001-09-09 01:46:40.250"""
+
+functions = []
+"""What `App.do` and `App.look` can call."""
+
+
+class App(SQLiteStateMachine):
+    machine_name = "App"
+    query_seconds = 60
+
+    @command
+    def run(self, script: str) -> None:
+        self.db.executescript(script)
+
+    @command
+    def hide(self, script: str) -> None:
+        with suppress(Exception):
+            self.db.executescript(script)
+
+    @command
+    def do(self, index: int) -> str:
+        return repr(functions[index](self.db))
+
+    @query
+    def look(self, index: int) -> str:
+        return repr(functions[index](self.db))
+
+    @query
+    def read(self, sql: str) -> str:
+        return repr(self.db.execute(sql).fetchall())
+
+
+def app(*migrations):
+    return type("App", (App,), {"migrations": migrations})
+
+
+def index_of(function):
+    functions.append(function)
+    return len(functions) - 1
+
+
+class Solo:
+    def __init__(self, *migrations, directory=None, log=None):
+        self._make = with_objects(app(*migrations))
+        place = Place(str(directory or ""), "the owner")
+        self.replica = Replica(partial(_stored.made_at, place, self._make))
+        self.machine = self.replica.machine
+        self.log = []
+        time = ClientRequest(None, 0, 0, self.machine.time_command(NOW))
+        for request in log or [ActivateVersion(version_of(7, 1), 0), time]:
+            self.append(request)
+
+    @property
+    def version(self):
+        return self.machine.own.active_version
+
+    @property
+    def guard(self):
+        return scripted_storage_of(self.machine)._guard
+
+    def append(self, request):
+        self.log.append(request)
+        entry = Commands((encode_request(request),))
+        (outcome,) = self.replica.apply(self.replica.applied_below, entry)
+        return outcome
+
+    def call(self, call):
+        return call.decode(self.append(ClientRequest(None, 0, 0, call.payload)).value())
+
+    def run(self, script):
+        self.call(App.run.call(script))
+
+    def do(self, function):
+        return self.call(App.do.call(index_of(function)))
+
+    def look(self, function):
+        call = App.look.call(index_of(function))
+        return call.decode(self.replica.query(call.payload).value())
+
+    def rows(self, sql):
+        return self.machine.own.db.execute(sql).fetchall()
+
+    def migrate(self):
+        """Log all pending migrations, and return why they were refused."""
+        versions = range(self.version + 1, self.machine.own.version + 1)
+        number = len(self.log)
+        self.append(request_for(scripted_storage_of(self.machine), versions, number))
+        return why_failed(self.machine, number)
+
+    def check_copy(self):
+        stream = self.replica.snapshot()
+        chunks = list(stream)
+        Replica(self._make).restore(stream.description, chunks)
+
+    def kill(self):
+        _stored.close(self.machine)

@@ -1,0 +1,128 @@
+"""What the members check before a migration, and what its caller learns."""
+
+import asyncio
+import sqlite3
+from decimal import Decimal
+from random import Random
+from unittest.mock import patch
+
+import pytest
+
+from paxos.engine import rpc
+from paxos.runtime import RefusedError
+from paxos.state_machine._migrations import scripted_storage_of
+from paxos.testing import LocalCluster
+from runtime.event_loop import in_event_loop, until
+from sqlite.shop import open_shop
+from sqlite.solo import App, app, index_of
+
+TABLE = "create table t(x); insert into t values (1)"
+INDEX = "create index i on t(x)"
+UNIQUE = "create unique index i on t(x)"
+
+pytestmark = pytest.mark.long
+
+
+async def deploy(shop, **scripts):
+    await shop.nodes["A"].call(App.run.call(""))
+    await shop.stop("ABC")
+    for name, script in scripts.items():
+        await shop.start(name, app(TABLE, script))
+    await shop.nodes["A"].call(App.run.call(""))
+    services = [node.server._service for node in shop.nodes.values()]
+    await until(lambda: all(len(service._connected) == 2 for service in services))
+    return shop.nodes["A"].client
+
+
+def follower_of(shop):
+    return next(node.server for node in shop.nodes.values() if not node.server.leads)
+
+
+@in_event_loop
+async def test_members_with_different_scripts_activate_nothing(tmp_path):
+    async with open_shop(tmp_path, machine=app(TABLE)) as shop:
+        client = await deploy(shop, A=INDEX, B=UNIQUE, C=INDEX)
+        with pytest.raises(RefusedError, match="script of migration 2 differs"):
+            await client.activate_version(2)
+
+
+@in_event_loop
+async def test_a_script_that_one_members_sqlite_rejects_is_not_proposed(tmp_path):
+    async with open_shop(tmp_path, machine=app(TABLE)) as shop:
+        client = await deploy(shop, **dict.fromkeys("ABC", "update t set x = max(1, 2, 3)"))
+        follower = follower_of(shop)
+        storage = scripted_storage_of(follower.replica.machine)
+        limited = storage._new_scratch()
+        limited.connection.setlimit(sqlite3.SQLITE_LIMIT_FUNCTION_ARG, 2)
+        storage._new_scratch = lambda: limited
+        with pytest.raises(RefusedError, match=f"on {follower.identity.node_id}, .*too many arg"):
+            await client.activate_version(2)
+
+
+@in_event_loop
+async def test_a_member_that_does_not_answer_is_named(tmp_path):
+    async with open_shop(tmp_path, machine=app(TABLE)) as shop:
+        client = await deploy(shop, **dict.fromkeys("ABC", INDEX))
+        follower = follower_of(shop)
+        follower._service._database.exists = False
+        with pytest.raises(RefusedError, match=f"{follower.identity.node_id} did not confirm"):
+            await client.activate_version(2)
+
+
+@in_event_loop
+async def test_a_resent_request_does_not_run_a_failed_migration_again(tmp_path, caplog):
+    async with open_shop(tmp_path, machine=app(TABLE)) as shop:
+        client = await deploy(shop, **dict.fromkeys("ABC", UNIQUE))
+        await client.call(App.run.call("insert into t values (1)"))
+        for _ in range(3):
+            with pytest.raises(RefusedError, match="UNIQUE"):
+                await client._request(rpc.AskToActivate(rpc.UNIQUE_NUMBERS[0], 2), 10)
+            successor = follower_of(shop)
+            await client.transfer_leadership(successor.identity.node_id)
+            await until(lambda successor=successor: successor.leads)
+        assert caplog.text.count("an activation was refused") == len(shop.nodes)
+
+
+def test_a_corrected_script_is_activated_after_a_refused_one():
+    with LocalCluster(app(TABLE), seed=1) as cluster:
+        cluster.call(App.run.call("insert into t values (1)"))
+        cluster.crash(*"ABC")
+        cluster.start(*"ABC", machine=app(TABLE, UNIQUE))
+        with pytest.raises(RefusedError, match="UNIQUE"):
+            cluster.activate(2)
+        cluster.crash(*"ABC")
+        cluster.start(*"ABC", machine=app(TABLE, INDEX))
+        cluster.activate(2)
+        assert cluster.ask(App.read.call("select x from t indexed by i")) == "[(1,), (1,)]"
+        cluster.check_replicas()
+
+
+@in_event_loop
+async def test_a_script_that_fits_no_entry_is_tried_in_full_and_activated(tmp_path):
+    large = f"{UNIQUE} -- {Random(1).randbytes(5000).hex()}"
+    async with open_shop(tmp_path, machine=app(TABLE), value_bytes=3000) as shop:
+        client = await deploy(shop, **dict.fromkeys("ABC", large))
+        await client.call(App.run.call("insert into t values (1)"))
+        with pytest.raises(RefusedError, match="UNIQUE"):
+            await client.activate_version(2)
+        await client.call(App.run.call("delete from t"))
+        await client.activate_version(2)
+
+
+@pytest.mark.parametrize(("adapter", "warnings"), [(str, 0), (float, 4)])
+@in_event_loop
+async def test_members_warn_of_different_adapters_for_a_type_in_use(
+    tmp_path, caplog, adapter, warnings
+):
+    async with open_shop(tmp_path, machine=app(TABLE)) as shop:
+        await shop.nodes["A"].call(App.run.call(""))
+        storage = scripted_storage_of(follower_of(shop).replica.machine)
+        in_own_process = patch.dict(sqlite3.adapters, {(Decimal, sqlite3.PrepareProtocol): adapter})
+        storage.conversions = in_own_process(storage.conversions)
+        await asyncio.sleep(5)
+        assert "adapter for" not in caplog.text
+        await shop.nodes["A"].call(
+            App.do.call(index_of(lambda db: db.execute("select ?", [Decimal(1)]).rowcount))
+        )
+        await asyncio.sleep(5)
+        assert sum("adapter for Decimal" in text for text in caplog.messages) == warnings

@@ -1,0 +1,332 @@
+"""What commands and queries may do under the revised rules."""
+
+# ruff: noqa: S608 - the tests compose their own SQL
+
+import gc
+import sqlite3
+from collections import defaultdict
+from contextlib import suppress
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
+from functools import partial
+from uuid import UUID
+
+import pytest
+
+from paxos.sqlite import _guard
+from paxos.state_machine import CommandError, MachineError
+from paxos.testing import LocalCluster
+from sqlite.solo import App, Solo, app, index_of
+from sqlite.test_sql import REFUSED
+
+TABLE = "create table t(x unique); insert into t values ('earlier');"
+MAX = 2**63 - 1
+NUMBERS = "with recursive n(i) as (select 1 union all select i + 1 from n where i < 2000)"
+
+CLOCKS = {
+    "current_timestamp": "2001-09-09 01:46:40",
+    "current_date": "2001-09-09",
+    "current_time": "01:46:40",
+    "date()": "2001-09-09",
+    "date('N' || 'ow', '+1 day')": "2001-09-10",
+    "strftime('%s')": "1000000000",
+    "strftime('%f', 'now')": "40.250",
+    "strftime('now', 'now')": "now",
+    "round(julianday('now'))": 2452162,
+}
+
+
+@pytest.mark.parametrize(("clock", "value"), CLOCKS.items())
+def test_the_clock_is_the_logs_in_statements_defaults_triggers_and_migrations(clock, value):
+    insert = f"insert into t values ({clock});"
+    schema = f"""create table t(x default ({clock})); create table u(x);
+        create trigger g after insert on u begin {insert} end;"""
+    solo = Solo(schema, insert)
+    solo.run(f"{insert} insert into t default values; insert into u values (1)")
+    solo.migrate()
+    assert solo.rows("select x from t") == [(value,)] * 4
+
+
+def test_the_first_migration_has_no_clock():
+    with pytest.raises(MachineError, match="CURRENT_DATE is refused"):
+        app("create table t as select current_date")().read("select 1")
+
+
+def test_the_commands_of_a_plain_instance_have_the_clock_of_its_queries():
+    plain = app(TABLE)()
+    plain.run("update t set x = datetime('now', '+1 day')")
+    assert plain.read("select x > datetime('now') from t") == "[(1,)]"
+
+
+@pytest.mark.parametrize(
+    "definition",
+    [
+        "create index i on t(date(x))",
+        'create index i on t(x) where "DATE"(x) > 0',
+        "alter table t add y as (coalesce(date(x), 0))",
+        "create index i on t(x || date('now'))",
+    ],
+)
+def test_no_index_or_generated_column_reads_the_clock(definition):
+    solo = Solo("create table t(x)")
+    insert = "insert into t(x) values ('now')"
+    for script in f"{definition}; {insert}", f"{insert}; {definition}":
+        with pytest.raises(CommandError, match=r"write CURRENT_TIMESTAMP|could not be restored"):
+            solo.run(script)
+
+
+def test_a_statement_reads_the_clock_with_a_function_that_an_index_uses():
+    solo = Solo("create table t(x, y default (datetime('now'))); create index i on t(date(x))")
+    solo.run("insert into t(x) values (date('now')), ('2000-01-01')")
+    solo.run("delete from t where date(x) < date('now', '-1 day')")
+    assert solo.rows("select * from t") == [("2001-09-09", "2001-09-09 01:46:40")]
+
+
+def test_the_caller_learns_why_a_statement_is_refused():
+    solo = Solo(TABLE)
+    allowed = ("SAVEPOINT", "DEFERRED", "CURRENT_", "'now'")
+    refused = {sql: name for sql, name in REFUSED.items() if not any(it in name for it in allowed)}
+    refused["release _PAXOS_command"] = "SAVEPOINT"
+    refused["create table c(x references _paxos_receipts(page))"] = "table of the library"
+    refused["create table u(rowid, OID, _rowid_)"] = "could not be restored"
+    for sql, name in refused.items():
+        with pytest.raises(CommandError, match="failed with MisuseError") as caught:
+            solo.call(App.hide.call(f"insert into t values ('hider'); {sql}"))
+        assert name in str(caught.value)
+    assert solo.rows("select * from t") == [("earlier",)]
+
+
+def test_the_log_names_the_line_of_a_failed_statement():
+    solo = Solo(TABLE)
+    with pytest.raises(CommandError):
+        solo.do(lambda db: db.execute("select missing"))
+    assert "test_ordinary_sql.py, line" in str(solo.replica.mistakes[0])
+
+
+def test_a_block_or_a_savepoint_undoes_only_its_own_sql():
+    def nested(db):
+        with db:
+            db.execute("insert into t values (1)")
+            with suppress(KeyError), db:
+                db.execute("insert into t values (2)")
+                raise KeyError
+        db.executescript("savepoint command; insert into t values (3); rollback to command")
+
+    solo = Solo(TABLE)
+    solo.do(nested)
+    with pytest.raises(CommandError, match="OperationalError"):
+        solo.run("rollback to command")
+    assert solo.rows("select x from t order by rowid") == [("earlier",), (1,)]
+
+
+@pytest.mark.parametrize("has_committed", [False, True])
+@pytest.mark.parametrize("unfinished", ["select x from u", "update u set x = x returning x"])
+def test_an_unfinished_statement_survives_savepoints_and_new_tables(unfinished, has_committed):
+    def loop(db):
+        db.row_factory = sqlite3.Row
+        seen = []
+        for row in db.execute(unfinished):
+            seen.append(row["x"])
+            with suppress(sqlite3.IntegrityError), db:
+                db.execute("insert into t values ('earlier')")
+            db.execute(f"create table v{row['x']}(id integer primary key autoincrement)")
+        return seen
+
+    solo = Solo(TABLE)
+    solo.run("create table u(x); insert into u values (1), (2), (3), (4)")
+    if has_committed:
+        solo.machine.own.open_reader().close()
+    assert solo.do(loop) == "[1, 2, 3, 4]"
+
+
+def first_row(db):
+    row = db.execute("select 1").fetchone()
+    db.row_factory = lambda _cursor, _row: "made"
+    with db:
+        return row, db.execute("select date('2001-01-01')").fetchone()
+
+
+def test_a_row_factory_reaches_no_later_call():
+    machine = app(TABLE)
+    plain = machine()
+    index = index_of(first_row)
+    with LocalCluster(machine, seed=1) as cluster:
+        program = cluster.program("A")
+        ways = [
+            lambda: plain.look(index),
+            lambda: plain.do(index),
+            lambda: cluster.call(App.do.call(index)),
+            lambda: cluster.ask(App.look.call(index)),
+            lambda: repr(program.read_local(machine, lambda own: first_row(own.db))),
+        ]
+        assert {way() for way in ways for _ in range(2)} == {"((1,), 'made')"}
+
+
+STORED = {
+    Decimal("9.90"): "9.90",
+    UUID(int=1): "00000000-0000-0000-0000-000000000001",
+    date(2001, 2, 3): "2001-02-03",
+    time(4, 5): "04:05:00",
+    datetime(2001, 2, 3, tzinfo=UTC): "2001-02-03 00:00:00+00:00",
+}
+
+
+@pytest.mark.parametrize(("value", "stored"), STORED.items())
+def test_a_fixed_table_converts_parameters_that_have_no_adapter(value, stored, monkeypatch):
+    def insert(db):
+        db.execute("insert into t values (?)", [value])
+        db.execute("insert into t values (:x)", defaultdict(lambda: value))
+        db.executemany("insert into t values (?)", [(value,)])
+
+    key = type(value), sqlite3.PrepareProtocol
+    solo = Solo("create table t(x)")
+    monkeypatch.delitem(sqlite3.adapters, key, raising=False)
+    solo.do(insert)
+    monkeypatch.setitem(sqlite3.adapters, key, lambda _: "adapted")
+    solo.do(insert)
+    assert solo.rows("select x from t") == [(stored,)] * 3 + [("adapted",)] * 3
+
+
+EXHAUSTING = [
+    f"insert into a(id) values ({MAX}), (null)",
+    f"insert or replace into a(id) values ({MAX - 1}), (null), (null)",
+    f"insert or ignore into a values ({MAX}, 'taken'), (null, 1)",
+    f"insert or ignore into a values ({MAX - 1}, 1), (null, 'taken'), (null, 2)",
+    f"insert into a values (null, 'taken'), (null, 1) on conflict(x) do update set id = {MAX}",
+    f"update sqlite_sequence set seq = {MAX}; insert into a default values",
+    "update sqlite_sequence set seq = 1e30; insert into a default values",
+    f"update a set id = {MAX}; insert into a default values",
+    f"alter table a rename to b; replace into b(id) values ({MAX}), (null)",
+    f"create table b(id integer primary key autoincrement); replace into b values ({MAX}), (null)",
+    f"""create trigger g after insert on t begin insert into a(id) values (new.x); end;
+        insert into t values ({MAX}), (null)""",
+]
+COUNTED = "create table t(x); create table a(id integer primary key autoincrement, x unique)"
+
+
+@pytest.mark.parametrize("script", EXHAUSTING)
+def test_running_out_of_ids_fails_only_its_command_or_migration(script):
+    solo = Solo(COUNTED, script)
+    solo.run("insert into a(x) values ('taken')")
+    with pytest.raises(CommandError, match="run out of IDs"):
+        solo.call(App.hide.call(script))
+    assert "run out of IDs" in solo.migrate()
+    solo.run("insert into a(x) values ('later')")
+    assert solo.rows("select * from a order by id") == [(1, "taken"), (2, "later")]
+
+
+def test_running_out_of_ids_in_executemany_fails_only_its_command():
+    with pytest.raises(CommandError, match="run out of IDs"):
+        Solo(COUNTED).do(lambda db: db.executemany("insert into a(id) values (?)", [[MAX], [None]]))
+
+
+def test_a_full_disk_is_not_taken_for_a_lack_of_ids():
+    solo = Solo(COUNTED)
+    solo.guard.execute("pragma max_page_count = 10")
+    with pytest.raises(MachineError, match="SQLITE_FULL"):
+        solo.run("insert into a(x) values (zeroblob(100000))")
+
+
+@pytest.mark.parametrize(
+    "link",
+    [
+        "create table c(id integer primary key references t(x) on update cascade);",
+        """create table c(id integer primary key);
+        create trigger g after update on t begin update c set id = new.x; end;""",
+    ],
+)
+@pytest.mark.parametrize("remembered", [0, 100])
+def test_the_largest_rowid_is_found_behind_a_cached_statement(link, remembered, monkeypatch):
+    monkeypatch.setattr(_guard, "MAX_STATEMENTS", remembered)
+    solo = Solo(TABLE)
+    solo.do(lambda db: db.execute("update t set x = ?", [1]))
+    solo.run(f"{link} insert into c values (1)")
+    solo.do(lambda db: db.execute("update t set x = ?", [2]))
+    with pytest.raises(CommandError, match="the rowid"):
+        solo.do(lambda db: db.execute("update t set x = ?", [MAX]))
+
+
+def test_a_disguised_rollback_undoes_only_its_command():
+    with pytest.raises(CommandError, match="IntegrityError"):
+        Solo(TABLE).run("insert or \ufeffrollback into t values ('earlier')")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("sql", ["select {}", "select abs({}), x from t", "select date({})"])
+def test_an_endless_recursion_through_sql_fails_only_its_command(sql):
+    def recurse(db, depth=0):
+        db.execute(sql.format(depth))
+        recurse(db, depth + 1)
+
+    with pytest.raises(CommandError, match="EndlessRecursionError"):
+        Solo(TABLE).do(recurse)
+
+
+def test_a_query_that_runs_out_of_memory_fails_by_itself():
+    def greedy(db):
+        db.row_factory = lambda *_: bytes(1 << 60)
+        db.execute("select 1").fetchall()
+
+    solo = Solo(TABLE)
+    solo.run("delete from t")
+    with pytest.raises(MachineError, match="a query failed: MemoryError"):
+        solo.look(greedy)
+    solo.run("insert into t values (1)")
+    assert solo.rows("select * from t") == [(1,)]
+
+
+def test_the_steps_of_a_command_do_not_grow_with_the_tables():
+    def steps_beside(count):
+        solo = Solo(TABLE + "".join(f"create table t{number}(x);" for number in range(count)))
+        for _ in "compiled", "measured":
+            steps = []
+            solo.guard.connection.set_progress_handler(partial(steps.append, 1), 1)
+            with suppress(CommandError):
+                solo.run("insert into t values ('earlier')")
+            solo.run("insert into t values (null)")
+        return len(steps)
+
+    assert steps_beside(20) == steps_beside(0)
+
+
+@pytest.mark.parametrize("source", ["(select date(x) as day from t)", "days", "Generated"])
+def test_a_long_query_uses_the_builtin_date_functions_and_sees_all_commands(source, monkeypatch):
+    def count(db):
+        unfinished = db.execute("values (1), (2), (3)")
+        return db.execute(f"select count(day) from {source}").fetchone(), len(list(unfinished))
+
+    solo = Solo("""create table t(x); create view days as select date(x) as day from t;
+        create table generated(x, day as (date(x)))""")
+    solo.run(
+        f"{NUMBERS} insert into t select 2452162 + i from n; insert into generated select * from t"
+    )
+    calls = []
+    monkeypatch.setattr(_guard, "why_refuse_call", lambda name, *_, **__: calls.append(name))
+    assert solo.look(count) == "((2000,), 3)"
+    assert len(calls) < 1000
+
+
+def test_a_short_query_with_a_date_causes_no_commit():
+    solo = Solo(TABLE)
+    solo.run("update t set x = '2001-02-03 04:05'")
+    for _ in range(200):
+        assert solo.rows("select date(x) from t") == [("2001-02-03",)]
+    assert solo.guard.connection.in_transaction
+
+
+def test_a_query_with_a_date_keeps_its_time_limit():
+    machine = app(TABLE)
+    machine.query_seconds = 0.01
+    endless = NUMBERS.replace("i < 2000", "1")
+    with pytest.raises(CommandError, match="took more than"):
+        machine().query(App.read.call(f"{endless} select max(date(i)) from n").payload)
+
+
+@pytest.mark.long
+def test_a_temporary_database_ends_with_its_machine():
+    solo = Solo(TABLE)
+    solo.run("update t set x = current_date")
+    path = solo.guard._path
+    del solo
+    gc.collect()
+    assert not path.parent.exists()
