@@ -10,6 +10,8 @@ from divergence.tills import (
     ENLARGE,
     PAY,
     Book,
+    FailingBook,
+    FailingTill,
     RewordedTill,
     SkimmingBook,
     SkimmingTill,
@@ -192,6 +194,27 @@ async def test_a_lagging_member_waits_for_a_right_state_even_under_a_wrong_leade
         await nodes.start("A", right)
         await until(lambda: not nodes.servers["B"].not_ready_reason())
         assert total(nodes, "B") == 5
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_differing_results_make_large_databases_compare_their_rows(tmp_path):
+    async with two_against_one(tmp_path, Book, FailingBook) as nodes:
+        await nodes.call(ENLARGE, PAY)
+        await nodes.settle()
+        assert stored_verdict(nodes, "C").attributes == ("the database",)
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_one_member_of_the_quorum_extends_a_verdict_to_a_large_state(tmp_path):
+    async with two_against_one(tmp_path, Till, FailingTill, snapshot_entries=20) as nodes:
+        await nodes.call(ENLARGE)
+        await nodes.settle()
+        await until_compared(nodes, PAY)
+        assert not stored_verdict(nodes, "C").is_about_state
+        await leave_behind(nodes, "B")
+        await until(lambda: stored_verdict(nodes, "C").is_about_state)
 
 
 @pytest.mark.long

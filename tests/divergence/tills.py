@@ -47,6 +47,12 @@ class RewordedTill(Till):
         return "thank you"
 
 
+class FailingTill(Till):
+    @command
+    def pay(self, cents: int) -> str:
+        raise KeyError(cents)
+
+
 class Unfinished(SQLiteStateMachine):
     machine_name = "Till"
     migrations = ("create table payments(cents); create table padding(data)",)

@@ -24,8 +24,10 @@ from paxos.errors import FaultError, MisuseError
 from paxos.runtime._backup.create import machine_in
 from paxos.runtime._backup.repair import repair
 from paxos.runtime._backup.trial import try_releases
+from paxos.runtime._data_dir.earlier_database import EARLIER_DATABASE, KEEP_FILE
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import LogClient
+from paxos.state_machine._storage import STORAGE_DIR
 
 
 def try_class(options: argparse.Namespace, out: Output) -> Answer:
@@ -97,6 +99,8 @@ def repair_node(options: argparse.Namespace, out: Output) -> Answer:
     )
     if was_copied:
         out.print(f"Its own snapshot and log are in {data_dir / EARLIER_STATE}")
+        if (data_dir / STORAGE_DIR / KEEP_FILE).exists():
+            out.print(f"Its next start moves its own database to {data_dir / EARLIER_DATABASE}")
     else:
         out.print(f"Its own state was not copied: {data_dir / EARLIER_STATE} keeps an older one")
     return OK, {"node": node_id, "source": source, "chosen_below": below}

@@ -543,8 +543,8 @@ class LogServer(Embedding[M_co]):
             self.world.feed_soon(Called(client, call), is_alone=client.has_sent_one)
 
     def _withholds_snapshot(self, client: Connection) -> bool:
-        """Whether this node's state is outvoted, and the operator has not asked for this node."""
-        return self._monitor.is_state_outvoted and self._may_redirect(client)
+        """Whether this node is outvoted, and the operator has not asked for this node."""
+        return self._monitor.containment.declines_backups and self._may_redirect(client)
 
     def _may_redirect(self, client: Connection) -> bool:
         """Whether the client is unpinned, or has disconnected and no longer needs an answer."""

@@ -43,10 +43,13 @@ OWN: Final = "the user's machine"
 OBJECTS: Final = "the shared objects"
 """The two components of a machine. The second is also the name of a `Key`, so it never changes."""
 
+DATABASE: Final = "the database"
+"""The name of the `Key` of all rows in a storage."""
+
 _OBJECTS_KEY: Final = Key(OBJECTS, schema=0)
 _STORAGE_KEYS: Final = {
     PARTIAL_HEAD: Key("the number of commands", schema=0),
-    b"": Key("the database", schema=0),
+    b"": Key(DATABASE, schema=0),
 }
 """The parts of a `DiskStateMachine`. Their format does not depend on the version of its code."""
 

@@ -405,6 +405,32 @@ class Comparison:
                 resolved.append(part)
         return verdict.without(resolved)
 
+    def extended_to_state(self, verdict: Verdict) -> Verdict:
+        """Extend a verdict on results to the state, if one of its quorum shows a difference there.
+
+        Large states are seldom compared, and the member that will need a snapshot is away by then.
+        """
+        if RESULTS not in verdict.parts:
+            return verdict
+        quorum = [peer for name, peer in self._peers.items() if name in verdict.quorum]
+        parts = dict(verdict.parts)
+        for peer in quorum:
+            for part, bounds in peer.attributes.items():
+                slots = bounds.suspects()
+                is_shared = any(each.is_equal_after(part, verdict.cause.last) for each in quorum)
+                if slots and not is_shared:
+                    parts.setdefault(part, Span(slots[0], slots[-1]))
+        return replace(verdict, parts=parts)
+
+    def is_in_doubt(self, part: str) -> bool:
+        """Whether a peer's results differ, and this part has not been compared with it since."""
+        for peer in self._peers.values():
+            slots = peer.results.suspects()
+            is_known_to_differ = bool(peer.bounds_of(part).suspects())
+            if slots and not is_known_to_differ and not peer.is_equal_after(part, slots[-1]):
+                return True
+        return False
+
     def has_split(self, verdict: Verdict, quorums: Quorums) -> bool:
         """Whether the nodes behind a verdict are known to differ, so that no quorum agrees."""
 

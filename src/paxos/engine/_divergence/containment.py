@@ -95,6 +95,14 @@ class Containment:
         return None if self._has_split else self.history.verdict
 
     @property
+    def declines_backups(self) -> bool:
+        """Whether to leave a backup to others. If only results differ, one must be there."""
+        verdict = self.verdict
+        if verdict is None:
+            return False
+        return verdict.is_about_state or any(map(self._service.is_connected, verdict.quorum))
+
+    @property
     def may_replace(self) -> bool:
         """Whether this node has an outvoted database, and has since changed its code."""
         verdict = self.verdict
@@ -115,6 +123,8 @@ class Containment:
         found = self._comparison.verdict(self._node_id, self._quorums)
         if found is not None:
             verdict = found.merge(verdict)
+        if verdict is not None:
+            verdict = self._comparison.extended_to_state(verdict)
         if verdict != self.history.verdict:
             self.history = replace(self.history, verdict=verdict)
             self._settled_at = self._world.now() + SETTLING_TIME

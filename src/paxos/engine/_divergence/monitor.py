@@ -27,6 +27,7 @@ from paxos.engine.log_service import LogService
 from paxos.engine.rpc import Offer
 from paxos.heartbeat import NEVER
 from paxos.log.entries import Entry
+from paxos.state_machine._checksums import DATABASE
 from paxos.state_machine._logged_calls import calls_in, name_of_call
 from paxos.state_machine._stored import durable_receipts
 from paxos.state_machine.errors import MachineError
@@ -106,12 +107,6 @@ class Monitor:
         self.containment.enforce()
         self._update_findings()
         self._log_divergence()
-
-    @property
-    def is_state_outvoted(self) -> bool:
-        """Whether a quorum is known to have another state than this node."""
-        verdict = self.containment.verdict
-        return verdict is not None and verdict.is_about_state
 
     def why_not_add(self, node_ids: Iterable[str]) -> str:
         """Return why one of these nodes must not become a member, or an empty string."""
@@ -238,6 +233,17 @@ class Monitor:
         self.containment.begin_run()
         with self._reporting_scan_errors():
             scanner.start_if_due()
+        self._schedule_scan(scanner)
+
+    def _scan_in_pause(self, scanner: Scanner) -> None:
+        """Find out whether the rows differ, if results do. The peers pause at the same slot."""
+        is_in_doubt = self._comparison.is_in_doubt(DATABASE)
+        if is_in_doubt and not self.replay.is_provisional and is_at_rest(self._service.replica):
+            with self._reporting_scan_errors():
+                scanner.start_extra(self._world.now())
+            self._schedule_scan(scanner)
+
+    def _schedule_scan(self, scanner: Scanner) -> None:
         if scanner.is_running and not self._is_scan_scheduled:
             self._is_scan_scheduled = True
             self._world.call_at(self._world.now(), partial(self._continue_scan, scanner))
@@ -277,6 +283,8 @@ class Monitor:
         applied_below = self._service.replica.applied_below
         if applied_below == earlier_applied_below:
             self._sample_in_pause(applied_below)
+            if self._scanner is not None:
+                self._scan_in_pause(self._scanner)
         if applied_below != self._sampled_below:
             self._check_soon()
         self._forget_departed_peers()

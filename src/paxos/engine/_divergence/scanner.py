@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from paxos.engine._divergence.record import Sample
+from paxos.heartbeat import NEVER
 from paxos.state_machine._checksums import OWN, Checksummer, own_machine
 from paxos.state_machine._stored import durable_receipts, is_ahead
 from paxos.state_machine.replica import Replica
@@ -19,6 +20,10 @@ BYTES_PER_WRITTEN_BYTE: Final = 16
 The storage must buffer all writes during a scan, and syncing a large backlog stalls the disk.
 """
 
+FIRST_EXTRA_DELAY: Final = 10.0
+MAX_EXTRA_DELAY: Final = 86_400.0
+"""Seconds between two scans outside the schedule. A peer may never scan the same slot."""
+
 
 class Scanner:
     """Starts each scan at a slot that all nodes share, and reads it one chunk at a time."""
@@ -32,6 +37,8 @@ class Scanner:
         self._checksummer = Checksummer(replica.machine)
         self._applied_below = 0
         self._written_before = 0
+        self._extra_at = -NEVER
+        self._extra_delay = FIRST_EXTRA_DELAY
 
     @property
     def is_running(self) -> bool:
@@ -47,8 +54,22 @@ class Scanner:
         is_due = receipts.is_scan_requested
         receipts.is_scan_requested = False
         if not self.is_running and self._replica.applied_below % self._stride == 0:
-            is_due = receipts.applied > 0
-        if is_due and not is_ahead(machine):
+            is_due = True
+        if is_due:
+            self._start()
+
+    def start_extra(self, now: float) -> None:
+        """Scan the present slot, unless that is done, or it is too soon after the last time."""
+        is_new = self._replica.applied_below > self._applied_below
+        if is_new and not self.is_running and now >= self._extra_at:
+            self._extra_at = now + self._extra_delay
+            self._extra_delay = min(2 * self._extra_delay, MAX_EXTRA_DELAY)
+            self._start()
+
+    def _start(self) -> None:
+        machine = self._replica.machine
+        receipts = durable_receipts(machine)
+        if receipts is not None and receipts.applied and not is_ahead(machine):
             self._applied_below = self._replica.applied_below
             self._written_before = receipts.written_bytes
             self._checksummer = Checksummer(machine)
