@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import sys
 import time
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,6 +19,7 @@ def test_a_local_cluster_needs_neither_one_root_nor_the_functions_of_unix(monkey
     monkeypatch.setattr(Path, "absolute", lambda path: Path("//", *absolute(path).parts[1:]))
     for name in ("sysconf", "statvfs", "geteuid", "pread", "pwrite", "fdatasync"):
         monkeypatch.delattr(os, name, raising=False)
+    monkeypatch.setattr(sys, "platform", "win32")
     with LocalCluster() as cluster:
         stock = cluster.dict[str, int]("stock")
         stock.set("tea", 3)

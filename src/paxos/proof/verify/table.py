@@ -336,6 +336,7 @@ class Table:
             may_start_ballot = bounds_left.ballot
             if starts_ballot and not may_start_ballot:
                 continue
+            self.reached.update(result.effect.reached)
             if is_deferred and result.judgement is None:
                 continue  # it has nothing to check, and `paths` already covers it
             actions = tuple(encoding.actions[index] for index in (*path.actions, action_number))
@@ -359,7 +360,6 @@ class Table:
                 only_sends = not delta and not path.actions
                 is_reply = self._may_reply and only_sends and self._is_harmless(result)
                 move = Move(delta, result.sent, result.judgement, is_duty, actions, is_reply)
-            self.reached.update(result.effect.reached)
             # Keep a move that checks a deferred step, always violates an invariant, or changes the
             # state. `only_tells` means that it changes nothing.
             if is_deferred or move.is_wrong or not move.only_tells:
