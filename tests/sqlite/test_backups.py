@@ -14,19 +14,21 @@ from paxos import FaultError
 from paxos.objects import with_objects
 from paxos.runtime import BackupError, RefusedError, create_backup, restore
 from paxos.runtime._backup import create
-from paxos.sqlite import _rows
+from paxos.runtime._data_dir.verdict import VerdictFile
+from paxos.sqlite import _rows, export_backup
+from paxos.state_machine import command
 from paxos.store import create_log_store
-from runtime.event_loop import in_event_loop, with_threads
+from runtime.event_loop import in_event_loop, until, with_threads
 from sqlite.shop import Orders, open_shop
 
 pytestmark = pytest.mark.long
 
-OLD = list("abcdefghijklmnopqrst")
+OLD = list("abcdefghij")
 
 
 @pytest.fixture(autouse=True)
 def short_segments(monkeypatch):
-    monkeypatch.setitem(unwrap(create_log_store).__kwdefaults__, "segment_bytes", 1 << 20)
+    monkeypatch.setitem(unwrap(create_log_store).__kwdefaults__, "segment_bytes", 1 << 16)
 
 
 async def order(shop, *items):
@@ -55,7 +57,7 @@ async def restored(shop):
     return items
 
 
-@pytest.mark.parametrize("count", [1, 25], ids=["a commit", "a snapshot"])
+@pytest.mark.parametrize("count", [1, 10], ids=["a commit", "a snapshot"])
 @pytest.mark.parametrize("step", ["pinned", "_copy", "Survivor", "merge", "write_backup"])
 @with_threads
 async def test_a_node_may_write_before_any_step(tmp_path, monkeypatch, step, count):
@@ -68,7 +70,7 @@ async def test_a_node_may_write_before_any_step(tmp_path, monkeypatch, step, cou
         asyncio.run_coroutine_threadsafe(order(shop, *later), loop).result()
         return original(*args, **kwargs)
 
-    async with open_shop(tmp_path, "A", snapshot_entries=40) as shop:
+    async with open_shop(tmp_path, "A", snapshot_entries=20) as shop:
         await order(shop, *OLD)
         await shop.until_snapshot("A")
         monkeypatch.setattr(create, step, write_first)
@@ -99,7 +101,7 @@ async def get_ahead(shop, *, has_other_vote=False):
 @pytest.mark.parametrize("has_other_vote", [False, True])
 @in_event_loop
 async def test_a_database_that_is_ahead_needs_salvage(tmp_path, has_other_vote):
-    async with open_shop(tmp_path, "A", snapshot_entries=40) as shop:
+    async with open_shop(tmp_path, "A", snapshot_entries=20) as shop:
         await get_ahead(shop, has_other_vote=has_other_vote)
         with pytest.raises(BackupError, match=r"ahead of its log.*--data-dir.*--salvage"):
             back_up(shop, "ahead")
@@ -112,7 +114,7 @@ async def test_a_database_that_is_ahead_needs_salvage(tmp_path, has_other_vote):
 
 @in_event_loop
 async def test_another_directory_completes_the_log(tmp_path):
-    async with open_shop(tmp_path, "A", snapshot_entries=40) as shop:
+    async with open_shop(tmp_path, "A", snapshot_entries=20) as shop:
         await get_ahead(shop)
         assert not back_up(shop, "ahead", "A").damage
         assert await restored(shop) == [*OLD, "last"]
@@ -124,12 +126,52 @@ async def test_a_backup_waits_for_the_slow_disk_of_a_running_node(tmp_path, monk
         ignore = shutil.ignore_patterns("database")
         shutil.copytree(tmp_path / "A", tmp_path / "ahead", ignore=ignore, dirs_exist_ok=True)
 
-    async with open_shop(tmp_path, "A", snapshot_entries=40) as shop:
+    async with open_shop(tmp_path, "A", snapshot_entries=20) as shop:
         await get_ahead(shop)
         monkeypatch.setattr(create, "time", SimpleNamespace(sleep=save, time=lambda: 0))
         with create.open_log_store(tmp_path / "ahead"):
             back_up(shop, "ahead")
         assert await restored(shop) == [*OLD, "last"]
+
+
+def first_item(root):
+    (root / "plain").unlink(missing_ok=True)
+    export_backup(root / "backup", root / "plain")
+    with closing(sqlite3.connect(root / "plain")) as connection:
+        return connection.execute("select item from orders where id = 1").fetchone()[0]
+
+
+@in_event_loop
+async def test_an_outvoted_state_is_used_only_if_no_other_is_named(tmp_path):
+    async with open_shop(tmp_path, snapshot_entries=10) as shop:
+        await shop.place(*OLD)
+        await shop.until_snapshot("C")
+        await shop.stop("C")
+        shop.edit("C", "update orders set item = 'wrong'")
+        await shop.start("C")
+        await shop.nodes["A"].call(Orders.compare_rows.call())
+        file = VerdictFile(tmp_path / "C", shop.nodes["C"].server.identity.incarnation)
+        await until(lambda: file.read().verdict)
+    for names, item in {"CA": "a", "AC": "a", "C": "wrong"}.items():
+        (warning,) = back_up(shop, *names).differences
+        assert "outvoted" in warning
+        assert first_item(tmp_path) == item
+
+
+@in_event_loop
+async def test_a_class_that_replays_differently_causes_a_warning(tmp_path, caplog):
+    class Edited(Orders):
+        machine_name = "Orders"
+
+        @command
+        def place(self, item: str) -> int:
+            return 0
+
+    async with open_shop(tmp_path, "A") as shop:
+        await shop.place("tea")
+    assert not back_up(shop, "A").differences
+    create.create_backup_from_dir(tmp_path / "A", tmp_path / "backup", with_objects(Edited))
+    assert "may not have the state that the node had" in caplog.text
 
 
 async def tamper(shop, script):
@@ -146,7 +188,7 @@ async def tamper(shop, script):
 @pytest.mark.parametrize("script", ["analyze", "vacuum", "create index i on _paxos(owner)"])
 @with_threads
 async def test_maintenance_by_another_program_does_no_harm(tmp_path, script, is_running):
-    async with open_shop(tmp_path, "A", snapshot_entries=40) as shop:
+    async with open_shop(tmp_path, "A", snapshot_entries=20) as shop:
         await tamper(shop, script)
         if is_running:
             await shop.start("A")
@@ -168,7 +210,7 @@ async def test_maintenance_by_another_program_does_no_harm(tmp_path, script, is_
 )
 @with_threads
 async def test_a_schema_that_cannot_be_restored_is_refused(tmp_path, script, caplog):
-    async with open_shop(tmp_path, "A", snapshot_entries=40) as shop:
+    async with open_shop(tmp_path, "A", snapshot_entries=20) as shop:
         await tamper(shop, script)
         with pytest.raises(FaultError, match="drop extra"):
             back_up(shop, "A")
@@ -185,7 +227,7 @@ async def test_rows_that_cannot_be_restored_need_salvage(tmp_path):
         create table extra(x); insert into extra values (null); pragma writable_schema = on;
         update sqlite_master set sql = 'CREATE TABLE extra(x not null)' where name = 'extra'
     """
-    async with open_shop(tmp_path, "A", snapshot_entries=40) as shop:
+    async with open_shop(tmp_path, "A", snapshot_entries=20) as shop:
         await tamper(shop, script)
     with pytest.raises(BackupError, match=r"could not be restored.*NOT NULL.*--salvage"):
         back_up(shop, "A")
@@ -194,7 +236,7 @@ async def test_rows_that_cannot_be_restored_need_salvage(tmp_path):
 
 @with_threads
 async def test_an_earlier_backup_with_statistics_is_restored(tmp_path, monkeypatch):
-    async with open_shop(tmp_path, "A", snapshot_entries=40) as shop:
+    async with open_shop(tmp_path, "A", snapshot_entries=20) as shop:
         await tamper(shop, "analyze")
         with monkeypatch.context() as patch:
             patch.setattr(_rows, "STATISTICS", frozenset())

@@ -65,6 +65,7 @@ def _back_up_directories(options: argparse.Namespace, out: Output) -> Answer:
     return OK, _as_json(info) | {
         "has_quorum": result.has_quorum,
         "damage": result.damage,
+        "differences": result.differences,
         "known_below": result.known_below,
     }
 

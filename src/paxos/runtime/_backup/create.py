@@ -14,7 +14,7 @@ from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 from paxos import durable
 from paxos._legacy.names import compatible
@@ -22,6 +22,7 @@ from paxos.durable.disk import Directory, real_disk
 from paxos.durable.errors import CorruptError, StorageError
 from paxos.durable.segment_files import Manifest, is_of_a_log
 from paxos.durable.store import STATE_FILE
+from paxos.engine._divergence.findings import Difference
 from paxos.engine._storage_upkeep import is_partial
 from paxos.engine._timeouts import stretched
 from paxos.engine.rpc import SnapshotPart
@@ -37,6 +38,7 @@ from paxos.runtime._backup.format import (
     write_stream,
 )
 from paxos.runtime._backup.merge import Merged, UnmatchedEntryError, merge, require_one_cluster
+from paxos.runtime._backup.recorded import check_replay, why_outvoted
 from paxos.runtime._backup.round_trip import checked_chunks
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.runtime._backup.survivor import Survivor, newest_state
@@ -78,6 +80,9 @@ SALVAGE_ADVICE: Final = (
 log = logging.getLogger("paxos.runtime")
 
 M = TypeVar("M", bound=StateMachine)
+
+_Rebuilt: TypeAlias = tuple[Replica[M], Merged, Difference | None]
+"""A state, and how its replay differs from what the node has recorded."""
 
 
 class _ReplacedError(FaultError):
@@ -272,9 +277,9 @@ def create_backup_from_dir(
         salvage=salvage,
         check_heaps=check_heaps,
     )
-    if salvage or len(paths) > 1:
-        for warning in result.warnings():
-            log.warning("%s", warning)
+    warnings = result.warnings() if salvage or len(paths) > 1 else result.differences
+    for warning in warnings:
+        log.warning("%s", warning)
     return result.backup
 
 
@@ -288,11 +293,15 @@ class Rescue:
     known_below: int
     """The directories show that the log had reached this slot."""
 
+    differences: Sequence[str] = ()
+    """Warnings about states that differ from the one that clients saw."""
+
     def warnings(self) -> list[str]:
         """Describe the damage, and what may be missing."""
         lines = self.damage[:MAX_DAMAGE_SHOWN]
         if len(self.damage) > len(lines):
             lines.append(f"{len(self.damage) - len(lines)} more places are damaged")
+        lines += self.differences
         if self.has_quorum:
             return lines
         saved_below = self.backup.chosen_below
@@ -331,18 +340,19 @@ def rescue(
         limits = limits_of(survivors) or sessions
         new_replica = partial(Replica[M], make, limits=limits, window=anchor.window)
         machine_name = name_of(make())
-        for survivor in survivors:
-            stored = survivor.anchor.machine
-            if stored not in {machine_name, ""}:  # empty if the node has never run
-                raise MisuseError(
-                    f"{survivor.path} holds the state of {stored}, not of {machine_name}"
-                )
+        _require_machine(survivors, machine_name)
         require_one_cluster(survivors, new_replica)
+        differences = _set_outvoted_aside(survivors)
+        survivors.sort(key=lambda survivor: why_outvoted(survivor) is not None)
         rebuild = partial(_rebuild, new_replica, from_start=not check_heaps)
-        replica, merged = rebuild(survivors)
+        replica, merged, difference = rebuild(survivors)
         if is_ahead(replica.machine) and not salvage:
             del replica  # and with it, its copy of the database
-            replica, merged = _rebuild_with_later_log(rebuild, survivors, regular_path(file))
+            replica, merged, difference = _rebuild_with_later_log(
+                rebuild, survivors, regular_path(file)
+            )
+        if difference is not None and check_heaps:
+            differences.append(_describe_replay(difference))
         warn_of_disputes(replica, furthest.owner.node_id)
         if not check_heaps:
             _require_earlier_state(replica)
@@ -369,26 +379,61 @@ def rescue(
             limits=replica.limits,
         )
         backup = write_backup(file, metadata, chunks)
-    return Rescue(backup, merged.has_quorum, damage, max(furthest.end, backup.chosen_below))
+    return Rescue(
+        backup, merged.has_quorum, damage, max(furthest.end, backup.chosen_below), differences
+    )
+
+
+def _require_machine(survivors: Sequence[Survivor], name: str) -> None:
+    for survivor in survivors:
+        stored = survivor.anchor.machine
+        if stored not in {name, ""}:  # empty if the node has never run
+            raise MisuseError(f"{survivor.path} holds the state of {stored}, not of {name}")
+
+
+def _set_outvoted_aside(survivors: Sequence[Survivor]) -> list[str]:
+    """Use only the log of a node that a quorum has outvoted, unless no other was named."""
+    verdicts = [(survivor, why_outvoted(survivor)) for survivor in survivors]
+    has_other = any(divergence is None for _, divergence in verdicts)
+    warnings: list[str] = []
+    for survivor, divergence in verdicts:
+        if divergence is None:
+            continue
+        result = "The backup may have that state: prefer the directory of another node"
+        if has_other:
+            survivor.snapshot = None
+            result = "Only its log was used. To save its state, name no other directory"
+        cause = f"A quorum has outvoted the state in {survivor.path}: {divergence.difference}"
+        warnings.append(f"{cause}. {result}")
+    return warnings
+
+
+def _describe_replay(difference: Difference) -> str:
+    return (
+        f"The backup may not have the state that the node had: {difference}. If the class has "
+        "changed, back up again with the one that the node ran"
+    )
 
 
 def _rebuild(
     new_replica: Callable[[], Replica[M]], survivors: Sequence[Survivor], *, from_start: bool
-) -> tuple[Replica[M], Merged]:
+) -> _Rebuilt[M]:
     """Merge the logs, up to any vote that the database shows was not chosen."""
     replica = new_replica()
+    check = check_replay(replica, max(survivors, key=lambda survivor: survivor.start))
     with suppress(UnmatchedEntryError):
-        return replica, merge(survivors, replica, from_start=from_start)
+        merged = merge(survivors, replica, from_start=from_start)
+        return replica, merged, check.difference
     unmatched_slot = replica.applied_below
     replica = new_replica()
-    return replica, merge(survivors, replica, from_start=from_start, below=unmatched_slot)
+    return replica, merge(survivors, replica, from_start=from_start, below=unmatched_slot), None
 
 
 def _rebuild_with_later_log(
-    rebuild: Callable[[Sequence[Survivor]], tuple[Replica[M], Merged]],
+    rebuild: Callable[[Sequence[Survivor]], _Rebuilt[M]],
     survivors: Sequence[Survivor],
     backup_path: Path | None,
-) -> tuple[Replica[M], Merged]:
+) -> _Rebuilt[M]:
     """Wait until a running node has saved the entries that its database was ahead by."""
     data_dir = max(survivors, key=lambda survivor: survivor.start).path
     for delay in SAVE_DELAYS:
@@ -397,9 +442,9 @@ def _rebuild_with_later_log(
         time.sleep(delay)
         with read_directory(data_dir, backup_path) as later:
             later.snapshot = None  # its database could be ahead again
-            replica, merged = rebuild([*survivors, later])
+            replica, merged, difference = rebuild([*survivors, later])
         if not is_ahead(replica.machine):
-            return replica, merged
+            return replica, merged, difference
     raise BackupError(
         f"no backup was written, because the database in {data_dir} is ahead of its log, so its "
         "rows would not match the timers, jobs and shared objects. Add the directories of other "

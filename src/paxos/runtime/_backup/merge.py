@@ -121,7 +121,8 @@ def _has_quorum(survivors: Sequence[Survivor], replica: Replica[Any]) -> bool:
         owner = survivor.owner
         listed = configuration.incarnation_of(owner.node_id)
         is_initial = listed == "" and not is_joiner(owner.incarnation)
-        if survivor.has_all_votes and (is_initial or listed == owner.incarnation):
+        has_votes = survivor.has_all_votes and slot >= survivor.anchor.first_kept
+        if has_votes and (is_initial or listed == owner.incarnation):
             voters.append(owner.node_id)
     return configuration.quorums.has_phase1(voters)
 

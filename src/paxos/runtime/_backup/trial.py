@@ -11,8 +11,9 @@ from msgspec.structs import replace
 from paxos.durable.disk import Directory, real_disk
 from paxos.errors import FaultError
 from paxos.runtime._backup.create import read_directory
+from paxos.runtime._backup.recorded import record_of
 from paxos.runtime._backup.survivor import Survivor
-from paxos.runtime._backup.trial_run import DATABASE_COPY, Job, Report, record_of, run_job
+from paxos.runtime._backup.trial_run import DATABASE_COPY, Job, Report, run_job
 from paxos.runtime._backup.trial_verdict import Evidence, Pair, Trial, judge
 from paxos.runtime._data_dir.results import RESULTS_FILE, read_results
 from paxos.runtime._data_dir.running import RUNNING_FILE, unfinished_call

@@ -16,13 +16,10 @@ from msgspec import Struct, field
 
 from paxos.durable.disk import Directory, real_disk
 from paxos.engine._divergence.findings import Difference
-from paxos.engine._divergence.observer import Observer
-from paxos.engine._divergence.record import RecordOwner, RunRecord, decode_record
-from paxos.engine._divergence.replay import ReplayCheck
-from paxos.engine.budget import stopped_clock
 from paxos.errors import MisuseError
 from paxos.runtime._backup.create import limits_of
 from paxos.runtime._backup.merge import merge
+from paxos.runtime._backup.recorded import check_replay
 from paxos.runtime._backup.rehearsal import (
     UNTYPED,
     Recorder,
@@ -33,7 +30,6 @@ from paxos.runtime._backup.rehearsal import (
 )
 from paxos.runtime._backup.survivor import Survivor
 from paxos.runtime._data_dir.machine import machine_for_entries
-from paxos.runtime._data_dir.results import read_results
 from paxos.runtime._data_dir.running import RunningFile
 from paxos.state_machine import _stored
 from paxos.state_machine._checksums import (
@@ -127,21 +123,6 @@ class Report(Struct):
     activation: Activation = field(default_factory=Activation)
 
 
-def record_of(survivor: Survivor) -> RunRecord:
-    """Return the node's record, with its newest sample as the state to expect."""
-    owner = RecordOwner(survivor.owner.incarnation, survivor.anchor.machine)
-    record = decode_record(read_results(survivor.directory), owner)
-    page = record.page
-    page.difference = None  # it belongs to an earlier deploy
-    samples = [sample for sample in (page.stop_state, page.state) if sample is not None]
-    page.state = max(samples, key=lambda sample: sample.applied_below, default=None)
-    page.stop_state = None
-    for sample in samples:
-        if page.state is not None and sample.applied_below == page.state.applied_below:
-            page.state.checksums.update(sample.checksums)
-    return record
-
-
 def run_job(make: Make[StateMachine], job: Job) -> Report:
     """Do a job in this process. After an error, the copy names any unfinished call."""
     copy = Path(job.copy)
@@ -178,12 +159,8 @@ class _Runner:
 
     def try_active_version(self) -> tuple[Report, bool]:
         """Return the report, and whether the class has a version that is not active."""
-        survivor = self._survivor
         replica = self._new_replica()
-        logged = range(survivor.start, survivor.end)
-        record = record_of(survivor)
-        check = ReplayCheck(replica, record, logged, accepts_loss=True, max_state_bytes=inf)
-        Observer(replica, check, epoch=0, clock=stopped_clock)  # attaches itself to the replica
+        check = check_replay(replica, self._survivor)
         runs = self._replay(replica)
         check.check_code()
         machine = replica.machine

@@ -1,0 +1,49 @@
+"""What a node has recorded about its state, for the tools that read its data directory."""
+
+from contextlib import suppress
+from math import inf
+from typing import Any
+
+from paxos.durable.errors import StorageError
+from paxos.engine._divergence.findings import Divergence
+from paxos.engine._divergence.observer import Observer
+from paxos.engine._divergence.record import RecordOwner, RunRecord, decode_record
+from paxos.engine._divergence.replay import ReplayCheck
+from paxos.engine.budget import stopped_clock
+from paxos.runtime._backup.survivor import Survivor
+from paxos.runtime._data_dir.results import read_results
+from paxos.runtime._data_dir.verdict import VerdictFile
+from paxos.state_machine.replica import Replica
+
+
+def record_of(survivor: Survivor) -> RunRecord:
+    """Return the node's record, with its newest sample as the state to expect."""
+    owner = RecordOwner(survivor.owner.incarnation, survivor.anchor.machine)
+    record = decode_record(read_results(survivor.directory), owner)
+    page = record.page
+    page.difference = None  # it belongs to an earlier deploy
+    samples = [sample for sample in (page.stop_state, page.state) if sample is not None]
+    page.state = max(samples, key=lambda sample: sample.applied_below, default=None)
+    page.stop_state = None
+    for sample in samples:
+        if page.state is not None and sample.applied_below == page.state.applied_below:
+            page.state.checksums.update(sample.checksums)
+    return record
+
+
+def check_replay(replica: Replica[Any], survivor: Survivor) -> ReplayCheck:
+    """Compare all that a new replica will apply with the node's record."""
+    logged = range(survivor.start, survivor.end)
+    record = record_of(survivor)
+    check = ReplayCheck(replica, record, logged, accepts_loss=True, max_state_bytes=inf)
+    Observer(replica, check, epoch=0, clock=stopped_clock)  # attaches itself to the replica
+    return check
+
+
+def why_outvoted(survivor: Survivor) -> Divergence | None:
+    """Return how the node's state differs from that of a quorum, if it is known to."""
+    with suppress(StorageError):  # a damaged directory can still be salvaged
+        verdict = VerdictFile(survivor.path, survivor.owner.incarnation).read().verdict
+        if verdict is not None and verdict.is_about_state:
+            return verdict.divergence
+    return None
