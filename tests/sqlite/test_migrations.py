@@ -222,10 +222,11 @@ STORED_REQUEST = bytes.fromhex(
 """Never edit these bytes."""
 
 
-def test_a_stored_request_runs_its_own_script():
+def test_a_stored_request_runs_its_own_script(caplog):
     solo = Solo("", "create table t as select 'edited'")
     solo.append(decode_request(STORED_REQUEST))
     assert solo.rows("select * from t") == [(1,)]
+    assert "migration 2 was edited" in caplog.text
 
 
 def test_older_code_stops_at_a_migration_that_succeeds():

@@ -293,7 +293,9 @@ def test_the_steps_of_a_command_do_not_grow_with_the_tables():
 def test_a_long_query_uses_the_builtin_date_functions_and_sees_all_commands(source, monkeypatch):
     def count(db):
         unfinished = db.execute("values (1), (2), (3)")
-        return db.execute(f"select count(day) from {source}").fetchone(), len(list(unfinished))
+        return db.execute(f"select min(count(*), count(day)) from {source}").fetchone(), len(
+            list(unfinished)
+        )
 
     solo = Solo("""create table t(x); create view days as select date(x) as day from t;
         create table generated(x, day as (date(x)))""")

@@ -194,6 +194,7 @@ class Guard:
         self._deadline: float | None = None
         self._seconds = 0.0
         self._timer: NativeTimer | None = None
+        self._has_timer_fired = False
         self._schema: Schema | None = None
         self._rowids: Rowids | None = None
         self._has_triggers = False
@@ -339,6 +340,7 @@ class Guard:
         self._timer = NativeTimer(self._deadline - time.monotonic(), self._interrupt)
 
     def _interrupt(self) -> None:
+        self._has_timer_fired = True
         self.connection.interrupt()
         if self._reader is not None:
             self._reader.interrupt()
@@ -348,6 +350,7 @@ class Guard:
         self._timer = None
         if timer is not None:
             timer.stop()  # it must never interrupt a command
+            self._has_timer_fired = False
 
     def close_cursors(self, keep: AbstractSet[ref[sqlite3.Cursor]] = frozenset()) -> None:
         """End the unfinished statements, which would block a commit or a `DROP TABLE`."""
@@ -465,7 +468,7 @@ class Guard:
     def _judge(self, error: sqlite3.Error | MemoryError) -> None:
         """Raise what an error stands for. Return if the user's code may handle it."""
         code = sqlite3.SQLITE_NOMEM if isinstance(error, MemoryError) else _code_of(error)
-        if self._timer is not None and code == sqlite3.SQLITE_INTERRUPT:
+        if self._has_timer_fired and code == sqlite3.SQLITE_INTERRUPT:
             self._time_out()
         if self.refusal is not None:
             raise self.refusal from None

@@ -236,6 +236,9 @@ class SQLiteStorage(ScriptedStorage):
             log.warning("an activation was refused, because %s", error)
             return str(error)
         self._record_migrations(first, scripts, before)
+        for version, own in enumerate(self._migrations[first - 1 :][: len(scripts)], start=first):
+            if own != scripts[version - first]:
+                log.warning("after a migration, this node cannot restart: %s", _edited(version))
         return ""
 
     def _begin_batch(self, first: int, scripts: Sequence[str]) -> Batch:
@@ -305,10 +308,7 @@ class SQLiteStorage(ScriptedStorage):
     def _check_migrations(self, checksums: list[bytes]) -> None:
         for version, checksum in enumerate(checksums, start=1):
             if checksum != _checksum(self.script(version)):
-                raise MachineError(
-                    f"migration {version} was edited after it ran, so new nodes would get a "
-                    "different schema: restore its exact text, and append a new migration instead"
-                )
+                raise MachineError(_edited(version))
 
     # Transactions.
 
@@ -498,6 +498,13 @@ class SQLiteStorage(ScriptedStorage):
             if is_damage(error) and self._is_open:  # the next command stops the node
                 self._guard.fail(error)
             raise local_error(self._path, error) from error
+
+
+def _edited(version: int) -> str:
+    return (
+        f"migration {version} was edited after it ran, so new nodes would get a different schema: "
+        "restore its exact text, and append a new migration instead"
+    )
 
 
 def _checksum(script: str) -> bytes:
