@@ -31,6 +31,7 @@ def imported(directory, script):
     return directory / "backup"
 
 
+@pytest.mark.long
 @in_event_loop
 async def test_a_cluster_continues_from_a_file_without_a_temporary_directory(tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", os.devnull)

@@ -56,6 +56,7 @@ KEEPING = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("scripts", KEEPING.values(), ids=KEEPING)
 def test_a_script_of_a_tool_keeps_the_child_rows_and_their_key(scripts):
     solo = Solo(*scripts)
@@ -89,6 +90,7 @@ LOSING = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("first", "second"), LOSING.values(), ids=LOSING)
 def test_a_rebuild_that_loses_children_is_refused_with_a_line_that_helps(first, second):
     solo = Solo(first, second)
@@ -118,6 +120,7 @@ def test_a_plain_instance_that_has_run_commands_refuses_to_lose_children():
         plain.read("select 1")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("schema", [family(), CASCADE.replace("p references", "p int references")])
 def test_a_rebuild_takes_linear_time_without_an_index_on_the_key(schema):
     def steps_for(count):

@@ -146,6 +146,7 @@ def first_row(db):
         return row, db.execute("select date('2001-01-01')").fetchone()
 
 
+@pytest.mark.long
 def test_a_row_factory_reaches_no_later_call():
     machine = app(TABLE)
     plain = machine()
@@ -204,6 +205,7 @@ EXHAUSTING = [
 COUNTED = "create table t(x); create table a(id integer primary key autoincrement, x unique)"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("script", EXHAUSTING)
 def test_running_out_of_ids_fails_only_its_command_or_migration(script):
     solo = Solo(COUNTED, script)
@@ -289,6 +291,7 @@ def test_the_steps_of_a_command_do_not_grow_with_the_tables():
     assert steps_beside(20) == steps_beside(0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("source", ["(select date(x) as day from t)", "days", "Generated"])
 def test_a_long_query_uses_the_builtin_date_functions_and_sees_all_commands(source, monkeypatch):
     def count(db):

@@ -20,4 +20,4 @@ def test_a_large_update_keeps_its_journal_next_to_the_database(tmp_path, monkeyp
     solo.run("update t set x = hex(x)")
     solo.run("update t set x = replace(x, '0', '1')")
     files = [link.resolve() for link in DESCRIPTORS.iterdir()]
-    assert tmp_path / "it's" in {file.parent for file in files if file.name.startswith("etilqs")}
+    assert tmp_path / "it's" in {file.parent for file in files if "(deleted)" in file.name}

@@ -46,7 +46,7 @@ class Adapters:
         kind = type(cast("object", parameters))
         if issubclass(kind, dict):
             return _Named(parameters, self._convert)
-        if issubclass(kind, list | tuple) and not _NATIVE.issuperset(map(type, parameters)):
+        if issubclass(kind, (list, tuple)) and not _NATIVE.issuperset(map(type, parameters)):
             return [self._convert(value) for value in parameters]
         return parameters
 

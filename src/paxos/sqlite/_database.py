@@ -47,7 +47,7 @@ class _Cursor(sqlite3.Cursor):
         verb = self._begin(sql)
         if guard.is_revised:
             parameters = guard.context.adapters.convert(parameters)
-        if guard.role is Role.READER and guard.has_dates(sql):
+        if guard.role is Role.READER and guard.schema.has_dates(sql):
             self._query_dates(sql, parameters)
             return self
         guard.run_statement(super().execute, sql, parameters, verb)

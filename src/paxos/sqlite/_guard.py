@@ -184,6 +184,9 @@ class Guard:
         """The tables that the statements of the running command can have written."""
 
         self.row_factory: RowFactory = None
+        self.is_revised = True
+        """Whether the revised rules apply. They always do where no logged result could change."""
+
         self.has_clock = True
         self.cursors: set[ref[sqlite3.Cursor]] = set()
         """The cursors that are still in use. A `WeakSet` is several times slower."""
@@ -223,11 +226,6 @@ class Guard:
             arities = (-1, 0, 1, 2) if name in REFUSED_FUNCTIONS else (-1,)
             for arity in arities:
                 connection.create_function(name, arity, function, deterministic=is_deterministic)
-
-    @property
-    def is_revised(self) -> bool:
-        """Whether the revised rules apply. They always do where no logged result could change."""
-        return self.role is not Role.COMMAND or self.context.is_revised
 
     @property
     def schema(self) -> Schema:
@@ -281,6 +279,7 @@ class Guard:
         self.role = role
         self.refusal = None
         self.reason = ""
+        self.is_revised = role is not Role.COMMAND or self.context.is_revised
         self.row_factory = None
         self.written.clear()
         self._other_changes = self.connection.total_changes
@@ -291,6 +290,7 @@ class Guard:
             return method()
         finally:
             self.role = Role.READER
+            self.is_revised = True
             self._end_call()
 
     def _end_call(self) -> None:
@@ -377,9 +377,8 @@ class Guard:
         self, execute: Callable[[str, Any], object], sql: str, values: Any, verb: str
     ) -> None:
         """Call `execute` or `executemany` of a cursor for the user. See `special_verb`."""
-        is_revised = self.is_revised
         try:
-            text = self.role.value + confined(sql, is_revised=is_revised)
+            text = self.role.value + confined(sql, is_revised=self.is_revised)
         except MisuseError as error:
             self.refuse(str(error))
         if self.role is Role.READER:
@@ -390,7 +389,7 @@ class Guard:
         elif verb in SCHEMA_VERBS:
             self._change_schema(execute, text, values)
         else:
-            if is_revised and self.schema.indexed_calls and "'now'" in text.lower():
+            if self.is_revised and self.schema.indexed_calls and "'now'" in text.lower():
                 text = with_explicit_time(text, self.schema.indexed_calls)
             self._write(execute, text, values)
             if verb:
@@ -495,10 +494,6 @@ class Guard:
         return False
 
     # Queries with date functions.
-
-    def has_dates(self, query: str) -> bool:
-        """Whether a query may call a date function."""
-        return self.schema.mention_of_dates.search(query) is not None
 
     def run_briefly(self, query: Callable[[], object]) -> bool:
         """Run a query for about `BRIEF_STEPS`, and return whether it has succeeded by then."""

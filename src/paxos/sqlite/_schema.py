@@ -36,15 +36,23 @@ class Schema:
                 tables.setdefault(function, set()).add(table)
         return tables
 
+    def has_dates(self, query: str) -> bool:
+        """Whether a query may call a date function, also through a view or a generated column."""
+        return _matches(self._mention_of_dates, query)
+
     @cached_property
-    def mention_of_dates(self) -> re.Pattern[str]:
-        """Matches the queries that may call a date function, also through a view or a column."""
+    def _mention_of_dates(self) -> str:
         views = {name: sql for kind, name, _, sql in self.definitions if kind == "view"}
         names = [name for name, sql in self.tables.items() if _indexed_calls_in("table", sql)]
         if names or any(map(_DATE_CALL.search, views.values())):
             names += views
         patterns = [_DATE_CALL.pattern, *map(re.escape, names)]
-        return re.compile("|".join(patterns), re.IGNORECASE)
+        return "|".join(patterns)
+
+
+@lru_cache(maxsize=128)
+def _matches(pattern: str, query: str) -> bool:
+    return re.search(pattern, query, re.IGNORECASE) is not None
 
 
 @lru_cache(maxsize=4096)
