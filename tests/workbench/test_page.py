@@ -7,6 +7,7 @@ To regenerate its picture:
 
 import html
 import json
+import logging
 import os
 import random
 import re
@@ -19,7 +20,9 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect, sync_playwright
 
+from paxos.cli import main
 from paxos.lab._workbench.clicks import Workbench
+from paxos.lab.server import LabServer
 from paxos.workbench._run import Run
 from paxos.workbench._submission import load
 from workbench.bugs import MULTI
@@ -50,6 +53,20 @@ def test_a_link_of_release_0_8_0_shows_its_failure(tmp_path):
     workbench = Workbench(load(str(tmp_path / "mine.py")), Run())
     text = html.unescape(click(workbench, "link", value=link)["html"])
     assert "B decides 'cider' in slot 0, but A has already decided 'soda'." in text
+
+
+def test_the_command_opens_a_long_link_with_the_log_of_each_step(tmp_path, monkeypatch):
+    link = (Path(__file__).parent / "fixtures" / "link-0.8.0.txt").read_text().strip()
+    source = WITHOUT_ADOPTION.replace("self.number = 0", "self.number = 0; logging.error('hello')")
+    (tmp_path / "mine.py").write_text(f"import logging; logging.basicConfig()\n{source}")
+    pages = []
+    monkeypatch.setattr(logging.root, "handlers", [])
+    monkeypatch.setattr(
+        LabServer, "serve_forever", lambda lab: pages.append(lab.on_click(b'{"do": "link"}'))
+    )
+    assert main(["lab", "--no-browser", "--with", str(tmp_path / "mine.py"), link]) == 0
+    assert "has already decided" in pages[0]
+    assert "ERROR:root:hello" in pages[0]
 
 
 @pytest.mark.parametrize("link", ["#lesson-3", "#3.abc", "#x."])

@@ -8,7 +8,6 @@ import webbrowser
 import zlib
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 
 from paxos.cli.output import OK, Answer, Output
 from paxos.cli.replay import find_scenario
@@ -19,6 +18,7 @@ from paxos.lab.server import LabServer
 from paxos.lab.site import write_site
 from paxos.lab.state import pack, unpack
 from paxos.proof.rules.own_code import adopt, with_own_code
+from paxos.workbench._capture import output_to
 from paxos.workbench._grader import grade
 from paxos.workbench._run import Run
 from paxos.workbench._submission import NoProcessError, Submission, load
@@ -34,7 +34,8 @@ def lab(options: argparse.Namespace, out: Output) -> Answer:
         out.print(f"The site is in {options.site}. Any web server can serve it.")
         return OK, {"site": str(options.site)}
     try:
-        fragment = _fragment(options)
+        with output_to(sys.stderr):  # this imports the file, which may set up logging
+            fragment = _fragment(options)
     except MisuseError as error:
         # A process of the workbench replaces no library class, so no scenario can run it.
         if options.own is None:
@@ -124,7 +125,7 @@ def _link_to_failure(link: str, out: Output) -> str:
 def _find(scenario: str) -> tuple[str, str]:
     """Return the step and text of a file, a bundled scenario, or a copied exercise."""
     link = re.fullmatch(r"(\d+)\.([\w-]+)", scenario)
-    if link is None or Path(scenario).exists():
+    if link is None or os.path.exists(scenario):  # noqa: PTH110 - pathlib raises for a long link
         _, text = find_scenario(scenario)
         return "0", text
     step, packed = link.groups()
