@@ -1,6 +1,7 @@
 """Asks a storage to keep its present database when a copy replaces it, instead of deleting it."""
 
 import shutil
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -21,8 +22,11 @@ VERSION: Final = 1
 def keep_database(data_dir: Path) -> bool:
     """Make the request if there is a database, and room to replace it. Return whether there is."""
     directory = data_dir / STORAGE_DIR
+    sizes: dict[str, int] = {}
     try:
-        sizes = {path.name: path.stat().st_size for path in directory.glob("state-*")}
+        for path in directory.glob("state-*"):
+            with suppress(FileNotFoundError):  # a sync has just removed a superseded database
+                sizes[path.name] = path.stat().st_size
         needed = 2 * sum(sizes.values()) + SEGMENT_BYTES  # a snapshot, its database, and the log
         if not sizes or shutil.disk_usage(directory).free < needed:
             return False
