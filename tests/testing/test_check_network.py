@@ -74,10 +74,24 @@ class Shuffling(Sound):
 
 
 class Blocking(Sound):
+    seconds = 0.3  # the default election timeout
+
     def send(self, sender, recipient, data):
         if recipient not in self.networks:
-            threading.Event().wait(0.6)
+            threading.Event().wait(self.seconds)
         super().send(sender, recipient, data)
+
+
+class BlockingBriefly(Blocking):
+    seconds = 0.05
+
+
+class BlockingOnce(Blocking):
+    def send(self, sender, recipient, data):
+        try:
+            super().send(sender, recipient, data)
+        except KeyError:
+            self.seconds = 0
 
 
 class NeverReconnecting(Sound):
@@ -150,6 +164,8 @@ def slow(*values):
         slow(OnlySmall, "Size"),
         slow(Shuffling, "Order"),
         slow(Blocking, "No blocking"),
+        slow(BlockingBriefly, "No blocking"),
+        slow(BlockingOnce, "No blocking"),
         slow(BlockingWhenFull, "No blocking"),
         slow(NeverReconnecting, "Reconnection"),
         slow(ForgettingClients, "Reconnection"),

@@ -9,6 +9,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, Asyn
 from functools import partial
 from itertools import pairwise, permutations
 from pathlib import Path
+from statistics import median
 from tempfile import TemporaryDirectory
 from threading import Event, Thread, get_ident
 from typing import Final, NamedTuple, TypeAlias
@@ -23,6 +24,7 @@ from paxos.engine._packets import (
     encode_packet,
 )
 from paxos.engine._streams import NO_ID
+from paxos.engine._timeouts import DEFAULT_TIMING
 from paxos.errors import FaultError, MisuseError
 from paxos.objects import connect, join
 from paxos.quorum import Quorums
@@ -37,7 +39,12 @@ OpenNetwork: TypeAlias = Callable[
 
 NODES: Final = ("A", "B", "C")
 
-MAX_SEND_SECONDS: Final = 0.5
+MAX_SEND_SECONDS: Final = DEFAULT_TIMING.window - DEFAULT_TIMING.interval
+"""A leader that is blocked for this long loses its followers."""
+
+MAX_TYPICAL_SEND_SECONDS: Final = 0.025
+"""The limit for most sends. A node sends several messages in a row, and their delays add up."""
+
 POLL_INTERVAL: Final = 0.02
 MAX_REPEAT_INTERVAL: Final = 0.5
 ORDERED_MESSAGES: Final = 100
@@ -53,8 +60,11 @@ FLOOD_MESSAGES: Final = 2500
 FLOOD_BYTES: Final = 4000
 """With messages of this size, a flood also fills the buffers of a TCP connection."""
 
+LAST_SENDS: Final = 7
+"""How many sends at the end of a flood show what a full queue costs."""
+
 FLOOD_SECONDS: Final = 1.0
-PAUSE_SECONDS: Final = FLOOD_SECONDS + 2 * MAX_SEND_SECONDS
+PAUSE_SECONDS: Final = FLOOD_SECONDS + 4 * MAX_SEND_SECONDS
 """The longest flood, and the longest pause of its recipient. A blocked `send` must show in it."""
 
 
@@ -106,6 +116,13 @@ def _sample(size: int = SMALL_BYTES) -> bytes:
     """Return a unique message that nodes ignore, because it closes an unknown connection."""
     payload = os.urandom(size - HEADER_BYTES)
     return encode_packet(Packet(PacketKind.CLOSE, NO_ID, NO_ID, payload=payload))
+
+
+def _blocked(seconds: float) -> ContractError:
+    return ContractError(
+        f"No blocking: `send` took more than {seconds:g} s. If the recipient is down or its queue "
+        "is full, drop the message or raise"
+    )
 
 
 class _Route(NamedTuple):
@@ -184,10 +201,7 @@ class _NetworkCheck:
         """Raise `ContractError` if the current call of `send` has taken this long."""
         since = self._sending_since
         if since is not None and time.monotonic() - since > seconds:
-            raise ContractError(
-                f"No blocking: `send` took more than {seconds:g} s. If the recipient is down or "
-                "its queue is full, drop the message or raise"
-            )
+            raise _blocked(seconds)
 
     async def _open(self, name: str) -> None:
         """Open a network, and observe what it sends and delivers."""
@@ -315,10 +329,15 @@ class _NetworkCheck:
         sample = self._sample_for(route, size)
         self._floods.add(sample)
         deadline = time.monotonic() + FLOOD_SECONDS
+        durations: list[float] = []
         for _ in range(FLOOD_MESSAGES):
+            started = time.monotonic()
             self._send(route, sample)
+            durations.append(time.monotonic() - started)
             if time.monotonic() > deadline:
-                return
+                break
+        if median(durations[-LAST_SENDS:]) > MAX_TYPICAL_SEND_SECONDS:
+            raise _blocked(MAX_TYPICAL_SEND_SECONDS)
 
     async def _check_pause(self, route: _Route) -> None:
         """Flood a process that is connected, but does not read."""
