@@ -97,7 +97,20 @@ def init(options: argparse.Namespace, out: Output) -> Answer:
         f"Created data directory {options.data_dir} for node {owner.node_id} of cluster "
         f'"{cluster.name}"'
     )
+    _warn_of_second_cluster(cluster, owner.node_id, options.data_dir)
     return OK, {"folder": str(options.data_dir), "owner": owner}
+
+
+def _warn_of_second_cluster(cluster: Cluster, node_id: str, data_dir: Path) -> None:
+    """Warn of what no check can rule out: members that are down may know an earlier directory."""
+    initial_members = cluster.addresses.keys() - cluster.joining
+    if cluster.is_log and node_id in initial_members and len(initial_members) > 1:
+        Output(stderr=True).print(
+            f"paxos: warning: if {node_id} has run before, it can now form a second cluster with "
+            f"members that never met it. In that case, delete {data_dir}, and replace the member "
+            "with `paxos members`. A new cluster is safer without `paxos init`: start each member "
+            f"as in `paxos node --node {node_id}`, which waits for all the others"
+        )
 
 
 # Running.
