@@ -8,7 +8,7 @@ are still around. The checks:
 - A cluster with a healthy quorum keeps committing, and each healthy member keeps up.
 - A correct membership change succeeds, and none adds a directory of another cluster.
 - A node that is set to join one cluster does not serve clients from one that it bootstrapped,
-  unless one of its connections to the intended cluster was blocked.
+  unless blocked connections leave it too few answers from the intended cluster.
 - A node that reports that it may be in a second cluster accepts no write.
 - A wiped member that bootstraps alone reports that, once its former peers dial it.
 - No node accepts the connection of a foreign one.
@@ -479,9 +479,16 @@ class CarelessOperator:
         own = self.cluster_of[node]
         if node in own.initial_members and self._healthy(cluster) == cluster.members:
             is_served = await self._write(own, node)
-            if any((node.process.host, it.process.host) in self._blocked for it in cluster.members):
-                return  # it serves its own cluster while it waits for a member's answer
+            if not self._has_enough_answers(node, cluster):
+                return  # it serves its own cluster until then
             assert not is_served, f"astray: {self._label(node)} serves the clients of {cluster}"
+
+    def _has_enough_answers(self, node, cluster):
+        """Whether a misplaced node can ask most members, or any if it is a cluster of its own."""
+        routes = {(node.process.host, member.process.host) for member in cluster.members}
+        answers = len(routes - self._blocked)
+        is_alone = node.server and set(node.server.node.log.voters) == {node.name}
+        return answers > (0 if is_alone else len(routes) / 2)
 
     async def add_with_other_settings(self, cluster):
         """Start an empty directory with the other cluster's file, and then correct the file."""
