@@ -4,7 +4,9 @@ import _thread
 import os
 import signal
 import threading
-from collections.abc import Callable, Iterable
+import time
+from collections.abc import Callable, Generator, Iterable
+from contextlib import contextmanager
 
 CAN_FORK = hasattr(os, "register_at_fork")
 
@@ -17,12 +19,56 @@ gevent does not patch this kind of lock, so it works between native threads.
 decoder_lock = _thread.RLock()
 """Held while msgspec analyzes a type. A fork waits, so a child inherits no half-built decoder."""
 
+MAX_FORK_DELAY = 2.0
+"""Seconds for which a fork waits for `delaying_forks`. A disk may hang forever."""
+
+_delays: set[_thread.RLock] = set()
+"""For each block of `delaying_forks` that is running, a lock that its thread holds."""
+
 _forking_thread = threading.local()
 """Has the attribute `signal_mask`, the mask to restore, while a fork has SIGTERM blocked."""
 
 
 class ParentOnlyHandler:
     """The base class of SIGTERM handlers that a forked child replaces by the default action."""
+
+
+@contextmanager
+def delaying_forks() -> Generator[None]:
+    """Make the forks of other threads wait, while this block has an unrecorded descriptor.
+
+    Unlike `fork_lock`, this holds up nothing else, so the block may wait for a disk.
+    """
+    delay = _thread.RLock()
+    with delay:
+        try:
+            with fork_lock:
+                _delays.add(delay)
+            yield
+        finally:
+            _delays.discard(delay)
+
+
+def _wait_for_delays() -> None:
+    """Wait until no other thread delays forks. The caller holds `fork_lock`, before and after."""
+    deadline = time.monotonic() + MAX_FORK_DELAY
+    while running := [delay for delay in _delays.copy() if not _has_ended(delay, timeout=0)]:
+        timeout = deadline - time.monotonic()
+        if timeout <= 0:
+            return
+        try:
+            fork_lock.release()
+            _has_ended(running[0], timeout)
+        finally:
+            fork_lock.acquire()
+
+
+def _has_ended(delay: _thread.RLock, timeout: float) -> bool:
+    """Wait for a block of `delaying_forks`. One of this thread counts as ended."""
+    if not delay.acquire(timeout=timeout):
+        return False
+    delay.release()
+    return True
 
 
 def call_in_children(function: Callable[[], object]) -> None:
@@ -56,6 +102,26 @@ def keep_from_children(
     call_in_children(redirect)
 
 
+_descriptors: set[int] = set()
+keep_from_children(lambda: _descriptors, _descriptors.clear)
+
+
+def open_descriptor(path: os.PathLike[str] | str, flags: int, directory: int | None = None) -> int:
+    """Open a file that no child inherits. A new one gets the mode 0600."""
+    with delaying_forks():
+        descriptor = os.open(path, flags, 0o600, dir_fd=directory)
+        _descriptors.add(descriptor)
+    return descriptor
+
+
+def close_descriptor(descriptor: int, close: Callable[[int], None] | None = None) -> None:
+    """Close a file from `open_descriptor`, by default with `os.close`."""
+    close = close or os.close
+    with delaying_forks():
+        _descriptors.discard(descriptor)
+        close(descriptor)
+
+
 def _has_parent_only_handler() -> bool:
     return isinstance(signal.getsignal(signal.SIGTERM), ParentOnlyHandler)
 
@@ -80,6 +146,8 @@ def _reset_sigterm() -> None:
 
 
 if CAN_FORK:
+    # The hooks before a fork run in reverse order, so this one has the locks.
+    os.register_at_fork(before=_wait_for_delays, after_in_child=_delays.clear)
     # A lock's own methods are the hooks, because a signal handler cannot interrupt them.
     for _lock in (fork_lock, decoder_lock):
         os.register_at_fork(

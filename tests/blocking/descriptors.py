@@ -21,8 +21,6 @@ import traceback
 from contextlib import suppress
 from pathlib import Path
 
-from inherited import may_be_inherited
-
 from paxos import blocking, objects
 from paxos.testing import LocalCluster
 
@@ -91,12 +89,8 @@ def check_fork(own, then=lambda: None):
 def check_nothing_is_kept(own):
     if SETTING == "gevent":  # its hubs have descriptors too
         return
-    kept = {
-        number: target
-        for number, (target, *_) in descriptors().items()
-        if number not in {*own, *AT_START} and not may_be_inherited(number)
-    }
-    assert not kept, kept
+    kept = {it: found for it, found in descriptors().items() if it not in {*own, *AT_START}}
+    assert {found[0] for found in kept.values()} <= {os.devnull}, kept
 
 
 def detach(use):

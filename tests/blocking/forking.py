@@ -24,8 +24,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from inherited import may_be_inherited
-
 from paxos import blocking
 
 
@@ -290,13 +288,11 @@ def a_child_has_no_descriptors_of_the_parent(cluster):
 
 
 def open_files():
-    """Return the targets of the open descriptors, except those that a child may inherit."""
     targets = set()
     for link in Path("/proc/self/fd").iterdir():
         with suppress(FileNotFoundError):  # it has been closed since the listing
-            if not may_be_inherited(link.name):
-                targets.add(link.readlink())
-    return targets
+            targets.add(str(link.readlink()))
+    return targets - {os.devnull}
 
 
 def a_child_needs_neither_the_files_nor_the_directory(cluster):

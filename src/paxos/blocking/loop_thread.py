@@ -13,6 +13,7 @@ from contextvars import Context
 from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
+from paxos._forks import delaying_forks
 from paxos.blocking.green import NativeThread, Wakeup
 from paxos.errors import MisuseError
 from paxos.runtime._driver.forks import private_loops
@@ -84,11 +85,18 @@ class LoopThread:
         if self._failure is not None:
             raise self._failure
 
+    def _open_loop(self) -> asyncio.AbstractEventLoop:
+        with delaying_forks():
+            loop = self._new_loop()
+            private_loops.add(loop)
+        return loop
+
     def _serve(self) -> None:
         try:
-            with asyncio.Runner(loop_factory=self._new_loop) as runner:  # cancels all tasks on exit
+            with asyncio.Runner(
+                loop_factory=self._open_loop
+            ) as runner:  # cancels all tasks on exit
                 self._loop = runner.get_loop()
-                private_loops.add(self._loop)
                 self._started.set()
                 if not self._is_ending:
                     runner.run(self._ending.wait())

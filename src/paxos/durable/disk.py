@@ -18,7 +18,7 @@ from pathlib import Path
 from threading import Lock, Thread
 from typing import ParamSpec, Protocol, Self, TypeVar
 
-from paxos._forks import keep_from_children
+from paxos._forks import close_descriptor, delaying_forks, open_descriptor
 from paxos._legacy.names import compatible, get_hook
 from paxos.durable.errors import (
     BrokenError,
@@ -112,16 +112,24 @@ LARGE_FILE_BYTES = 64 << 20
 """Files of this size are freed on another thread. A gigabyte can take most of a second."""
 
 LOCK_FILE = "lock"
-_HANDLES: set[int] = set()
-"""The handles that all `PosixDisk` instances in this process have open."""
+_LOCKED_BY: dict[int, int] = {}
+"""For each locked handle, the ID of the process that has locked it."""
 
 
-def _opened(handle: int) -> int:
-    _HANDLES.add(handle)
-    return handle
+def _lock(handle: int, operation: int) -> None:
+    import fcntl  # noqa: PLC0415 - Windows has none, and must be able to import this module
+
+    fcntl.flock(handle, operation)
+    _LOCKED_BY[handle] = os.getpid()
 
 
-keep_from_children(lambda: _HANDLES, _HANDLES.clear)
+def _unlock(handle: int) -> None:
+    """Release this process's lock. Closing does not, while a child has a copy of the handle."""
+    if _LOCKED_BY.pop(handle, None) == os.getpid():
+        import fcntl  # noqa: PLC0415 - as above
+
+        with suppress(OSError):
+            fcntl.flock(handle, fcntl.LOCK_UN)
 
 
 def _close_in_background(handle: int) -> bool:
@@ -134,7 +142,9 @@ def _close_in_background(handle: int) -> bool:
         if status.st_nlink == 0 and status.st_size >= LARGE_FILE_BYTES:
             space = os.fstatvfs(handle)
             if space.f_bavail * space.f_frsize >= status.st_size:
-                Thread(target=os.close, args=[handle], name="paxos-free", daemon=True).start()
+                Thread(
+                    target=close_descriptor, args=[handle], name="paxos-free", daemon=True
+                ).start()
                 return True
     return False
 
@@ -153,7 +163,7 @@ class PosixDisk:
 
     def open_dir(self, path: Path) -> int:
         """Open with O_DIRECTORY, which rejects regular files."""
-        return _opened(os.open(path, os.O_RDONLY | os.O_DIRECTORY))
+        return open_descriptor(path, os.O_RDONLY | os.O_DIRECTORY)
 
     def lock(self, directory: int, *, shared: bool) -> bool:
         """Lock the directory and a file in it: network file systems propagate only file locks.
@@ -170,14 +180,14 @@ class PosixDisk:
             operation = fcntl.LOCK_EX | fcntl.LOCK_NB
             flags = os.O_RDWR | os.O_CREAT
         try:
-            fcntl.flock(directory, operation)
+            _lock(directory, operation)
             if directory not in self._lock_files:
                 # If the lock file cannot be opened, rely on the directory lock alone.
                 with suppress(FileNotFoundError, NotADirectoryError, PermissionError):
-                    file = _opened(os.open(LOCK_FILE, flags, 0o600, dir_fd=directory))
+                    file = open_descriptor(LOCK_FILE, flags, directory)
                     self._lock_files[directory] = file
             if directory in self._lock_files:
-                fcntl.flock(self._lock_files[directory], operation)
+                _lock(self._lock_files[directory], operation)
         except (BlockingIOError, PermissionError):  # the latter on SMB
             return False
         return True
@@ -188,11 +198,11 @@ class PosixDisk:
 
     def create_file(self, path: Path) -> int:
         """Create or truncate the file, with mode 0600."""
-        return _opened(os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600))
+        return open_descriptor(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC)
 
     def open_file(self, path: Path, *, writable: bool) -> int:
         """Open without O_CREAT, so that a missing file stays missing."""
-        return _opened(os.open(path, os.O_RDWR if writable else os.O_RDONLY))
+        return open_descriptor(path, os.O_RDWR if writable else os.O_RDONLY)
 
     def size(self, file: int) -> int:
         """Return the size, with fstat(2)."""
@@ -224,7 +234,8 @@ class PosixDisk:
 
     def names(self, path: Path) -> tuple[str, ...]:
         """List with readdir(3)."""
-        return tuple(sorted(os.listdir(path)))  # noqa: PTH208 - Path.iterdir would build paths
+        with delaying_forks():
+            return tuple(sorted(os.listdir(path)))  # noqa: PTH208 - Path.iterdir would build paths
 
     def close(self, handle: int) -> None:
         """Close the handle and any lock file that belongs to it, even if one close fails."""
@@ -233,13 +244,13 @@ class PosixDisk:
             if lock_file is not None:
                 self.close(lock_file)
         finally:
-            _HANDLES.discard(handle)
+            _unlock(handle)
             # gevent's `os.close` defers closing a directory, which would stay locked meanwhile.
             # The module behind `os` has the original function.
             if "gevent.os" in sys.modules:
-                sys.modules[os.name].close(handle)
+                close_descriptor(handle, sys.modules[os.name].close)
             elif not _close_in_background(handle):
-                os.close(handle)
+                close_descriptor(handle)
 
 
 F_FULLFSYNC = 51

@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from paxos._forks import delaying_forks
 from paxos.durable.store import STATE_FILE
 from paxos.durable.write_ahead_log import SEGMENT_BYTES
 from paxos.engine._footprint import Footprint, Free
@@ -251,7 +252,7 @@ class HeadroomDriver:
 def _measure_disk(data_dir: Path) -> tuple[int | None, int]:
     """Return the free space, and the size of the machine's own files."""
     storage_files = 0
-    with suppress(OSError):  # most machines have no such directory
+    with suppress(OSError), delaying_forks():  # most machines have no such directory
         for path in (data_dir / STORAGE_DIR).iterdir():
             with suppress(FileNotFoundError):
                 storage_files += path.stat().st_size
@@ -277,7 +278,8 @@ def _may_use_reserved_blocks() -> bool:
     if os.geteuid() != 0:
         return False
     try:
-        id_ranges = (_process_memory.ROOT / "proc/self/uid_map").read_text().splitlines()
+        with delaying_forks():
+            id_ranges = (_process_memory.ROOT / "proc/self/uid_map").read_text().splitlines()
     except OSError:  # this system has no user namespaces
         return True
     # Each line starts with an ID inside the namespace, and the same user's ID outside of it.

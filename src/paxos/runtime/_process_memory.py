@@ -9,6 +9,7 @@ from enum import IntEnum
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
+from paxos._forks import delaying_forks
 from paxos.engine._quota import quota_for
 
 ROOT: Final = Path("/")
@@ -120,6 +121,7 @@ def _system_limits() -> Iterator[MemoryLimit]:
 
 def _read(path: Path) -> str:
     try:
-        return os.fsdecode(path.read_bytes()).strip()
+        with delaying_forks():
+            return os.fsdecode(path.read_bytes()).strip()
     except OSError:
         return ""

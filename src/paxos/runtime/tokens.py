@@ -21,7 +21,7 @@ from typing import Final
 
 import msgspec
 
-from paxos._forks import fork_lock
+from paxos._forks import delaying_forks, fork_lock
 from paxos._redaction import TOKEN_PREFIX
 from paxos.codec.decision import UNREADABLE, MalformedError
 from paxos.engine.access import TOKEN_ID, Grant, Role
@@ -164,7 +164,7 @@ def grant_of(transport: asyncio.BaseTransport) -> Grant | None:
 def read_revoked(path: Path) -> tuple[list[str], str]:
     """Return the IDs in a list of revoked tokens, and a message if anything could not be read."""
     try:
-        with path.open("rb") as file:
+        with delaying_forks(), path.open("rb") as file:
             data = file.read(MAX_LIST_BYTES + 1)  # the extra byte reveals a file that is too long
     except OSError as error:
         return [], (

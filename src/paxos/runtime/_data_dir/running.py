@@ -17,6 +17,7 @@ from zlib import crc32
 
 from msgspec import msgpack
 
+from paxos._forks import close_descriptor, open_descriptor
 from paxos.codec.decision import UNREADABLE
 from paxos.codec.decoders import msgpack_decoder
 from paxos.state_machine._tracing import RunningCall
@@ -66,7 +67,7 @@ class RunningFile:
 
         self._descriptor: int | None = None
         with suppress(OSError):
-            self._descriptor = os.open(directory / RUNNING_FILE, os.O_WRONLY | os.O_CREAT, 0o600)
+            self._descriptor = open_descriptor(directory / RUNNING_FILE, os.O_WRONLY | os.O_CREAT)
 
     def trace(self, call: RunningCall, run: Callable[[bytes], bytes]) -> bytes:
         """The `Tracer` for a replica."""
@@ -103,7 +104,7 @@ class RunningFile:
         descriptor, self._descriptor = self._descriptor, None
         if descriptor is not None:
             with suppress(OSError):
-                os.close(descriptor)
+                close_descriptor(descriptor)
 
 
 def _frame_of(call: RunningCall) -> bytes:

@@ -15,6 +15,7 @@ from pathlib import Path
 from time import thread_time
 from typing import Never
 
+from paxos._forks import delaying_forks
 from paxos.engine.round_trips import RoundTrips
 from paxos.heartbeat import NEVER, Heartbeats
 from paxos.runtime._driver.disk_thread import DiskThread
@@ -217,7 +218,8 @@ def space_of(data_dir: Path) -> tuple[int, int]:
     Both are 0 if the OS cannot report them.
     """
     try:
-        used = sum(file.stat().st_size for file in data_dir.iterdir())
+        with delaying_forks():
+            used = sum(file.stat().st_size for file in data_dir.iterdir())
         return shutil.disk_usage(data_dir).free, MIN_FREE_BYTES + used
     except OSError:  # a file may vanish meanwhile
         return 0, 0

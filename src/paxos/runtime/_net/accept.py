@@ -118,7 +118,9 @@ class AcceptLoop:
     def _close_listeners(self) -> None:
         self._pause()
         while self._listeners:
-            self._listeners.pop().close()
+            with self._listeners.pop() as listener, suppress(OSError):
+                # On Linux, this frees the port even if a new child still has a copy of the socket.
+                listener.shutdown(socket.SHUT_RDWR)
 
     def _accept(self, listener: socket.socket) -> None:
         was_behind = self._is_behind

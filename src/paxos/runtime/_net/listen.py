@@ -16,7 +16,7 @@ from ipaddress import IPv6Address
 from typing import TypeAlias
 from weakref import WeakSet
 
-from paxos._forks import keep_from_children
+from paxos._forks import delaying_forks, keep_from_children
 from paxos._legacy.exports import old_exports
 from paxos.engine._timeouts import DEFAULT_TIMING, stretched
 from paxos.errors import MisuseError
@@ -196,21 +196,23 @@ async def listen_at(
 ) -> asyncio.Server:
     """Listen on an address. Forked children do not inherit the socket. Raises `OSError`."""
     handshake_timeout = None if tls is None else stretched(HANDSHAKE_TIMEOUT, timing)
-    listener = await asyncio.get_running_loop().create_server(
-        connected,
-        await _hosts(bind),
-        bind.port,
-        ssl=tls,
-        ssl_handshake_timeout=handshake_timeout,
-        start_serving=False,  # `start` does that, once the socket options are set
-    )
-    _listeners.add(listener)
+    hosts = await _hosts(bind)
+    with delaying_forks():
+        listener = await asyncio.get_running_loop().create_server(
+            connected,
+            hosts,
+            bind.port,
+            ssl=tls,
+            ssl_handshake_timeout=handshake_timeout,
+            start_serving=False,  # `start` does that, once the socket options are set
+        )
+        _listeners.add(listener)
     try:
         for sock in listener.sockets:
             _enable_keepalive(sock)
         await start(listener)
     except BaseException:  # including cancellation: the caller has no reference to close
-        listener.close()
+        _close(listener)
         raise
     return listener
 
@@ -234,7 +236,7 @@ def _is_local(host: str) -> bool:
     """Return whether this IP address belongs to this host."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        with socket.socket(family) as probe:
+        with delaying_forks(), socket.socket(family) as probe:
             probe.bind((host, 0))
     except OSError as error:
         return error.errno not in {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}
@@ -297,6 +299,11 @@ async def stop_listening(listener: Listening) -> None:
     try:
         await asyncio.sleep(0)  # connections accepted just now get their transport
     finally:
+        _close(listener)
+
+
+def _close(listener: Listening) -> None:
+    with delaying_forks():  # a server forgets its sockets before it closes them
         listener.close()
 
 
