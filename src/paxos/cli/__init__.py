@@ -64,11 +64,16 @@ def main(arguments: Sequence[str] | None = None, *, network: MessageNetwork | No
     if options.command is None:
         parser.print_help(sys.stderr)
         parser.exit(MISUSED)
-    error_output = Output(stderr=True)
     if options.command == "node":
-        from paxos.cli.logs import prepare_node_output  # noqa: PLC0415 - keeps startup fast
+        from paxos.cli.logs import node_output  # noqa: PLC0415 - keeps startup fast
 
-        error_output = prepare_node_output(options.log_format)
+        with node_output(options.log_format) as error_output:
+            return _run(options, error_output)
+    return _run(options, Output(stderr=True))
+
+
+def _run(options: argparse.Namespace, error_output: Output) -> int:
+    """Run the command, print its result, and return its exit code."""
     text_stream = sys.stderr if files_on_stdout(options) else sys.stdout
     try:
         with redirect_stdout(text_stream):

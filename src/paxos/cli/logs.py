@@ -3,13 +3,15 @@
 import json
 import logging
 import sys
+from collections.abc import Generator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from types import TracebackType
 from typing import Any
 
 from paxos.cli.output import Output
 from paxos.cli.terminal import PrintableFormatter
-from paxos.runtime._background_output import write_output_in_background
+from paxos.runtime._background_output import finish_output, write_output_in_background
 
 log = logging.getLogger("paxos.node")
 
@@ -42,10 +44,14 @@ class LoggedOutput(Output):
         log.log(self._level, "%s", " ".join(map(str, objects)))
 
 
-def prepare_node_output(form: str) -> Output:
-    """Keep the reader of the output from blocking the node. Return where its last error goes."""
+@contextmanager
+def node_output(form: str) -> Generator[Output]:
+    """Keep the reader of the output from blocking the node. Yield where its last error goes."""
     write_output_in_background(_formatter(form))
-    return LoggedOutput(logging.ERROR) if form == "json" else Output(stderr=True)
+    try:
+        yield LoggedOutput(logging.ERROR) if form == "json" else Output(stderr=True)
+    finally:
+        finish_output()  # a `multiprocessing` worker runs no exit handlers
 
 
 def _formatter(form: str) -> logging.Formatter:

@@ -41,8 +41,15 @@ class BackgroundWriter(io.RawIOBase):
         self._is_writing = False
         self._changed = threading.Condition()
         self._has_thread = False
-        self._pid: int | None = os.getpid()
-        """The process that uses the queue, until it exits. A forked child lacks the thread."""
+        self._pid = os.getpid()
+        """A forked child lacks the thread, so it writes directly."""
+
+        self.is_finishing = False
+        """Whether `finish` was called. From then on, an idle writer needs no thread."""
+
+    @property
+    def _is_idle(self) -> bool:
+        return not (self._queue or self._is_writing)
 
     def writable(self) -> bool:
         return True
@@ -56,7 +63,8 @@ class BackgroundWriter(io.RawIOBase):
     def write(self, buffer: ReadableBuffer, /) -> int:
         """Queue the data, and return at once."""
         data = bytes(buffer)
-        if self._pid != os.getpid() or not self._start_thread():
+        is_finished = self.is_finishing and self._is_idle
+        if is_finished or self._pid != os.getpid() or not self._start_thread():
             self._write_all(data)
             return len(data)
         with self._changed:
@@ -68,12 +76,12 @@ class BackgroundWriter(io.RawIOBase):
         return len(data)
 
     def finish(self, timeout: float) -> None:
-        """Wait for the queue to empty. If it does, write later data directly."""
-        if self._pid != os.getpid():
+        """Wait for the queue to empty. Only the first call does."""
+        if self.is_finishing or self._pid != os.getpid():
             return
         with self._changed:
-            if self._changed.wait_for(lambda: not (self._queue or self._is_writing), timeout):
-                self._pid = None
+            self._changed.wait_for(lambda: self._is_idle, timeout)
+        self.is_finishing = True
 
     def _start_thread(self) -> bool:
         with self._changed, suppress(RuntimeError):  # the thread limit is reached
@@ -141,6 +149,8 @@ def write_output_in_background(formatter: logging.Formatter | None = None) -> No
         formatter: Formats the warning that takes the place of dropped lines.
     """
     formatter = formatter or logging.Formatter()
+    for writer in _writers:
+        writer.is_finishing = False
     if sys.__stderr__ is not None and sys.stderr is sys.__stderr__:
         sys.stderr = _in_background(sys.__stderr__, formatter)
     if sys.__stdout__ is not None and sys.stdout is sys.__stdout__:
