@@ -88,9 +88,11 @@ def test_a_column_is_added_wrongly_and_then_correctly(hosts):
     start(hosts, "C", new.replace("self.active_version >= 2", "True"))
     elect_a(hosts)
     hosts.run(f"{CALL} place milk")
-    poll(lambda: "have diverged" in hosts.attempt("paxos status").stderr)
+    poll(lambda: "have diverged" in hosts.log_of("C"))
+    assert "have diverged" in hosts.refusal("paxos status")
     hosts.stop("C", by=signal.SIGKILL)
     start(hosts, "C", old)
+    poll(lambda: re.search("has installed a snapshot|has repaired", hosts.log_of("C")))
     wait_until_equal(hosts)
 
     deploy(hosts, new)

@@ -18,7 +18,7 @@ from paxos.objects import with_objects
 from paxos.runtime import LogClient, UnreachableError
 from paxos.runtime._backup.repair import repair
 from paxos.state_machine import CommandError
-from runtime.event_loop import in_event_loop, with_threads
+from runtime.event_loop import in_event_loop, until, with_threads
 
 COMMON = """
 from uuid import uuid4
@@ -327,6 +327,17 @@ async def test_timers_of_a_renamed_attribute_are_reported_until_acknowledged(tmp
         assert nodes.alarms() == ""
 
 
+@in_event_loop
+async def test_a_second_attempt_at_an_edit_is_no_rollback(tmp_path):
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", Bank)
+        await nodes.restart("A", Doubling)
+        await nodes.restart("A", Bank)
+        await nodes.call(PUT)
+        with pytest.raises(ChangedReplayError, match="make the change in a new version"):
+            await nodes.restart("A", Doubling)
+
+
 # With peers.
 
 
@@ -449,7 +460,7 @@ async def test_a_repair_ends_the_refusal(tmp_path):
     async with deployment(tmp_path, "ABC") as nodes:
         await nodes.start("ABC", Bank)
         await nodes.call(PUT)
-        await nodes.settle()
+        await until(lambda: nodes.balances("C"))
         with pytest.raises(ChangedReplayError):
             await nodes.restart("C", Doubling)
         await repair(nodes.log.cluster, tmp_path / "C", "A", timeout=10)

@@ -80,9 +80,9 @@ class Code(Struct, frozen=True, omit_defaults=True):
         return earlier[-1].fingerprints if earlier else {}
 
     def is_rolled_back_by(self, fingerprints: Fingerprints) -> bool:
-        """Whether these belong to another class, which the node has run before this one."""
-        is_known = any(deploy.fingerprints == fingerprints for deploy in self.deploys)
-        return is_known and fingerprints != self.fingerprints
+        """Whether these belong to a class that the node ran before it first ran this one."""
+        history = [deploy.fingerprints for deploy in self.deploys]
+        return bool(history) and fingerprints in history[: history.index(self.fingerprints)]
 
     def deploys_with(self, deploy: Deploy) -> tuple[Deploy, ...]:
         """Return `deploys` after a start."""

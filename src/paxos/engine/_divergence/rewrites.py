@@ -97,7 +97,8 @@ class Rewrites:
             where = "all nodes" if is_everywhere else "this node, and perhaps on all nodes"
             advice = (
                 f"The code that you are rolling back has already run new calls on {where}. To keep "
-                f"their effects, start the node with that code again, {snapshot}, and then go back"
+                "their effects, start the node with that old code, which it ran last. If you "
+                f"still want to go back, {snapshot}, and then deploy"
             )
         else:
             advice = (
