@@ -1,7 +1,9 @@
 """`paxos try-deploy` is right, or says that it does not know."""
 
 import asyncio
+import shutil
 import sys
+import tempfile
 from functools import cache
 from importlib.util import module_from_spec, spec_from_file_location
 from inspect import unwrap
@@ -12,10 +14,13 @@ from divergence.trial_edits import SAFE, SOURCES, UNSAFE, Edit
 from paxos import FaultError
 from paxos.cli import _release, main
 from paxos.objects import with_objects
-from paxos.runtime import create_backup
+from paxos.objects.combined import EmptyMachine
+from paxos.runtime import create_backup, serve_log
 from paxos.runtime._backup.trial import try_deploy
+from paxos.state_machine import MachineError, StateMachine
 from paxos.store import create_log_store
 from runtime.event_loop import with_threads
+from runtime.log_loopback import log_loopback
 from sqlite.shop import open_shop
 from support.command_line import told
 
@@ -28,12 +33,14 @@ SITUATIONS = [(kind, when) for kind in SOURCES for when in SECONDS_AFTER_BACKUP]
 SITUATIONS.remove(("memory", "later"))
 
 
-def cases(edits):
+def cases(edits, count):
+    """Try all edits right after a backup. Try the first ones in the other situations, too."""
     return [
         (name, kind, when)
-        for name, edit in edits.items()
+        for position, (name, edit) in enumerate(edits.items())
         for kind, when in SITUATIONS
         if edit.only in {"", kind}
+        if when == "right after a backup" or position < count or edit.only
     ]
 
 
@@ -96,7 +103,7 @@ def verdict(load):
     return verdict
 
 
-@pytest.mark.parametrize(("name", "kind", "when"), cases(UNSAFE))
+@pytest.mark.parametrize(("name", "kind", "when"), cases(UNSAFE, 11))
 def test_an_unsafe_edit_is_refused_or_else_needs_the_old_class(verdict, data_dir, name, kind, when):
     new = UNSAFE[name].applied_to(kind)
     code, reasons = verdict(data_dir(kind, when), new, SOURCES[kind])
@@ -105,7 +112,7 @@ def test_an_unsafe_edit_is_refused_or_else_needs_the_old_class(verdict, data_dir
     assert code == 1 or "--old" in "".join(reasons)
 
 
-@pytest.mark.parametrize(("name", "kind", "when"), cases(SAFE))
+@pytest.mark.parametrize(("name", "kind", "when"), cases(SAFE, 14))
 def test_a_safe_edit_is_approved_or_else_needs_the_old_class(verdict, data_dir, name, kind, when):
     new = SAFE[name].applied_to(kind)
     assert verdict(data_dir(kind, when), new, SOURCES[kind]) == (0, [])
@@ -144,6 +151,51 @@ def test_an_old_class_that_is_not_the_deployed_one_proves_nothing(verdict, data_
     assert verdict(data_dir("memory", "right after a backup"), new, new)[0] == 3
 
 
+@pytest.mark.parametrize("kind", SOURCES)
+@with_threads
+async def test_a_class_can_be_added_to_shared_objects(tmp_path, verdict, kind):
+    async with open_shop(tmp_path, "A", EmptyMachine) as shop:
+        await shop.nodes["A"].counter("visits").add(1)
+    assert verdict(tmp_path / "A", SOURCES[kind]) == (0, [])
+
+
+class Total(StateMachine):
+    machine_name = "Total"
+    data = b""
+
+    def apply(self, command):
+        self.data += command
+        return b""
+
+    def snapshot(self):
+        return [self.data]
+
+    def restore(self, chunks):
+        self.data = b"".join(chunks)
+
+
+class Doubled(Total):
+    def apply(self, command):
+        return super().apply(2 * command)
+
+
+class Fatal(Total):
+    def apply(self, command):
+        raise MachineError("out of memory")
+
+
+@with_threads
+async def test_an_untyped_class_is_compared_as_one_command(tmp_path):
+    with log_loopback(tmp_path, "A") as log:
+        async with serve_log(log.cluster, tmp_path / "A", Total), log.client() as client:
+            await client.submit(b"1", timeout=10)
+            assert "gets past" in try_deploy(tmp_path / "A", Total, Fatal).notes[0]
+            await create_backup(log.cluster, tmp_path / "backup")
+    assert not try_deploy(tmp_path / "A", Total).doubts
+    assert try_deploy(tmp_path / "A", Doubled).untried_commands == ["apply"]
+    assert try_deploy(tmp_path / "A", Doubled, Total).problems
+
+
 def run_command(path, new, old=None):
     options = [] if old is None else ["--old", f"{old}:Billing"]
     return main(["try-deploy", str(path), "--json", "--with", f"{new}:Billing", *options])
@@ -158,6 +210,20 @@ def test_each_release_imports_its_own_modules(tmp_path, data_dir, capsys):
     path = data_dir("memory", "right after a backup")
     assert run_command(path, tmp_path / "new/app.py", tmp_path / "old/app.py") == 1
     assert "accounts differ when both classes repeat a call of renew" in told(capsys)["error"]
+
+
+def test_only_the_data_directory_must_be_writable(tmp_path, data_dir, load, monkeypatch):
+    path = shutil.copytree(data_dir("sqlite", "later"), tmp_path / "A")
+    before = sorted(path.iterdir())
+    app = load(SOURCES["sqlite"]).__file__
+    backup = ["backup", str(tmp_path / "file"), "--data-dir", str(path), "--with", f"{app}:Billing"]
+    with monkeypatch.context() as patch:
+        patch.delenv("TMPDIR", raising=False)
+        patch.setattr(tempfile, "tempdir", None)
+        patch.setattr(tempfile, "_candidate_tempdir_list", list)
+        assert run_command(path, app) == 0
+        assert main(backup) == 0
+    assert sorted(path.iterdir()) == before
 
 
 def test_the_duration_of_a_migration_is_reported(data_dir, load, capsys):

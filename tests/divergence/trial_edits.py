@@ -147,7 +147,7 @@ UNSAFE = {
     "edited migration": Edit({"key, cents": "key,  cents"}, "sqlite"),
     "failing migration": Edit({}, "sqlite", "create unique index i on accounts(cents)"),
     "renamed column": Edit({}, "sqlite", "alter table accounts rename cents to amount"),
-    "trigger with the time": Edit({}, "sqlite", TRIGGER.format("current_timestamp")),
+    "trigger with a random value": Edit({}, "sqlite", TRIGGER.format("random()")),
 }
 
 SAFE = {

@@ -8,6 +8,7 @@ from functools import partial
 from msgspec import to_builtins
 
 from paxos.cli._release import run_in_process
+from paxos.cli._temporary import temporary_files
 from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, UNKNOWN, Answer, Output
 from paxos.cli.status import (
@@ -35,7 +36,8 @@ def try_class(options: argparse.Namespace, out: Output) -> Answer:
     data_dir = options.data_dir
     machine_in(data_dir)  # raises a clear error for a wrong path
     old = None if options.old is None else partial(run_in_process, options.old)
-    trial = try_releases(data_dir, partial(run_in_process, options.own), old)
+    with temporary_files(fallback=data_dir):
+        trial = try_releases(data_dir, partial(run_in_process, options.own), old)
     result: dict[str, object] = to_builtins(trial)
     out.print(f"Replayed {trial.entries} entries of {data_dir}")
     for note in trial.notes:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from paxos.cli._machine_class import load_for_node
+from paxos.cli._temporary import temporary_files
 from paxos.cli.key_values import KeyValues
 from paxos.cli.output import OK, Answer, Output, name_of_file
 from paxos.cli.status import cluster_of, with_node_ids
@@ -25,7 +26,8 @@ from paxos.state_machine.replica import Make
 def backup(options: argparse.Namespace, out: Output) -> Answer:
     """Back up a running cluster, or the data directories of its nodes."""
     if options.data_dir:
-        return _back_up_directories(options, out)
+        with temporary_files(fallback=options.data_dir[0]):
+            return _back_up_directories(options, out)
     if options.own is not None:  # the value of --with
         raise MisuseError("a running node already has its state machine class: omit --with")
     if options.salvage:

@@ -44,7 +44,8 @@ def try_releases(data_dir: Path, new: Release, old: Release | None) -> Trial:
         copy = survivor.directory.path
         (copy / RESULTS_FILE).write_bytes(results)
         survivor.copy_database(str(copy / DATABASE_COPY))
-        return judge(_gather(survivor, Job(os.fsencode(data_dir), str(copy)), new, old))
+        job = Job(os.fsencode(data_dir), str(copy), has_old_class=old is not None)
+        return judge(_gather(survivor, job, new, old))
 
 
 def _gather(survivor: Survivor, job: Job, new: Release, old: Release | None) -> Evidence:

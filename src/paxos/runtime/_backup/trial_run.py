@@ -9,7 +9,6 @@ import shutil
 from contextlib import closing
 from math import inf
 from pathlib import Path
-from time import perf_counter
 from typing import Final
 
 from msgspec import Struct, field
@@ -44,8 +43,11 @@ from paxos.state_machine._command_code import Fingerprints, fingerprints_of
 from paxos.state_machine._fingerprints import signature_of
 from paxos.state_machine._interface import Interface, interface_of
 from paxos.state_machine._logged_calls import calls_in, commands_of
+from paxos.state_machine._migrations import try_migrations
 from paxos.state_machine._revised_rules import follow_log
+from paxos.state_machine._timed import Timed
 from paxos.state_machine._tracing import Tracer
+from paxos.state_machine._typed.versions import joined, requested
 from paxos.state_machine.application import StateMachine, name_of
 from paxos.state_machine.errors import MachineError
 from paxos.state_machine.replica import Make, Replica
@@ -64,6 +66,7 @@ class Job(Struct, frozen=True):
     copy: str
     """The directory that is read in its place."""
 
+    has_old_class: bool
     below: int | None = None
     """The slot before which the replay stops."""
 
@@ -169,6 +172,7 @@ class _Runner:
         methods = [method for method in commands_of(machine) if method.since <= version]
         names = [method.name for method in methods if not _is_built_in(method.function)]
         is_untyped = not commands_of(machine) and not _is_built_in(type(own).apply)
+        empty = self._empty_like(replica)
         report = Report(
             version=version,
             commands=[UNTYPED] if is_untyped else names,
@@ -178,33 +182,39 @@ class _Runner:
             applied_below=replica.applied_below,
             runs=runs,
             state=checksums_of(machine),
-            initial_state=checksums_of(self._empty_like(replica).machine, {OWN}),
+            initial_state={} if empty is None else checksums_of(empty.machine, {OWN}),
             dropped=dropped_names(self._job.old_state, machine),
             lost=dict(check.lost),
             doubtful=dict(check.doubtful),
             difference=check.difference,
         )
-        report.stages = self._rehearse(replica)
-        return report, own.version > version
+        has_newer_version = own.version > version
+        if self._job.has_old_class or has_newer_version:
+            report.stages = self._rehearse(replica, empty)
+        return report, has_newer_version
 
     def try_newest_version(self) -> Activation:
         """Run the pending migrations, and rehearse after them."""
         replica = self._new_replica()
         self._replay(replica)
         machine = replica.machine
-        started = perf_counter()
-        failure = _stored.why_not_migrate(machine, machine.version, has_time_limit=False)
-        seconds = perf_counter() - started
-        if failure:
-            return Activation(failure)
-        machine.active_version = machine.version
+        trial = try_migrations(machine)
+        if trial.failure:
+            return Activation(trial.failure)
+        newest = requested(own_machine(machine).version, machine.version)
+        required = machine.required_version if isinstance(machine, Timed) else 0
+        machine.active_version = joined(joined(machine.active_version, newest), required)
         follow_log(machine, replica.origin)
         try:
             _stored.prepare(machine)
         except MachineError as error:
             return Activation(str(error))
         has_migrations = _stored.disk_machine_in(machine) is not None
-        return Activation("", seconds if has_migrations else None, [], self._rehearse(replica))
+        return Activation(
+            migration_seconds=trial.seconds if has_migrations else None,
+            warnings=list(trial.warnings),
+            stages=self._rehearse(replica, self._empty_like(replica)),
+        )
 
     def _new_replica(self) -> Replica[StateMachine]:
         limits = limits_of([self._survivor]) or DEFAULT_LIMITS
@@ -216,24 +226,29 @@ class _Runner:
         _stored.skip_ahead(replica.machine)
         return runs
 
-    def _empty_like(self, present: Replica[StateMachine]) -> Replica[StateMachine]:
+    def _empty_like(self, present: Replica[StateMachine]) -> Replica[StateMachine] | None:
         empty = self._new_replica()
         empty.machine.active_version = present.machine.active_version
         follow_log(empty.machine, present.origin)
+        try:
+            _stored.prepare(empty.machine)
+        except MachineError:  # a migration may need a table that a command has created
+            return None
         return empty
 
-    def _rehearse(self, present: Replica[StateMachine]) -> Stages | None:
+    def _rehearse(
+        self, present: Replica[StateMachine], empty: Replica[StateMachine] | None
+    ) -> Stages | None:
         if not self._job.rehearses:
             return None
-        empty = self._empty_like(present)
+        return Stages(self._rehearse_on(present, samples=0), self._rehearse_on(empty, SAMPLES))
+
+    def _rehearse_on(self, replica: Replica[StateMachine] | None, samples: int) -> Rehearsal:
+        if replica is None:
+            return Rehearsal([], [("", {})])
         # The slot of an unfinished call shows whether it was replayed or rehearsed.
-        present.applied_below = self._survivor.end
-        empty.applied_below = self._survivor.end
-        omitted = self._job.omitted
-        return Stages(
-            present=rehearse(present, self._calls, omitted, self._tracer, samples=0),
-            empty=rehearse(empty, self._calls, omitted, self._tracer, samples=SAMPLES),
-        )
+        replica.applied_below = self._survivor.end
+        return rehearse(replica, self._calls, self._job.omitted, self._tracer, samples=samples)
 
 
 def _is_built_in(function: object) -> bool:
