@@ -36,5 +36,5 @@ def class_findings(
     if failed := max(report.failed_timers for report in reports):
         notices.append(f"failed timers: {failed}. To see and retry them, run `paxos timers`")
     if seconds := max(report.time_ahead_seconds for report in reports):
-        problems.append(describe_standstill(seconds))
+        notices.append(describe_standstill(seconds))
     return notices, problems

@@ -11,6 +11,7 @@ from paxos.runtime._callbacks import ChangeCallbacks
 from paxos.runtime._queue_lengths import QueueLengths, no_queues
 from paxos.runtime.errors import UnreachableError
 from paxos.runtime.log_client import OverloadedError
+from paxos.state_machine._stored import as_given
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Replica
 
@@ -59,7 +60,7 @@ class Embedding(ABC, Generic[M_co]):
 
         Never keep it across an `await`: installing a snapshot replaces it.
         """
-        return cast("M_co", self.replica.machine)
+        return cast("M_co", as_given(self.replica.machine))
 
     async def caught_up(self) -> None:
         """Wait until this replica has every command that was acknowledged before the node started.

@@ -10,7 +10,7 @@ from paxos.sqlite._rows import without_statistics
 from paxos.sqlite._storage import SQLiteStorage
 from paxos.state_machine._on_disk import DiskStateMachine, receipts_of
 from paxos.state_machine._storage import Place, Storage
-from paxos.state_machine.application import command
+from paxos.state_machine.application import StateMachine, command
 
 
 class SQLiteStateMachine(DiskStateMachine):
@@ -46,6 +46,12 @@ class SQLiteStateMachine(DiskStateMachine):
     @classmethod
     def _new_storage(cls, place: Place | None) -> Storage:
         return SQLiteStorage(place, cls.migrations, cls.query_seconds)
+
+    def __with_objects__(self) -> StateMachine:
+        # Importing the objects is slow, and few programs get here.
+        from paxos.sqlite._late_objects import with_late_objects  # noqa: PLC0415 - see above
+
+        return with_late_objects(self)
 
     @property
     def db(self) -> Database:

@@ -11,7 +11,7 @@ from paxos.state_machine._effects import effects_of
 from paxos.state_machine._receipts import Receipts
 from paxos.state_machine._storage import Place, Storage
 from paxos.state_machine._typed.undo import Changes, State
-from paxos.state_machine.application import TypedStateMachine
+from paxos.state_machine.application import StateMachine, TypedStateMachine
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -51,6 +51,10 @@ class _StoredChanges(Changes):
         return self.receipts.storage.read(partial(super().run_and_undo, state, run, args))
 
 
+class LateObjects:
+    """Marks a machine with objects whose program has passed only its own class."""
+
+
 class DiskStateMachine(TypedStateMachine):
     """A typed machine that keeps its state in a `Storage`, instead of in attributes.
 
@@ -83,6 +87,10 @@ class DiskStateMachine(TypedStateMachine):
     @abstractmethod
     def _new_storage(cls, place: Place | None) -> Storage:
         """Return an unopened storage at this place, or else a temporary one."""
+
+    def __with_objects__(self) -> StateMachine:
+        """Return this machine inside a `LateObjects`, if possible. A higher layer has those."""
+        return self
 
     def apply(self, command: bytes) -> bytes:
         """Run an encoded call of a `@command`, unless the storage already contains it."""

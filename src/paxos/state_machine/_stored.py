@@ -2,10 +2,10 @@
 
 from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from paxos.state_machine._checksums import OWN, components_of, own_machine
-from paxos.state_machine._on_disk import DiskStateMachine, receipts_of, set_place
+from paxos.state_machine._on_disk import DiskStateMachine, LateObjects, receipts_of, set_place
 from paxos.state_machine._receipts import Receipts
 from paxos.state_machine._storage import Place
 from paxos.state_machine._typed.versions import added_of, parts_of
@@ -22,6 +22,21 @@ def made_at(place: Place, make: Callable[[], M]) -> M:
     if isinstance(own, DiskStateMachine):
         set_place(own, place)
     return machine
+
+
+def fitted(machine: M, version: int) -> M:
+    """Add the shared objects to a bare machine with a storage, if this version has them."""
+    objects, _ = parts_of(version)
+    bare: object = machine
+    if objects and isinstance(bare, DiskStateMachine):
+        return cast("M", bare.__with_objects__())
+    return machine
+
+
+def as_given(machine: StateMachine) -> StateMachine:
+    """Return a machine without what `fitted` has added."""
+    wrapper: object = machine
+    return own_machine(machine) if isinstance(wrapper, LateObjects) else machine
 
 
 def disk_machine_in(machine: StateMachine) -> DiskStateMachine | None:

@@ -467,6 +467,7 @@ class Executor(Generic[M]):
             self._fail(error)
 
     def _activate(self, request: ActivateVersion) -> Outcome:
+        self.machine = _stored.fitted(self.machine, request.version)
         if not knows(self.machine.version, request.version):
             self._failure = OutdatedError(
                 f"slot {self._slot} activates version {version_text(request.version)}, "
