@@ -12,6 +12,7 @@ from paxos.engine._divergence.comparison import Comparison, FirstRun
 from paxos.engine._divergence.monitor import Monitor
 from paxos.engine._divergence.observer import Observer
 from paxos.engine._divergence.replay import ReplayCheck
+from paxos.engine._snapshot_schedule import SnapshotSchedule
 from paxos.engine.log_service import LogService
 from paxos.errors import PaxosError
 from paxos.runtime._data_dir.checked_replay import CheckedReplay
@@ -72,8 +73,8 @@ BUGS = [
         replay.test_an_earlier_acknowledgment_does_not_cover_the_next_deploy,
     ),
     (
-        LogService,
-        "_begin_aligned_snapshot",
+        SnapshotSchedule,
+        "begin_aligned",
         None,
         comparison.test_a_node_that_applies_a_batch_takes_its_snapshot_at_the_common_slot,
     ),

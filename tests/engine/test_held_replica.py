@@ -18,7 +18,7 @@ def test_a_follower_stops_voting_while_too_many_entries_wait_for_its_snapshot(mo
     cluster.run(1)
     start = follower.node.log.chosen_below
 
-    follower._hurry_snapshot()  # it gathers a chunk with each tick, and gets none yet
+    follower.schedule.hurry()  # it gathers a chunk with each tick, and gets none yet
     for sequence in range(1, 21):
         cluster.call("A", add(sequence))
     assert cluster["A"].replica.machine.counts == {"tea": 21}

@@ -7,7 +7,7 @@ from itertools import combinations
 
 import pytest
 
-from paxos.engine import _footprint, _headroom, _quota
+from paxos.engine import _footprint, _headroom, _quota, _snapshot_schedule
 from paxos.engine._divergence.comparison import COMPARES_DIGESTS
 from paxos.engine.snapshot_taking import SnapshotTaking
 from paxos.engine.stats import NODE_METRICS
@@ -31,7 +31,7 @@ def scaled_down(monkeypatch):
     monkeypatch.setattr(_headroom, "SMALL_STATE", size)
     monkeypatch.setattr(_quota, "SMALL_STATE", size)
     monkeypatch.setattr(_footprint, "MIN_SHRINKAGE", size)
-    monkeypatch.setattr(_headroom_driver, "MEASURED_FROM", size // 4)
+    monkeypatch.setattr(_snapshot_schedule, "MEASURED_FROM", size // 4)
 
 
 class Album(TypedStateMachine):
@@ -72,7 +72,7 @@ async def fill(cluster, count=SMALL + 4):
 
 
 async def accepts(cluster):
-    await asyncio.sleep(_headroom_driver.ROUTINE_INTERVAL + 1)
+    await asyncio.sleep(_snapshot_schedule.ROUTINE_INTERVAL + 1)
     try:
         await cluster.queue[int]("probes").put(1)
     except ClusterFullError:

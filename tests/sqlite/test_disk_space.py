@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from paxos.engine import _headroom, _quota
+from paxos.engine import _headroom, _quota, _snapshot_schedule
 from paxos.objects import ClusterFullError
 from paxos.runtime import _headroom_driver
 from paxos.sqlite import SQLiteStateMachine
@@ -36,7 +36,7 @@ class Album(SQLiteStateMachine):
 def scaled_down(monkeypatch):
     monkeypatch.setattr(_headroom, "SMALL_STATE", SMALL * PHOTO_BYTES)
     monkeypatch.setattr(_quota, "SMALL_STATE", SMALL * PHOTO_BYTES)
-    monkeypatch.setattr(_headroom_driver, "MEASURED_FROM", PHOTO_BYTES)
+    monkeypatch.setattr(_snapshot_schedule, "MEASURED_FROM", PHOTO_BYTES)
 
 
 async def fill(node):
@@ -79,4 +79,4 @@ async def test_a_copy_does_not_count_as_the_size_of_the_next_snapshot(tmp_path):
         await shop.nodes["A"].call(Album.add.call())
         await asyncio.sleep(1)
         assert server._store.snapshot.size > SMALL * PHOTO_BYTES
-        assert server._headroom._footprint.stored < PHOTO_BYTES
+        assert server._service.schedule._footprint.stored < PHOTO_BYTES

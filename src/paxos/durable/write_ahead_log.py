@@ -175,6 +175,11 @@ class WriteAheadLog:
         return range(self._manifest.first, self._manifest.last + 1)
 
     @property
+    def file_bytes(self) -> int:
+        """The disk space of the segments and the spare."""
+        return (len(self.segments) + 1) * self._manifest.segment_bytes
+
+    @property
     def label_capacity(self) -> int:
         """The maximum size of a label in bytes."""
         return self._store.capacity - len(replace(self._manifest, label=b"").encode())

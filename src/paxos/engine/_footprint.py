@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from paxos.engine._headroom import DISK, MEMORY, Headroom
+from paxos.engine._headroom import DISK, MEMORY, Free, Headroom
 from paxos.engine._quota import Usage
 from paxos.heartbeat import NEVER
 from paxos.state_machine._storage import JOURNAL_BYTES, Space
@@ -28,34 +28,6 @@ MAX_RECOUNT_DELAY: Final = 60.0
 
 RECOUNT_RATE: Final = 8 << 20
 """Recounts write at most this many bytes per second, on average."""
-
-
-class Free(NamedTuple):
-    """What a node has measured, in bytes. None means unknown."""
-
-    pages: int | None
-    """The memory that the host and the cgroups have left."""
-
-    addresses: int | None
-    """The memory that the resource limits have left."""
-
-    in_allocator: int
-    """The memory that the allocator can reuse, but that the resource limits count as used."""
-
-    resident: int
-    """The memory of the process, or 0."""
-
-    disk: int | None
-    """The free disk space."""
-
-    own_files: int
-    """The disk space of the node's log and snapshots."""
-
-    segment: int
-    """The size of a segment of the log."""
-
-    storage_files: int = 0
-    """The disk space of the machine's own storage, including its journal."""
 
 
 class _Mark(NamedTuple):

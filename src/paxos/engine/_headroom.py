@@ -33,6 +33,34 @@ LARGE_WRITE: Final = 4096
 """A node that is compacting a tight disk accepts no request or entry larger than this."""
 
 
+class Free(NamedTuple):
+    """What a node has measured, in bytes. None means unknown."""
+
+    pages: int | None
+    """The memory that the host and the cgroups have left."""
+
+    addresses: int | None
+    """The memory that the resource limits have left."""
+
+    in_allocator: int
+    """The memory that the allocator can reuse, but that the resource limits count as used."""
+
+    resident: int
+    """The memory of the process, or 0."""
+
+    disk: int | None
+    """The free disk space."""
+
+    own_files: int
+    """The disk space of the node's log and snapshots."""
+
+    segment: int
+    """The size of a segment of the log."""
+
+    storage_files: int = 0
+    """The disk space of the machine's own storage, including its journal."""
+
+
 class Headroom(Struct, frozen=True):
     """What a member reports. All figures are in bytes."""
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeAlias,
 
 import paxos.state_machine
 from paxos._legacy.exports import old_exports
+from paxos.engine._headroom import Free
 from paxos.engine.rpc import LogCall, LogReply, Part
 from paxos.immutable import Immutable
 from paxos.log.events import ChangeMembers, Installed
@@ -98,6 +99,19 @@ class HostFailed(Immutable):
     reason: str
 
 
+class Measured(Immutable):
+    """Input: the free memory and disk space of this node."""
+
+    free: Free
+
+
+class FilesChanged(Immutable):
+    """Input: the bytes of this node's log and snapshots, and of the one that it is writing."""
+
+    size: int
+    written: int
+
+
 class Outvoted(Immutable):
     """Input: a quorum has another state than this node's side. An empty side ends that."""
 
@@ -139,6 +153,8 @@ class JobDone(Immutable, gc=True):
     error: Exception | None = None
 
 
+HostInput: TypeAlias = HostFailed | Measured | FilesChanged
+
 RareInput: TypeAlias = (
     PartReceived
     | PeerConnected
@@ -148,7 +164,7 @@ RareInput: TypeAlias = (
     | JobDone
     | Stop
     | StepDown
-    | HostFailed
+    | HostInput
     | Outvoted
     | ReplaceState
 )

@@ -20,6 +20,7 @@ from paxos.engine._heartbeat_pace import HeartbeatPace
 from paxos.engine._host_health import HostHealth
 from paxos.engine._preface import Preface
 from paxos.engine._quota import Quota
+from paxos.engine._snapshot_schedule import SnapshotSchedule
 from paxos.engine._timeouts import stretched
 from paxos.engine.admission import Admission
 from paxos.engine.budget import Clock, stopped_clock
@@ -28,9 +29,12 @@ from paxos.engine.events import (
     CallBatch,
     Called,
     Client,
+    FilesChanged,
     HostFailed,
+    HostInput,
     JobDone,
     LinkEvent,
+    Measured,
     Note,
     Outputs,
     Outvoted,
@@ -247,8 +251,6 @@ class LogService(Generic[M]):
         )
         self._catch_up.seeds_new_nodes = _seeds_new_nodes
         self._snapshot = self._catch_up.taking
-        if aligned_snapshots:
-            self._requests.after_entry = self._begin_aligned_snapshot
         self._connected: dict[str, int] = {}
         """The connected peers, each with the highest command version that it supports."""
 
@@ -256,6 +258,7 @@ class LogService(Generic[M]):
         self._preface = Preface(unix_time)
         self._first_entry = FirstEntry(origin, machine, self._connected, self._preface)
         self._leader_transfer = LeaderTransfer(machine, self._connected)
+        self.schedule = self._new_schedule(is_aligned=aligned_snapshots)
         self._host = HostHealth(machine, self._connected, self._out)
         self._election_timeout: float = timing.window
         """The configured election timeout, in seconds."""
@@ -268,6 +271,20 @@ class LogService(Generic[M]):
 
         if self.is_outdated:
             self._retire()
+
+    def _new_schedule(self, *, is_aligned: bool) -> SnapshotSchedule:
+        schedule = SnapshotSchedule(
+            self._machine,
+            self._requests,
+            self._store,
+            self._catch_up,
+            self.quota,
+            self._leader_transfer,
+            self._out,
+        )
+        if is_aligned:
+            self._requests.after_entry = schedule.begin_aligned
+        return schedule
 
     # Properties for the driver.
 
@@ -438,10 +455,20 @@ class LogService(Generic[M]):
             case Stop() | StepDown():
                 self._thrifty.flush()
                 self._leader_transfer.begin(now, leads=self.leads, stops=isinstance(input, Stop))
-            case HostFailed(reason):
-                self._host.record_failure(reason, now, leads=self.leads, has_work=self._has_work())
+            case HostFailed() | Measured() | FilesChanged():
+                self._on_host_input(input)
             case _:
                 assert_never(input)
+
+    def _on_host_input(self, input: HostInput) -> None:
+        now = self._now
+        match input:
+            case HostFailed(reason):
+                self._host.record_failure(reason, now, leads=self.leads, has_work=self._has_work())
+            case Measured(free):
+                self.schedule.record_free(free, now)
+            case FilesChanged():
+                self.schedule.record_files(input, now)
 
     def _on_part(self, sender: str, part: Part) -> None:
         if part == KNOWS_ORIGINS:
@@ -571,7 +598,7 @@ class LogService(Generic[M]):
             events = tuple([event for event in events if not isinstance(event, Stopped)])
         for event in events:
             self._on_event(event)
-        self._advance_snapshot()
+        self.schedule.advance(self._now)
         if self._lost_leadership:
             self._give_up_calls()
         self._requests.poll(self._election_timeout, self._now)
@@ -609,43 +636,6 @@ class LogService(Generic[M]):
         if ready.persist is not None:
             self._is_saving = True
         return effects
-
-    def _advance_snapshot(self) -> None:
-        """Begin, resume or finish this node's snapshot, if that is due."""
-        snapshot = self._snapshot
-        replica = self._requests.replica
-        is_due = (
-            replica.applied_below >= snapshot.due_at
-            or self._store.log_bytes >= snapshot.due_at_bytes
-        )
-        if snapshot.storage is not None:
-            snapshot.storage.commit_if_due()
-            is_due = is_due or snapshot.storage.is_snapshot_due
-        if is_due:
-            self._begin_snapshot()
-        if self._now >= snapshot.resume_at:
-            snapshot.resume()
-        if snapshot.is_written:
-            snapshot.finish(self.node.durable, self._now)
-
-    def _hurry_snapshot(self) -> None:
-        """Write a snapshot now, without waiting until it is due or for this member's turn."""
-        self._is_dirty = True
-        if self._machine.stopped is None and not self.is_stopping and not self.replica.is_blank:
-            self._catch_up.begin_snapshot()
-
-    def _begin_aligned_snapshot(self) -> None:
-        snapshot = self._snapshot
-        if self._requests.replica.applied_below == snapshot.due_at and not snapshot.in_progress:
-            self._begin_snapshot()
-
-    def _begin_snapshot(self) -> None:
-        storage = self._snapshot.storage
-        if storage is not None and storage.keeps_copy:
-            return
-        # A snapshot cannot say that the cluster's origin is still to come.
-        if not self.is_stopping and not self.replica.is_blank:
-            self._catch_up.begin_snapshot(self.node.node_id, self._now)
 
     def _resume_deferred(self) -> None:
         """Handle the deferred messages up to the next one that has effects."""

@@ -1,6 +1,4 @@
-"""Measures a node's free memory and disk space, reports its headroom, and takes early snapshots."""
-
-# pyright: reportPrivateUsage=false
+"""Measures a node's free memory and disk space, and reports its headroom to its peers."""
 
 import asyncio
 import logging
@@ -13,12 +11,10 @@ from typing import Any, Final
 from paxos._forks import delaying_forks
 from paxos.durable.store import STATE_FILE
 from paxos.durable.write_ahead_log import SEGMENT_BYTES
-from paxos.engine._footprint import Footprint, Free
-from paxos.engine._headroom import MEMORY, SMALL_STATE, Headroom, encode_headroom
-from paxos.engine._storage_upkeep import is_partial
+from paxos.engine._headroom import MEMORY, Free, Headroom, encode_headroom
+from paxos.engine.events import FilesChanged, Measured
 from paxos.engine.log_service import LogService
 from paxos.heartbeat import NEVER
-from paxos.machine import Tick
 from paxos.runtime import _allocator, _process_memory
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._free_memory import free_addresses, free_pages, resident_bytes
@@ -26,17 +22,9 @@ from paxos.runtime._memory_report import describe_shortage
 from paxos.runtime._net import log_protocol as wire
 from paxos.state_machine._storage import STORAGE_DIR
 from paxos.store.archive import Archive
-from paxos.store.disk_tasks import DiskTask
-
-MEASURED_FROM: Final = SMALL_STATE // 4
-"""A node measures from this size on, so that its first report arrives before it matters."""
 
 OBSERVE_INTERVAL: Final = 0.05
 """Seconds between two checks of the size of the state."""
-
-URGENT_INTERVAL: Final = 0.25
-ROUTINE_INTERVAL: Final = 2.0
-"""Seconds between two measurements of the free memory and disk space."""
 
 TRIM_INTERVAL: Final = 1.0
 """Seconds between two walks over the allocator's free lists, while memory is low."""
@@ -46,17 +34,8 @@ WARNING_INTERVAL: Final = 600.0
 log = logging.getLogger("paxos.runtime")
 
 
-class Trim(DiskTask):
-    """Drop the entries that the snapshot covers."""
-
-    now: float
-
-    def __call__(self, archive: Archive) -> None:
-        archive.trim(self.now)
-
-
 class HeadroomDriver:
-    """The timers, measurements and messages of a `Footprint`."""
+    """The timers, measurements and messages of a `SnapshotSchedule`."""
 
     def __init__(
         self,
@@ -70,45 +49,26 @@ class HeadroomDriver:
         self._archive = archive
         self._tasks = tasks
         self._table = service.quota.headroom
-        self._footprint = Footprint(has_marked_commands=service.quota.has_marked_commands)
-        self._footprint.load(service.quota.usage(), archive.store.snapshot, log_bytes=0)
-        self._machine_id = id(service.replica.machine)  # a reference would keep an old state alive
+        self._schedule = service.schedule
         self._measuring: asyncio.Task[None] | None = None
-        self._capacity: int | None = None
-        """The disk space that this node's files may take in all, as of the last measurement."""
-
         self._storage_files = 0
         """The size of the machine's own files, as of the last measurement."""
 
-        self._settled_below = -1
-        """While the state is small, `check` has nothing to do until this slot is applied."""
-
-        self._measured_below = -1
-        self._measured_at = -NEVER
         self._observe_at = -NEVER
         self._trim_at = -NEVER
         self._warn_at = -NEVER
 
     def check(self) -> None:
         """Do what is due. Call this after each step of the node."""
-        applied_below = self._service.replica.applied_below
-        if applied_below == self._settled_below:
-            return
         now = self._world.now()
         if now < self._observe_at or self._world.is_closed:
             return
         self._observe_at = now + OBSERVE_INTERVAL
-        self._observe()
-        if not self._service._snapshot.in_progress and self._footprint.claim_shrinkage():
-            self._hurry_snapshot()
-        if self._capacity is not None:
-            self._protect_disk(self._capacity)
-        measure_at = self._measure_at()
-        if measure_at == NEVER and not self._service._snapshot.in_progress:
-            self._settled_below = applied_below
-        elif self._measuring is None and now >= measure_at:
-            self._measured_at = now
-            self._measured_below = applied_below
+        if not self._schedule.is_settled:
+            writing = self._archive.writing
+            written = 0 if writing is None else writing.wanted
+            self._world.feed(FilesChanged(self._own_file_bytes(), written))
+        if self._measuring is None and now >= self._schedule.measure_at:
             self._measuring = self._tasks.create_task(self._measure())
             self._measuring.add_done_callback(self._on_measured)
 
@@ -117,34 +77,6 @@ class HeadroomDriver:
         self._observe_at = NEVER
         if self._measuring is not None:
             self._measuring.cancel()
-
-    def _observe(self) -> None:
-        service = self._service
-        store = self._archive.store
-        usage = service.quota.usage()
-        snapshot = store.snapshot
-        upkeep = service._snapshot.storage
-        if upkeep is not None and upkeep.is_active:
-            self._footprint.storage = upkeep.receipts.storage.space()
-            if snapshot is not None and not is_partial(snapshot):
-                snapshot = None  # the size of a copy says nothing about the next snapshot
-        if id(service.replica.machine) != self._machine_id:
-            self._machine_id = id(service.replica.machine)
-            self._footprint.load(usage, snapshot, store.log_bytes)
-        is_taking = service._snapshot.in_progress
-        self._footprint.observe(usage, snapshot, store.log_bytes, is_taking=is_taking)
-
-    def _measure_at(self) -> float:
-        own = self._table.own
-        last_state = 0 if own is None else own.state
-        if max(last_state, self._footprint.state) < MEASURED_FROM and not self._archive._is_tight:
-            return NEVER
-        has_changed = self._service.replica.applied_below != self._measured_below
-        if own is None:
-            is_urgent = has_changed
-        else:
-            is_urgent = bool(own.low) or (has_changed and not own.is_ample)
-        return self._measured_at + (URGENT_INTERVAL if is_urgent else ROUTINE_INTERVAL)
 
     def _on_measured(self, _: asyncio.Task[None]) -> None:
         self._measuring = None
@@ -160,7 +92,6 @@ class HeadroomDriver:
         if self._world.is_closed:
             return
         own_files = max(own_files, self._own_file_bytes())
-        self._observe()
         root = _process_memory.ROOT
         addresses = free_addresses(root)
         free = Free(
@@ -173,44 +104,33 @@ class HeadroomDriver:
             segment=SEGMENT_BYTES,
             storage_files=self._storage_files,
         )
-        is_alone = len(self._service.node.log.voters) == 1
-        headroom = self._footprint.headroom(free, is_alone=is_alone)
-        if MEMORY in headroom.low and self._world.now() >= self._trim_at:
-            self._trim_at = self._world.now() + TRIM_INTERVAL
+        now = self._world.now()
+        if now >= self._trim_at and MEMORY in self._schedule.headroom_with(free).low:
+            self._trim_at = now + TRIM_INTERVAL
             _allocator.release_free_memory()  # its free pages count as used
             free = free._replace(pages=free_pages(root), resident=resident_bytes(root))
-            headroom = self._footprint.headroom(free, is_alone=is_alone)
-        self._report(headroom)
-        if self._service.quota.limit:
-            self._warn_if_low(headroom)
-            if free_space is not None:
-                self._capacity = free_space + own_files
-            is_idle = not self._service._snapshot.in_progress
-            if is_idle and self._footprint.claim_recount(headroom, free, self._world.now()):
-                self._hurry_snapshot()
+        self._world.feed(Measured(free))
+        if self._table.own is not None:
+            self._report(self._table.own)
+            self._warn_if_low(self._table.own)
 
     def _own_file_bytes(self) -> int:
         """Return the space of the log, of its spare segment, and of all snapshots."""
         archive = self._archive
-        store = archive.store
-        size = (store.segments + 1) * store._log._manifest.segment_bytes
-        snapshot = store.snapshot
-        if snapshot is not None:
-            size += snapshot.size
+        size = archive.store.file_bytes
         for unfinished in (archive.writing, archive.fetching):
             if unfinished is not None:
                 size += unfinished.wanted
         return size
 
     def _report(self, headroom: Headroom) -> None:
-        self._table.record_own(self._service.node.node_id, headroom, self._world.now())
         body = wire.part_body(encode_headroom(headroom))
         for node_id in self._table.listeners:
             self._world.peers.send_control(node_id, body)
 
     def _warn_if_low(self, headroom: Headroom) -> None:
         now = self._world.now()
-        if headroom.low and now >= self._warn_at:
+        if headroom.low and self._service.quota.limit and now >= self._warn_at:
             self._warn_at = now + WARNING_INTERVAL
             log.warning(
                 "%s is running out of room: %s. Writes that add data are refused once too few "
@@ -218,35 +138,6 @@ class HeadroomDriver:
                 self._service.node.node_id,
                 describe_shortage(headroom),
             )
-
-    def _protect_disk(self, capacity: int) -> None:
-        """Compact the log before it fills the disk. Even writes that add no data enlarge it."""
-        archive = self._archive
-        space = capacity - self._own_file_bytes()
-        writing = archive.writing
-        written = 0 if writing is None else writing.wanted
-        is_tight = self._footprint.is_tight(space, written, SEGMENT_BYTES)
-        was_tight = archive._is_tight
-        archive._is_tight = is_tight
-        if is_tight and not was_tight:
-            self._world.work(Trim(self._world.now()))
-        elif is_tight and self._claim_compaction(space):
-            self._hurry_snapshot()
-        self._table.is_compacting = is_tight and self._service._snapshot.in_progress
-
-    def _claim_compaction(self, space: int) -> bool:
-        """Return True if a tight disk needs a new snapshot, or one that waits for its turn."""
-        taking = self._service._snapshot
-        if taking.in_progress:
-            return taking.resume_at < NEVER
-        return self._footprint.claim_compaction(space, SEGMENT_BYTES, self._storage_files)
-
-    def _hurry_snapshot(self) -> None:
-        try:
-            self._service._hurry_snapshot()
-        except Exception as error:  # noqa: BLE001 - raised where the server is awaited
-            self._world.fail(error)
-        self._world.feed_soon(Tick())
 
 
 def _measure_disk(data_dir: Path) -> tuple[int | None, int]:

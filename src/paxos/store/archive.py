@@ -155,6 +155,12 @@ class Archive:
         self._loans[recipient] = loan
         return loan
 
+    def set_tight(self, now: float, *, is_tight: bool) -> None:
+        """Set whether the disk lacks the space for what only lagging peers need. If so, trim."""
+        self._is_tight = is_tight
+        if is_tight:
+            self.trim(now)
+
     def trim(self, now: float) -> None:
         """Drop the entries that the snapshot covers, except a tail and any that peers need."""
         snapshot = self.store.snapshot

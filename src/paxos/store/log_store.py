@@ -288,6 +288,12 @@ class LogStore:
         """How many segments the log has."""
         return len(self._log.segments)
 
+    @property
+    def file_bytes(self) -> int:
+        """The disk space of the log and its snapshot."""
+        snapshot = self.snapshot
+        return self._log.file_bytes + (0 if snapshot is None else snapshot.size)
+
     def belong_to(self, machine: str) -> None:
         """Record the name of this log's state machine. Raises the same errors as `save`."""
         anchor = replace(self._anchor, machine=machine)
