@@ -153,3 +153,10 @@ def test_deferred_messages_are_bounded_in_bytes(kind):
         deferred.append(Envelope(Identity("shop", "B", "first"), "A", message))
     kept = [deferred.popleft().message.slot for _ in range(len(deferred.envelopes))]
     assert kept == list(range(101 - MAX_DEFERRED_BYTES // MIB, 100))
+
+
+def test_the_format_of_a_report_with_an_estimate_is_fixed():
+    fields = b"\xa7objects\x01\xa5state%c\xa4room\x80"
+    message = Offer(0, 3, b"\x84" + fields % 3 + b"\xa8measured\x83" + fields % 2)
+    assert decode_headroom(message) == Headroom(1, 3, {}, measured=Headroom(1, 2, {}))
+    assert encode_headroom(decode_headroom(message)) == message

@@ -107,8 +107,18 @@ def test_reserved_blocks_are_free_only_for_the_root_of_the_host(
     tmp_path, monkeypatch, user, id_map, has_reserve
 ):
     files = {} if id_map is None else {"proc/self/uid_map": id_map}
-    volume = SimpleNamespace(f_blocks=100, f_bfree=8, f_bavail=3, f_frsize=1000)
+    volume = SimpleNamespace(f_blocks=100, f_bfree=8, f_bavail=3, f_frsize=1000, f_files=0)
     monkeypatch.setattr(_process_memory, "ROOT", tree(tmp_path, files))
     monkeypatch.setattr(os, "statvfs", lambda _: volume)
     monkeypatch.setattr(os, "geteuid", lambda: user)
     assert free_space_of(tmp_path) == (8000 if has_reserve else 3000)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="it has no statvfs")
+@pytest.mark.parametrize(("inodes", "mebibytes"), [(0, 0), (1, 0), (3, 32), (1000, 100)])
+def test_a_lack_of_inodes_limits_the_free_space(tmp_path, monkeypatch, inodes, mebibytes):
+    volume = SimpleNamespace(
+        f_blocks=100, f_bfree=100, f_bavail=100, f_frsize=1 << 20, f_files=1000, f_favail=inodes
+    )
+    monkeypatch.setattr(os, "statvfs", lambda _: volume)
+    assert free_space_of(tmp_path) == mebibytes << 20

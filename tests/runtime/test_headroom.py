@@ -1,22 +1,24 @@
 """A cluster refuses growth when too few of its members have memory or disk space left."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from itertools import combinations
 
 import pytest
 
-from paxos.engine import _footprint, _headroom, _quota, _snapshot_schedule
+from paxos.engine import _footprint, _headroom, _idle_sessions, _quota, _snapshot_schedule
 from paxos.engine._divergence.comparison import COMPARES_DIGESTS
+from paxos.engine.log_service import LogService
 from paxos.engine.snapshot_taking import SnapshotTaking
 from paxos.engine.stats import NODE_METRICS
+from paxos.log.messages import AcceptedIn
 from paxos.objects import ClusterFullError
 from paxos.runtime import _headroom_driver, _log_peers
 from paxos.runtime._memory_report import describe_shortage, headroom_in, memory_in
 from paxos.state_machine import TypedStateMachine, command
 from paxos.testing import AsyncLocalCluster
-from runtime.event_loop import in_event_loop
+from runtime.event_loop import in_event_loop, until
 
 pytestmark = pytest.mark.long
 
@@ -30,8 +32,9 @@ def scaled_down(monkeypatch):
     size = SMALL * len(VALUE)
     monkeypatch.setattr(_headroom, "SMALL_STATE", size)
     monkeypatch.setattr(_quota, "SMALL_STATE", size)
+    monkeypatch.setattr(_footprint, "SMALL_STATE", size)
     monkeypatch.setattr(_footprint, "MIN_SHRINKAGE", size)
-    monkeypatch.setattr(_snapshot_schedule, "MEASURED_FROM", size // 4)
+    monkeypatch.setattr(_snapshot_schedule, "REPORTED_FROM", size // 4)
 
 
 class Album(TypedStateMachine):
@@ -91,17 +94,102 @@ async def test_writes_are_refused_exactly_while_a_majority_is_short(full_disks):
                 assert await accepts(cluster) == (count < 2), nodes
 
 
+@pytest.mark.parametrize("absence", ["crash", "cut"])
+@pytest.mark.parametrize("short", ["leader", "follower", "absent"])
 @in_event_loop
-async def test_a_member_without_a_recent_report_counts_as_having_room(full_disks):
+async def test_an_absent_member_does_not_count_as_having_room(full_disks, absence, short):
     async with AsyncLocalCluster() as cluster:
         await fill(cluster)
         leader = await cluster.leader()
-        follower = min(set("ABC") - {leader})
-        full_disks.update([leader, follower])
-        assert not await accepts(cluster)
-        await cluster.crash(follower)
+        follower, absent = sorted(set("ABC") - {leader})
+        full_disks.add({"leader": leader, "follower": follower, "absent": absent}[short])
+        if absence == "crash":
+            await cluster.crash(absent)
+        else:
+            cluster.cut(absent)
+        assert await accepts(cluster) == (short == "absent")
         await asyncio.sleep(_headroom.REPORT_LIFETIME)
-        assert await accepts(cluster)
+        assert await accepts(cluster) == (short == "absent")
+
+
+@pytest.mark.parametrize("short", ["", "A"])
+@in_event_loop
+async def test_a_rolling_restart_refuses_nothing_if_a_quorum_has_room(full_disks, short):
+    full_disks.update(short)
+    async with AsyncLocalCluster() as cluster:
+        await fill(cluster)
+        for node in "ABC":
+            await cluster.stop(node)
+            writing = asyncio.create_task(cluster.queue[int]("probes").put(1))
+            await asyncio.sleep(3)
+            assert short or writing.done()
+            await cluster.start(node)
+            await writing
+            await asyncio.sleep(1)
+
+
+@pytest.mark.parametrize("short", ["all", "followers"])
+@pytest.mark.parametrize("concurrency", [1, 2 * SMALL])
+@in_event_loop
+async def test_a_small_class_that_only_overwrites_is_never_refused(monkeypatch, short, concurrency):
+    async with AsyncLocalCluster(Album) as cluster:
+        roomy = await cluster.leader() if short == "followers" else ""
+        monkeypatch.setattr(
+            _headroom_driver, "free_space_of", lambda path: 1 << (40 if path.name == roomy else 26)
+        )
+        for _ in range(4 * SMALL // concurrency):
+            calls = [cluster.call(Album.add.call(0, VALUE)) for _ in range(concurrency)]
+            assert await asyncio.gather(*calls) == [None] * concurrency
+            await asyncio.sleep(0.02)
+
+
+@pytest.mark.parametrize("is_short", [False, True])
+@in_event_loop
+async def test_cached_results_count_until_a_short_leader_closes_idle_sessions(full_disks, is_short):
+    async with AsyncLocalCluster(nodes="A") as cluster, AsyncExitStack() as stack:
+        workers = [await stack.enter_async_context(cluster.connect(name)) for name in "vwxyz"]
+        for worker in workers:
+            await cluster.queue[bytes]("jobs").put(VALUE * (SMALL // 4))
+            await worker.queue[bytes]("jobs").pop()
+        full_disks.update("A" * is_short)
+        assert await accepts(cluster) != is_short
+        replica = cluster.program("A").server.replica
+        sessions = replica.sessions
+        await asyncio.sleep(2 * _idle_sessions.IDLE_TIME)
+        assert sessions - replica.sessions == len(workers) * is_short
+        assert [await worker.counter("calls").add() for worker in workers] == [1, 2, 3, 4, 5]
+
+
+@in_event_loop
+async def test_a_new_leader_counts_the_writes_that_it_inherits(monkeypatch):
+    def without_votes(service, envelope, real=LogService._on_envelope):
+        return not isinstance(envelope.message, AcceptedIn) and real(service, envelope)
+
+    cluster = AsyncLocalCluster()
+    cluster._own_settings = replace(cluster._own_settings, object_bytes=len(VALUE))
+    async with cluster, cluster.connect("gone") as gone:
+        for client in (cluster, gone):
+            await client.counter("sessions").add()
+        with monkeypatch.context() as patch:
+            patch.setattr(LogService, "_on_envelope", without_votes)
+            inherited = asyncio.create_task(gone.dict[int, bytes]("values").set(0, VALUE))
+            await asyncio.sleep(0.2)
+            cluster.cut("gone")
+            await cluster.crash(await cluster.leader())
+            await cluster.leader()
+            excess = asyncio.create_task(cluster.dict[int, bytes]("values").set(1, VALUE))
+            await asyncio.sleep(1.5)
+        await asyncio.gather(excess, return_exceptions=True)
+        cluster.heal()
+        await inherited
+        assert await cluster.dict[int, bytes]("values").size() == 1
+
+
+@in_event_loop
+async def test_even_an_empty_node_notices_a_tight_disk(full_disks):
+    full_disks.add("A")
+    async with AsyncLocalCluster(nodes="A") as cluster:
+        await until(lambda: cluster.program("A").server._headroom._archive._is_tight, timeout=2)
 
 
 @in_event_loop

@@ -36,7 +36,7 @@ class Album(SQLiteStateMachine):
 def scaled_down(monkeypatch):
     monkeypatch.setattr(_headroom, "SMALL_STATE", SMALL * PHOTO_BYTES)
     monkeypatch.setattr(_quota, "SMALL_STATE", SMALL * PHOTO_BYTES)
-    monkeypatch.setattr(_snapshot_schedule, "MEASURED_FROM", PHOTO_BYTES)
+    monkeypatch.setattr(_snapshot_schedule, "REPORTED_FROM", PHOTO_BYTES)
 
 
 async def fill(node):

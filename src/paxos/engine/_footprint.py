@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from paxos.engine._headroom import DISK, MEMORY, Free, Headroom
+from msgspec.structs import replace
+
+from paxos.engine._headroom import DISK, MEMORY, SMALL_STATE, Free, Headroom
 from paxos.engine._quota import Usage
 from paxos.heartbeat import NEVER
 from paxos.state_machine._storage import JOURNAL_BYTES, Space
@@ -29,13 +31,17 @@ MAX_RECOUNT_DELAY: Final = 60.0
 RECOUNT_RATE: Final = 8 << 20
 """Recounts write at most this many bytes per second, on average."""
 
+URGENT_RECOUNT_SHARE: Final = 1 / 16
+"""A recount that writes wait for starts at once, if this share of the size is only assumed."""
+
 
 class _Mark(NamedTuple):
-    """The objects and the position of the log, at the time of a snapshot."""
+    """The objects, the position of the log and the cached results, at the time of a snapshot."""
 
     data: int = 0
     history: int = 0
     log_bytes: int = 0
+    cached: int = 0
 
 
 class _Peak(NamedTuple):
@@ -75,7 +81,8 @@ class Footprint:
         """Start over with a machine that was restored from this snapshot, at that `log_bytes`."""
         self._snapshot = snapshot
         history = 0 if snapshot is None else usage.history
-        self._at_snapshot = _Mark(usage.loaded, history, log_bytes)
+        cached = min(usage.cached, self._snapshot_size)
+        self._at_snapshot = _Mark(usage.loaded, history, log_bytes, cached)
         self._before_snapshot = self._at_snapshot
         self._to_load = usage.loaded
 
@@ -83,7 +90,7 @@ class Footprint:
         self, usage: Usage, snapshot: SnapshotInfo | None, log_bytes: int, *, is_taking: bool
     ) -> None:
         """Record the present figures. `is_taking` says whether a snapshot is in progress."""
-        self._present = _Mark(usage.data, usage.history, log_bytes)
+        self._present = _Mark(usage.data, usage.history, log_bytes, usage.cached)
         if snapshot is not self._snapshot:
             self._snapshot = snapshot
             self._at_snapshot = self._before_snapshot
@@ -95,44 +102,63 @@ class Footprint:
     @property
     def stored(self) -> int:
         """The estimated size of a regular snapshot of the present state."""
-        size = self._snapshot_size
-        logged = self._present.log_bytes - self._at_snapshot.log_bytes
+        follows_log = self._has_marked_commands and self.storage is None
+        return self._stored_with(self._logged if follows_log else 0)
+
+    @property
+    def _measured_size(self) -> int:
+        """Like `stored`, but as if the user's machine had not grown since the last snapshot."""
+        return self._stored_with(assumed_growth=0)
+
+    @property
+    def _logged(self) -> int:
+        return self._present.log_bytes - self._at_snapshot.log_bytes
+
+    def _stored_with(self, assumed_growth: int) -> int:
+        size = max(self._snapshot_size - self._at_snapshot.cached, 0)
         earlier = self._at_snapshot.data + self._at_snapshot.history
         growth = self._present.data + self._present.history - earlier
         # Small keys take much more memory than disk space, so only a part of the change counts.
         if growth < 0:
             size += int(growth * min(1.0, size / earlier))
-        added = min(max(growth, 0), 2 * logged)  # a value is in its object, and in the history
-        follows_log = self._has_marked_commands and self.storage is None
-        if follows_log:
-            added = max(added, logged)
-        return size + added
+        added = min(growth, 2 * self._logged)  # a value is in its object, and in the history
+        return size + max(added, assumed_growth) + self._present.cached
 
     @property
     def state(self) -> int:
         """The size of the state whose growth can be refused."""
-        present = self._present
+        return self._state_with(self.stored)
+
+    def _state_with(self, stored: int) -> int:
+        known = self._present.data + self._present.cached
         if not self._has_marked_commands:
-            return present.data
+            return known
         if self.storage is not None:
-            return present.data + self.storage.used
-        return max(present.data, self.stored - present.history)
+            return known + self.storage.used
+        return max(known, stored - self._present.history)
 
     def headroom(self, free: Free, *, is_alone: bool) -> Headroom:
         """Return the report of this node. A member that `is_alone` never installs a snapshot."""
+        estimated = self._headroom_with(self.stored, free, is_alone=is_alone)
+        if self.stored == self._measured_size or not self._fits_recount(free):
+            return estimated
+        measured = self._headroom_with(self._measured_size, free, is_alone=is_alone)
+        return replace(estimated, measured=measured)
+
+    def _headroom_with(self, stored: int, free: Free, *, is_alone: bool) -> Headroom:
         room: dict[str, int] = {}
         memory = self._available_memory(free)
         storage = self.storage or Space()
         grows_on_disk = self._has_marked_commands and storage.used > self._present.data
         if memory is not None and not grows_on_disk:
-            room[MEMORY] = memory_room(memory, self._in_memory(free), is_alone=is_alone)
+            room[MEMORY] = memory_room(memory, self._in_memory(free, stored), is_alone=is_alone)
         if free.disk is not None:
             journal = 0 if self.storage is None else JOURNAL_BYTES
             # A larger journal may be held by a reader, so the excess is not reusable.
             reusable = min(free.storage_files, storage.allocated + journal)
             available = free.disk + free.own_files + reusable
-            room[DISK] = disk_room(available, self.stored + storage.used, free.segment, journal)
-        return Headroom(self._present.data, self.state, room)
+            room[DISK] = disk_room(available, stored + storage.used, free.segment, journal)
+        return Headroom(self._present.data, self._state_with(stored), room)
 
     def claim_shrinkage(self) -> bool:
         """Return True, once, if a restart would have to load much more than the present state."""
@@ -172,15 +198,23 @@ class Footprint:
         Only a snapshot reveals that a user's machine has deleted data.
         """
         room = self._estimated_room(headroom)
-        if room > 0:
+        measured = headroom.measured or headroom
+        may_have_room = self._estimated_room(measured) > 0 or measured.state < SMALL_STATE
+        if may_have_room:
             self._recount_delay = MIN_RECOUNT_DELAY
-        if not headroom.low or now < self._recount_at or not self._is_uncertain(room):
+        if not headroom.low or not self._is_uncertain(room) or not self._fits_recount(free):
             return False
-        if free.disk is not None and free.disk <= self.stored + free.segment:
-            return False  # the snapshot would not fit
+        is_much_assumed = self.stored - self._measured_size >= URGENT_RECOUNT_SHARE * self.stored
+        is_urgent = may_have_room and room <= 0 and is_much_assumed
+        if now < self._recount_at and not is_urgent:
+            return False
         self._recount_at = now + max(self._recount_delay, self.stored / RECOUNT_RATE)
         self._recount_delay = min(2 * self._recount_delay, MAX_RECOUNT_DELAY)
         return True
+
+    def _fits_recount(self, free: Free) -> bool:
+        margin = 0 if self._measured_size < SMALL_STATE else free.segment
+        return free.disk is None or free.disk > self.stored + margin
 
     def _estimated_room(self, headroom: Headroom) -> float:
         """Return the smallest room that depends on `stored`, which a snapshot would correct."""
@@ -199,19 +233,20 @@ class Footprint:
     @property
     def _has_large_machine(self) -> bool:
         """Whether the last snapshot was larger than the objects alone can explain."""
-        return self._snapshot_size > self._at_snapshot.data + self._at_snapshot.history
+        data, history, _, cached = self._at_snapshot
+        return self._snapshot_size > data + history + cached
 
     @property
     def _snapshot_size(self) -> int:
         return 0 if self._snapshot is None else self._snapshot.size
 
-    def _in_memory(self, free: Free) -> int:
+    def _in_memory(self, free: Free, stored: int) -> int:
         """Estimate the memory of a second copy of the state."""
-        data, history, _ = self._present
+        data, history, _, cached = self._present
         objects = data + min(history, data)  # overwrites alone must not make a small state large
         # A user's machine is known only by its snapshot. It may keep its state on disk.
-        whole = min(self.stored - history, free.resident)
-        return max(objects, whole)
+        whole = min(stored - history, free.resident)
+        return max(objects + cached, whole)
 
     def _available_memory(self, free: Free) -> int | None:
         kept = self._kept_by_allocator(free.resident)

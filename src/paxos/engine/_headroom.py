@@ -27,7 +27,7 @@ AMPLE_ROOM: Final = 1 << 30
 """Bytes of headroom that writes cannot use up within a few seconds."""
 
 REPORT_LIFETIME: Final = 10.0
-"""Seconds after which the sender of a report counts as having room again."""
+"""Seconds after which a report is ignored. Members with a small state send none."""
 
 LARGE_WRITE: Final = 4096
 """A node that is compacting a tight disk accepts no request or entry larger than this."""
@@ -61,7 +61,7 @@ class Free(NamedTuple):
     """The disk space of the machine's own storage, including its journal."""
 
 
-class Headroom(Struct, frozen=True):
+class Headroom(Struct, frozen=True, omit_defaults=True):
     """What a member reports. All figures are in bytes."""
 
     objects: Number
@@ -74,6 +74,20 @@ class Headroom(Struct, frozen=True):
     """How much the state may grow, for each resource that could be measured. Negative if the
     member is already short.
     """
+
+    measured: Headroom | None = None
+    """The same without the growth that is only assumed, if a snapshot can soon tell which is right.
+
+    Earlier releases ignore this field.
+    """
+
+    def limit(self, resource: str) -> int:
+        """Return the data of the objects from which the member lacks this resource."""
+        return self.objects + max(self.room[resource], SMALL_STATE - self.state)
+
+    def lacking(self, objects: int) -> list[str]:
+        """Return the resources that do not suffice for this much data of the objects."""
+        return [name for name in RESOURCES if name in self.room and objects >= self.limit(name)]
 
     @property
     def low(self) -> list[str]:
@@ -117,7 +131,7 @@ class _Received(NamedTuple):
 
     def limit(self, resource: str) -> int:
         """Return the sum of the objects' data and `admitted` at which the resource runs out."""
-        return self.headroom.objects + self.admitted + self.headroom.room[resource]
+        return self.headroom.limit(resource) + self.admitted
 
 
 class HeadroomTable:
@@ -125,7 +139,7 @@ class HeadroomTable:
 
     def __init__(self) -> None:
         self.own: Headroom | None = None
-        """None until this node has a state that is worth measuring."""
+        """None until this node has measured it."""
 
         self.listeners: dict[str, None] = {}
         """The peers whose release understands these reports."""
@@ -177,12 +191,16 @@ class HeadroomTable:
             report = self._received.get(node_id)
             if report is None or now >= report.expires_at:
                 continue
-            lacking = [
-                resource
-                for resource in RESOURCES
-                if resource in report.headroom.room
-                and objects + self.admitted >= report.limit(resource)
-            ]
+            lacking = report.headroom.lacking(objects + self.admitted - report.admitted)
             if lacking:
                 found[node_id] = lacking
         return found
+
+    def measured(self, node_id: str) -> Headroom:
+        """Return what a member in `shortages` has measured, without any assumed growth."""
+        headroom = self._received[node_id].headroom
+        return headroom.measured or headroom
+
+    def is_any_low(self) -> bool:
+        """Whether some member is about to run out of room."""
+        return any(report.headroom.low for report in self._received.values())

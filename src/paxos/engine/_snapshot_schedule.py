@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from paxos.engine._footprint import Footprint
 from paxos.engine._headroom import SMALL_STATE, Free, Headroom
+from paxos.engine._idle_sessions import IdleSessions
 from paxos.engine._quota import Quota
 from paxos.engine._storage_upkeep import is_partial
 from paxos.engine.catch_up import CatchUp
@@ -16,17 +17,19 @@ from paxos.engine.events import FilesChanged, Outputs, StoreView
 from paxos.engine.leader_transfer import LeaderTransfer
 from paxos.engine.requests import PendingRequests
 from paxos.heartbeat import NEVER
+from paxos.log.events import Append
 from paxos.log.log_node import LogMachine
 from paxos.store.disk_tasks import DiskTask
 
 if TYPE_CHECKING:
     from paxos.store.archive import Archive
 
-MEASURED_FROM: Final = SMALL_STATE // 4
-"""A node measures from this size on, so that its first report arrives before it matters."""
+REPORTED_FROM: Final = SMALL_STATE // 4
+"""A node sends reports from this size on, so that the first arrives before it matters."""
 
 URGENT_INTERVAL: Final = 0.25
 ROUTINE_INTERVAL: Final = 2.0
+IDLE_INTERVAL: Final = 30.0
 """Seconds between two measurements of the free memory and disk space."""
 
 
@@ -71,6 +74,11 @@ class SnapshotSchedule:
         self._settled_below = -1
         self._measured_below = -1
         self._measured_at = -NEVER
+        self._measured_log_bytes = 0
+        self._measured_snapshot = store.snapshot
+        self._idle_sessions = IdleSessions()
+        self.report: Headroom | None = None
+        """What the peers must hear after the last measurement, if anything."""
 
     # Regular snapshots.
 
@@ -126,14 +134,16 @@ class SnapshotSchedule:
     def measure_at(self) -> float:
         """When the next `Measured` is due."""
         own = self._quota.headroom.own
-        last_state = 0 if own is None else own.state
-        if max(last_state, self._footprint.state) < MEASURED_FROM and not self._is_tight:
-            return NEVER
         has_changed = self._requests.replica.applied_below != self._measured_below
-        if own is None:
-            is_urgent = has_changed
+        if own is not None and own.low and self._store.snapshot is not self._measured_snapshot:
+            return self._measured_at  # writes may be waiting for this recount
+        if own is not None and max(own.state, self._footprint.state) >= REPORTED_FROM:
+            is_first = own.state < REPORTED_FROM
+            is_urgent = is_first or bool(own.low) or (has_changed and not own.is_ample)
         else:
-            is_urgent = bool(own.low) or (has_changed and not own.is_ample)
+            is_urgent = self._store.log_bytes >= self._measured_log_bytes + REPORTED_FROM
+            if not (has_changed or self._is_tight):
+                return self._measured_at + IDLE_INTERVAL
         return self._measured_at + (URGENT_INTERVAL if is_urgent else ROUTINE_INTERVAL)
 
     def record_files(self, files: FilesChanged, now: float) -> None:
@@ -151,11 +161,26 @@ class SnapshotSchedule:
         self._settled_below = -1
         self._measured_at = now
         self._measured_below = self._requests.replica.applied_below
+        self._measured_log_bytes = self._store.log_bytes
+        self._measured_snapshot = self._store.snapshot
         headroom = self.headroom_with(free)
+        previous = self._quota.headroom.own or headroom
+        self.report = headroom if max(headroom.state, previous.state) >= REPORTED_FROM else None
         self._quota.headroom.record_own(self._machine.node.node_id, headroom, now)
         may_recount = self._quota.limit and not self._taking.in_progress
         if may_recount and self._footprint.claim_recount(headroom, free, now):
             self.hurry()
+        self._close_idle_sessions(now)
+
+    def _close_idle_sessions(self, now: float) -> None:
+        """Shrink the next snapshot by what no client can delete, if that is needed."""
+        sessions = self._quota.sessions
+        if sessions.cached_bytes < REPORTED_FROM:
+            return
+        requests = self._idle_sessions.closing_requests(sessions, now)
+        is_needed = self._quota.limit and self._quota.headroom.is_any_low()
+        if requests and is_needed and self._machine.node.log.leads:
+            self._out.orders.append(Append(requests))
 
     def headroom_with(self, free: Free) -> Headroom:
         """Return the headroom of the present state."""

@@ -10,7 +10,7 @@ from paxos._legacy.exports import old_exports
 from paxos.engine._headroom import Free
 from paxos.engine.rpc import LogCall, LogReply, Part
 from paxos.immutable import Immutable
-from paxos.log.events import ChangeMembers, Installed
+from paxos.log.events import Append, ChangeMembers, Installed
 from paxos.log.messages import Decisions, LogMessage
 from paxos.machine import Tick
 from paxos.messages import Envelope
@@ -173,7 +173,7 @@ ServiceInput: TypeAlias = (
     Envelope[LogMessage[bytes]] | Called[LogCall] | CallBatch | Tick | RareInput
 )
 
-LogOrder: TypeAlias = ChangeMembers | Installed
+LogOrder: TypeAlias = ChangeMembers | Installed | Append[bytes]
 """Inputs for the log's machine that components of the service produce."""
 
 

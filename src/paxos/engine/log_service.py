@@ -19,7 +19,7 @@ from paxos.engine._extensions import OfferKind, kind_of
 from paxos.engine._heartbeat_pace import HeartbeatPace
 from paxos.engine._host_health import HostHealth
 from paxos.engine._preface import Preface
-from paxos.engine._quota import Quota
+from paxos.engine._quota import Denial, Quota
 from paxos.engine._snapshot_schedule import SnapshotSchedule
 from paxos.engine._timeouts import stretched
 from paxos.engine.admission import Admission
@@ -230,7 +230,7 @@ class LogService(Generic[M]):
         self._may_redirect = may_redirect
         self._out = Outputs()
         self._requests = PendingRequests(replica, self._out, clock, _run_query)
-        self.quota = Quota(self._requests, object_bytes)
+        self.quota = Quota(self._requests, object_bytes, machine, self.is_connected)
         batch_size = machine.node.log.slots.limits.batch
         self._admission = Admission(
             self._requests, self._refusal, batch_size=batch_size, max_pending=max_pending
@@ -715,13 +715,11 @@ class LogService(Generic[M]):
                 "this is not a client request of format 1. To activate a version, ask the leader"
             )
             self._reply(client, Declined(number, reason))
-        elif self.quota.refuses(call):
-            if self.leads:
+        elif denial := self.quota.denial(call):
+            if denial is Denial.REFUSED and self.leads:
                 self._reply(client, Declined(number, self.quota.reason()))
-            else:  # if it held the command, it might win the election and propose it unchecked
-                self._reply(client, self._not_leader(number))
-        elif self.quota.postpones(call):
-            self._reply(client, self._refusal(number))
+            else:  # a follower that held it might win the election, and propose it unchecked
+                self._reply(client, self._refusal(number))
         else:
             self._propose(client, call)
 
@@ -909,6 +907,7 @@ class LogService(Generic[M]):
                 if leader != NO_PROPOSAL:
                     self.stats.leaders += 1
                 self._reads.start_over()
+                self.quota.inherit()
             case LeadershipLost():
                 self._lost_leadership = True
                 self.stats.gave_up()

@@ -203,6 +203,11 @@ class PendingRequests:
         """How long the oldest query has waited for time to run, in seconds."""
         return max(0.0, self.now - self._runnable.oldest)
 
+    @property
+    def unapplied_bytes(self) -> int:
+        """The size of the chosen commands that have yet to be applied."""
+        return sum(command_bytes_of(entry) for _, entry in self._unapplied)
+
     def is_pending(self, request: bytes) -> bool:
         """Whether a client is waiting for this command."""
         return request in self._commands

@@ -31,6 +31,9 @@ TRIM_INTERVAL: Final = 1.0
 
 WARNING_INTERVAL: Final = 600.0
 
+RESERVED_INODES: Final = 1
+"""For the next snapshot."""
+
 log = logging.getLogger("paxos.runtime")
 
 
@@ -110,9 +113,10 @@ class HeadroomDriver:
             _allocator.release_free_memory()  # its free pages count as used
             free = free._replace(pages=free_pages(root), resident=resident_bytes(root))
         self._world.feed(Measured(free))
-        if self._table.own is not None:
-            self._report(self._table.own)
-            self._warn_if_low(self._table.own)
+        report = self._schedule.report
+        if report is not None:
+            self._report(report)
+            self._warn_if_low(report)
 
     def _own_file_bytes(self) -> int:
         """Return the space of the log, of its spare segment, and of all snapshots."""
@@ -134,7 +138,7 @@ class HeadroomDriver:
             self._warn_at = now + WARNING_INTERVAL
             log.warning(
                 "%s is running out of room: %s. Writes that add data are refused once too few "
-                "members have room. Delete data, or give the node more memory or disk space",
+                "members have room. Delete data, or add memory, disk space or inodes",
                 self._service.node.node_id,
                 describe_shortage(headroom),
             )
@@ -161,7 +165,11 @@ def free_space_of(data_dir: Path) -> int | None:
     if not volume.f_blocks:  # some network file systems report no size
         return None
     blocks = volume.f_bfree if _may_use_reserved_blocks() else volume.f_bavail
-    return blocks * volume.f_frsize
+    space = blocks * volume.f_frsize
+    if not volume.f_files:  # the file system has no limit on inodes
+        return space
+    # The log needs an inode for each segment.
+    return min(space, max(volume.f_favail - RESERVED_INODES, 0) * SEGMENT_BYTES)
 
 
 def _may_use_reserved_blocks() -> bool:

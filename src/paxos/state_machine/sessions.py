@@ -362,6 +362,14 @@ class _Session(Struct, array_like=True, forbid_unknown_fields=True):
 _parts: msgspec.msgpack.Decoder[list[_Session]] = msgpack_decoder(list[_Session])
 
 
+class CachedResults(NamedTuple):
+    """What a session has cached. Each new command of its client changes this."""
+
+    session: SessionID
+    acknowledged_below: int
+    size: int
+
+
 class Sessions:
     """All sessions of one cluster. Only chosen entries change them, in order."""
 
@@ -377,6 +385,17 @@ class Sessions:
 
     def __len__(self) -> int:
         return len(self._sessions)
+
+    @property
+    def cached_bytes(self) -> int:
+        """The size of all cached results."""
+        return self._kept
+
+    def oldest_caches(self, count: int, min_bytes: int) -> list[CachedResults]:
+        """Describe the least recently used sessions that have cached at least `min_bytes`."""
+        oldest = islice(self._sessions.values(), DEFAULT_LIMITS.sessions)
+        large = [session for session in oldest if session.kept >= min_bytes]
+        return [CachedResults(each.id, each.first, each.kept) for each in large[:count]]
 
     def open(self, id: SessionID, number: int) -> Outcome:
         """Open a session with this ID, unless a request with this number has already opened one."""
