@@ -151,3 +151,12 @@ def test_a_tight_disk_finishes_sending_its_newest_snapshot(lender):
     offered(lender, "D", 0)
     lender.trim(1.0)
     assert piece(lender, "D", 30, now=1.0) == b"snapshot"
+
+
+@pytest.mark.parametrize("is_tight", [False, True])
+def test_a_disk_that_becomes_tight_is_trimmed_at_once(lender, is_tight):
+    before = lender.store.file_bytes
+    lender.store.save_snapshot(50, INITIAL, [b"snapshot"])
+    lender.set_tight(0.0, is_tight=is_tight)
+    assert lender.store.is_usable
+    assert (lender.store.file_bytes < before) == is_tight

@@ -378,6 +378,10 @@ class File:
         """Close the file early, without closing its directory. Idempotent."""
         self._close(self._handle)
 
+    def swap(self, other: File) -> None:
+        """Exchange handles with another file of the same directory."""
+        self._handle, other._handle = other._handle, self._handle
+
 
 class Directory:
     """An open directory. Closing it also closes the files that were opened in it."""
@@ -435,6 +439,11 @@ class Directory:
         except LostError:
             return False
         return True
+
+    def is_locked(self) -> bool:
+        """Return whether the directory that is now at this path has an exclusive lock."""
+        with Directory(self._disk, self.path) as present:
+            return not present.lock(shared=True)
 
     def rename(self, old: str, new: str) -> None:
         """Rename a file."""

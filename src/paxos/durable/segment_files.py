@@ -246,7 +246,10 @@ def make_spare(
         directory.discard(UNFINISHED)  # frees its space
         raise
     file.close()
-    directory.rename(UNFINISHED, segment_name(number))
+    try:
+        directory.rename(UNFINISHED, segment_name(number))
+    except LostError:  # on a quiet node, the file lasts long enough for a cleanup job to delete it
+        return (yield from make_spare(directory, secret, number, segment_bytes, at_once=True))
     directory.sync()
     return directory.open(segment_name(number), writable=True)
 

@@ -27,6 +27,7 @@ from typing import Self
 
 from paxos._legacy.names import compatible
 from paxos.durable import store as durable
+from paxos.durable._restoration import require_same_directory, restore
 from paxos.durable.disk import Directory, Disk, File, Guard, real_disk
 from paxos.durable.errors import (
     CorruptError,
@@ -127,7 +128,12 @@ class WriteAheadLog:
 
     @compatible
     def __init__(
-        self, store: durable.Store, directory: Directory, manifest: Manifest, content: Content
+        self,
+        store: durable.Store,
+        directory: Directory,
+        manifest: Manifest,
+        content: Content,
+        _manifest_file: File | None = None,
     ) -> None:
         self.owner = store.owner
         """The owner of the log."""
@@ -145,6 +151,7 @@ class WriteAheadLog:
         """The error that prevents creating a spare segment. If set, only the reserve is left."""
 
         self._store = store
+        self._manifest_file = _manifest_file
         self._directory = directory
         self._manifest = manifest
         self.serial = content.serial
@@ -337,6 +344,37 @@ class WriteAheadLog:
         """Return the last note, or an empty one if it is missing or damaged."""
         with self._guard.turn():
             return note_in(self._directory)
+
+    def missing_files(self) -> list[str]:
+        """Return the names of the log's files that another program has deleted.
+
+        Raises `LostError` if the directory itself is gone.
+        """
+        needed = [durable.STATE_FILE, *map(segment_name, self.segments)]
+        if self._spare is not None:
+            needed.append(self._spare.path.name)
+        if self._manifest.snapshot.number:
+            needed.append(snapshot_name(self._manifest.snapshot.number))
+        with self._guard.turn():
+            present = set(self._directory.names())
+            missing = [name for name in needed if name not in present]
+            if missing:
+                require_same_directory(self._directory, self._manifest_file)
+        return missing
+
+    def restore_files(self) -> None:
+        """Write the missing files again that are still open: the manifest and the last segments.
+
+        After a `StorageError`, check `is_usable`.
+        """
+        missing = self.missing_files()
+        with self._guard.turn():
+            while self._readers:  # they would keep reading a deleted file
+                _, reader = self._readers.popitem()
+                reader.close()
+            for file in (self._manifest_file, self._file, self._spare):
+                if file is not None and file.path.name in missing:
+                    restore(self._directory, file, self._guard)
 
     def close(self) -> None:
         """Close the files and release the lock. Idempotent."""
@@ -540,7 +578,7 @@ def open(  # noqa: A001 - like `durable.open`
         manifest = Manifest.decode(opened.path, store_content.state)
         content = _read(opened, store_content.owner, manifest, replay)
         store = durable.settled(opened, file, store_content)
-        log = WriteAheadLog(store, opened, manifest, content)
+        log = WriteAheadLog(store, opened, manifest, content, file)
         on_failure.pop_all()
     return log
 

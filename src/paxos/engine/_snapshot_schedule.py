@@ -125,6 +125,11 @@ class SnapshotSchedule:
             self._catch_up.begin_snapshot()
 
     @property
+    def is_taking(self) -> bool:
+        """Whether a snapshot is in progress."""
+        return self._taking.in_progress
+
+    @property
     def is_settled(self) -> bool:
         """Whether `FilesChanged` would have no effect."""
         is_unchanged = self._requests.replica.applied_below == self._settled_below

@@ -112,6 +112,10 @@ class FilesChanged(Immutable):
     written: int
 
 
+class SnapshotWanted(Immutable):
+    """Input: take a snapshot now, because it replaces a file that was deleted."""
+
+
 class Outvoted(Immutable):
     """Input: a quorum has another state than this node's side. An empty side ends that."""
 
@@ -153,7 +157,7 @@ class JobDone(Immutable, gc=True):
     error: Exception | None = None
 
 
-HostInput: TypeAlias = HostFailed | Measured | FilesChanged
+HostInput: TypeAlias = HostFailed | Measured | FilesChanged | SnapshotWanted
 
 RareInput: TypeAlias = (
     PartReceived

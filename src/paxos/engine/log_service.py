@@ -47,6 +47,7 @@ from paxos.engine.events import (
     RefusedByNode,
     ReplaceState,
     ServiceInput,
+    SnapshotWanted,
     StepDown,
     Stop,
     StoreView,
@@ -455,7 +456,7 @@ class LogService(Generic[M]):
             case Stop() | StepDown():
                 self._thrifty.flush()
                 self._leader_transfer.begin(now, leads=self.leads, stops=isinstance(input, Stop))
-            case HostFailed() | Measured() | FilesChanged():
+            case HostFailed() | Measured() | FilesChanged() | SnapshotWanted():
                 self._on_host_input(input)
             case _:
                 assert_never(input)
@@ -469,6 +470,8 @@ class LogService(Generic[M]):
                 self.schedule.record_free(free, now)
             case FilesChanged():
                 self.schedule.record_files(input, now)
+            case SnapshotWanted():
+                self.schedule.hurry()
 
     def _on_part(self, sender: str, part: Part) -> None:
         if part == KNOWS_ORIGINS:

@@ -55,6 +55,7 @@ from paxos.runtime._data_dir.recover import Recovered
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
 from paxos.runtime._embedding import Embedding, M_co
+from paxos.runtime._file_watch import FileWatch
 from paxos.runtime._headroom_driver import HeadroomDriver
 from paxos.runtime._http.health import serve_health
 from paxos.runtime._in_process import InProcessClient
@@ -247,7 +248,7 @@ class LogServer(Embedding[M_co]):
         self._start_checks(found, queries)
 
     def _start_checks(self, found: Recovered, queries: PeerQueries) -> None:
-        """Start comparing this node's identity and replica with its peers."""
+        """Start checking this node's identity, replica and files."""
         self._class_monitor = ClassMonitor(self.world, self._service, self._clocks)
         self._monitor_driver = MonitorDriver(
             self.world,
@@ -263,6 +264,8 @@ class LogServer(Embedding[M_co]):
         )
         self._standing = self._standing_driver.standing
         self._standing.start()
+        self._file_watch = FileWatch(self.world, self._service, self._store)
+        self._helpers.push_async_callback(self._file_watch.finish)
         self.probation = ProbationDriver(
             self.world, self._service, found.checked_replay, self._standing, self._monitor
         )
@@ -637,6 +640,7 @@ class LogServer(Embedding[M_co]):
     def _release(self) -> None:
         self._headroom.stop()
         self.probation.stop()
+        self._file_watch.stop()
         self._standing_driver.stop()
         self._log_peers.stop()
         self._class_monitor.stop()

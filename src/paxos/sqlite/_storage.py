@@ -1,6 +1,7 @@
 """The `Storage` of `SQLiteStateMachine`: one database in WAL mode, with three tables of its own."""
 
 import logging
+import os
 import sqlite3
 import weakref
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
@@ -430,6 +431,11 @@ class SQLiteStorage(ScriptedStorage):
         except sqlite3.Error as error:
             if not is_busy(error):
                 raise
+
+    def missing_files(self) -> list[str]:
+        if not self._is_open or os.access(self._path, os.F_OK):
+            return []
+        return [str(self._path)]
 
     def space(self) -> Space:
         if not self._is_open:

@@ -144,6 +144,10 @@ class Storage(ABC):
     def load(self, chunks: Iterable[bytes], progress: Progress) -> None:
         """Build a state from an export, next to the present one. This runs on another thread."""
 
+    def missing_files(self) -> list[str]:
+        """Return the paths of its files that were deleted. This runs on another thread."""
+        return []
+
     def space(self) -> Space:
         """Return its present size, or zeros if that is unknown. This is quick, and never raises."""
         return Space()

@@ -227,6 +227,8 @@ class LogStore:
 
         self.keep_note = log.keep_note
         self.note = log.note
+        self.missing_files = log.missing_files
+        self.restore_files = log.restore_files
         self._log = log
         self._anchor = found.anchor
         self._index = found.index
@@ -293,6 +295,11 @@ class LogStore:
         """The disk space of the log and its snapshot."""
         snapshot = self.snapshot
         return self._log.file_bytes + (0 if snapshot is None else snapshot.size)
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether the store is open, and no call has failed permanently."""
+        return self._log.is_usable
 
     def belong_to(self, machine: str) -> None:
         """Record the name of this log's state machine. Raises the same errors as `save`."""

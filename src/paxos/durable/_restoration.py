@@ -1,0 +1,37 @@
+"""Gives a deleted file its name back, by copying it from a handle that is still open."""
+
+from contextlib import closing, suppress
+from typing import Final
+
+from paxos.durable.disk import Directory, File, Guard
+from paxos.durable.errors import LostError
+
+UNFINISHED_COPY: Final = "restored.new"
+
+
+def require_same_directory(directory: Directory, manifest: File | None) -> None:
+    """Raise `LostError` if the path of a locked directory now leads to another one."""
+    is_same = directory.is_locked()
+    if is_same and manifest is not None:  # the lock may be that of another log
+        with suppress(LostError), closing(directory.open(manifest.path.name)) as present:
+            is_same = present.read(manifest.size) == manifest.read(manifest.size)
+    if not is_same:
+        raise LostError(directory.path, "the directory was moved while the log was open")
+
+
+def restore(directory: Directory, file: File, guard: Guard) -> None:
+    """Copy a deleted file to its old name, and make `file` refer to the copy."""
+    try:
+        with closing(directory.create(UNFINISHED_COPY)) as unfinished:
+            unfinished.write(0, file.read(file.size))
+            unfinished.sync()
+        copy = directory.open(UNFINISHED_COPY, writable=True)
+    except BaseException:
+        directory.discard(UNFINISHED_COPY)
+        raise
+    # Once the copy has the name, a write to the deleted file would be lost without a trace.
+    with guard.final:
+        directory.rename(UNFINISHED_COPY, file.path.name)
+        directory.sync()
+        file.swap(copy)
+        copy.close()

@@ -1,0 +1,142 @@
+"""Replaces the files that another program has deleted, before a restart needs them."""
+
+import asyncio
+import logging
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from paxos.durable.errors import LostError, StorageError
+from paxos.engine.events import SnapshotWanted
+from paxos.engine.log_service import LogService
+from paxos.runtime._driver.loop import AsyncioWorld
+from paxos.runtime._net.log_once import log_once
+from paxos.state_machine._storage import Storage
+from paxos.state_machine._stored import durable_receipts
+from paxos.store.log_store import LogStore
+
+CHECK_INTERVAL: Final = 5.0
+MAX_CHECK_INTERVAL: Final = 60.0
+"""Seconds between two checks. The interval doubles while a file stays missing."""
+
+LAST_CHECK_TIMEOUT: Final = 0.5
+SNAPSHOT_TIMEOUT: Final = 60.0
+"""Seconds that a stopping node waits for its last check, and for a snapshot that it then needs."""
+
+POLL_INTERVAL: Final = 0.05
+
+log = logging.getLogger("paxos.runtime")
+
+
+class _Findings(NamedTuple):
+    deleted: list[str]
+    """The files of the log that were found missing."""
+
+    remaining: list[str]
+    """Those that only a new snapshot can replace."""
+
+    irreplaceable: list[str]
+
+
+class FileWatch:
+    """Checks a node's data directory regularly, and before the node stops."""
+
+    def __init__(
+        self, world: AsyncioWorld[Any, Any], service: LogService[Any], store: LogStore
+    ) -> None:
+        self._world = world
+        self._service = service
+        self._store = store
+        self._loop = asyncio.get_running_loop()
+        self._interval = CHECK_INTERVAL
+        self._timer = self._loop.call_later(self._interval, self._check)
+        self._needs_snapshot = False
+        self._warn = log_once(log.warning)
+
+    def stop(self) -> None:
+        """Cancel the next check."""
+        self._timer.cancel()
+
+    async def finish(self) -> None:
+        """Check once more, and wait for the snapshot that replaces a missing file."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LAST_CHECK_TIMEOUT):
+                await self._check().wait()
+        if not self._needs_snapshot:
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SNAPSHOT_TIMEOUT):
+                while self._service.schedule.is_taking and not self._world.is_closed:  # noqa: ASYNC110 - no event marks its end
+                    await asyncio.sleep(POLL_INTERVAL)
+                await self._check().wait()  # this drops the missing segments
+
+    def _check(self) -> asyncio.Event:
+        """Start a check. The result is set when it has ended."""
+        ended = asyncio.Event()
+        if self._world.is_closed:
+            ended.set()
+            return ended
+        storage = self._storage()
+        work = partial(_repair, self._store, storage)
+        self._world.disk.perform(work, partial(self._checked, ended, storage))
+        return ended
+
+    def _storage(self) -> Storage | None:
+        receipts = durable_receipts(self._service.replica.machine)
+        return None if receipts is None else receipts.storage
+
+    def _checked(
+        self,
+        ended: asyncio.Event,
+        storage: Storage | None,
+        findings: _Findings | None,
+        error: BaseException | None,
+    ) -> None:
+        ended.set()
+        if self._world.is_closed:
+            return
+        if error is not None and not (isinstance(error, StorageError) and self._store.is_usable):
+            self._world.fail(error)
+            return
+        self._needs_snapshot = findings is not None and bool(findings.remaining)
+        is_unresolved = self._needs_snapshot or error is not None
+        longer = min(2 * self._interval, MAX_CHECK_INTERVAL)
+        self._interval = longer if is_unresolved else CHECK_INTERVAL
+        self._timer.cancel()
+        self._timer = self._loop.call_later(self._interval, self._check)
+        if self._needs_snapshot:
+            self._world.feed(SnapshotWanted())
+        if findings is None:
+            self._warn(f"{self._store.owner.node_id} cannot check or replace its files: {error}")
+        elif storage is self._storage():  # otherwise, the node itself has replaced its files
+            self._report(findings)
+
+    def _report(self, findings: _Findings) -> None:
+        node_id = self._store.owner.node_id
+        if findings.deleted:
+            self._warn(
+                f"{node_id} is replacing files that were deleted from its data directory: "
+                f"{', '.join(findings.deleted)}. Keep cleanup jobs away from that directory"
+            )
+        if findings.irreplaceable:
+            self._warn(
+                f"{node_id} has lost what it needs for a restart: "
+                f"{', '.join(findings.irreplaceable)}. Take a backup, and replace this node"
+            )
+
+
+def _repair(store: LogStore, storage: Storage | None) -> _Findings:
+    """Restore the files that are still open, and drop unneeded ones. Runs on the disk thread."""
+    irreplaceable = [] if storage is None else storage.missing_files()
+    try:
+        deleted = store.missing_files()
+    except LostError:
+        return _Findings([], [], ["its data directory"])
+    if not deleted:
+        return _Findings([], [], irreplaceable)
+    store.restore_files()
+    remaining = store.missing_files()
+    # Until a missing snapshot is replaced, the old segments may be the only copy of their entries.
+    if remaining and not any(name.startswith("snapshot") for name in remaining):
+        store.trim()
+    return _Findings(deleted, store.missing_files(), irreplaceable)
