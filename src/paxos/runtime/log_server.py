@@ -193,30 +193,9 @@ class LogServer(Embedding[M_co]):
         self._commit_storage = found.commit
         self._checked_replay = found.checked_replay
         self._has_finished = False
-        replica = found.replica
         owner = self._store.owner
-        now = asyncio.get_running_loop().time()
         self.identity = Identity(owner.cluster, owner.node_id, owner.incarnation)
-        node = self._recover_node(now)
-        self._service: LogService[StateMachine] = LogService(
-            LogMachine[bytes](node, now),
-            replica,
-            self._store,
-            value_bytes=cluster.value_bytes,
-            snapshot_entries=cluster.snapshot_entries,
-            nonce=jitter(),
-            disks=found.peer_disks,
-            origin=new_origin(owner.incarnation, clock()),
-            thrifty=Thrifty(node.log),
-            clock=running_clock(),
-            may_redirect=self._may_redirect,
-            object_bytes=_object_bytes(cluster, found.memory.size),
-            idle_pace=True,
-            unix_time=self._time_to_record,
-            aligned_snapshots=True,
-            _run_query=SlowQueries(replica, cluster.timing.window, disk).run,
-            _seeds_new_nodes=True,
-        )
+        self._service = self._new_service(found, disk, jitter(), clock())
         self._memory = MemoryMonitor(self._service, found.memory)
         self._clocks = WallClocks(clock, stretched(MAX_SKEW, cluster.timing))
         self._unpinned = WeakSet[Connection]()
@@ -246,6 +225,33 @@ class LogServer(Embedding[M_co]):
         queries = PeerQueries(cluster, self.world.tls, tasks, jitter, self._on_peer_status)
         self._headroom = HeadroomDriver(self.world, self._service, found.archive, tasks)
         self._start_checks(found, queries)
+
+    def _new_service(
+        self, found: Recovered, disk: DiskThread, nonce: float, unix_time: float
+    ) -> LogService[StateMachine]:
+        cluster = self.cluster
+        replica = found.replica
+        now = asyncio.get_running_loop().time()
+        node = self._recover_node(now)
+        return LogService(
+            LogMachine[bytes](node, now),
+            replica,
+            self._store,
+            value_bytes=cluster.value_bytes,
+            snapshot_entries=cluster.snapshot_entries,
+            nonce=nonce,
+            disks=found.peer_disks,
+            origin=new_origin(self.identity.incarnation, unix_time),
+            thrifty=Thrifty(node.log),
+            clock=running_clock(),
+            may_redirect=self._may_redirect,
+            object_bytes=_object_bytes(cluster, found.memory.size),
+            idle_pace=True,
+            unix_time=self._time_to_record,
+            aligned_snapshots=True,
+            _run_query=SlowQueries(replica, cluster.timing.window, disk).run,
+            _seeds_new_nodes=True,
+        )
 
     def _start_checks(self, found: Recovered, queries: PeerQueries) -> None:
         """Start checking this node's identity, replica and files."""

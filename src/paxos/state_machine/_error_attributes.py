@@ -11,9 +11,9 @@ from types import NoneType
 from typing import Any, Final, TypeAlias, get_type_hints
 from uuid import UUID
 
-from msgspec import convert, msgpack
+from msgspec import msgpack
 
-from paxos.codec.decoders import msgpack_decoder
+from paxos.codec.decoders import convert, msgpack_decoder
 from paxos.state_machine._typed.containers import StateDict, StateList
 
 _COLLECTIONS: Final[dict[str, Any]] = {

@@ -129,10 +129,7 @@ class DiskThread:
         self._tasks.put(_Task(work, done))
 
     def call_when_idle(self, interval: float, check: Callable[[], object]) -> None:
-        """Call `check` on the thread whenever it has had no task for `interval` seconds.
-
-        :meta private:
-        """
+        """Call `check` on the thread whenever it has had no task for `interval` seconds."""
         self._idle_check = (interval, check)
         self._wake()
 
