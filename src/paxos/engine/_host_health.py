@@ -13,7 +13,7 @@ from paxos.errors import FaultError
 from paxos.heartbeat import NEVER
 from paxos.log.events import Transfer
 from paxos.log.log_node import LogMachine
-from paxos.messages import NO_PROPOSAL
+from paxos.messages import NO_PROPOSAL, ProposalID
 
 RECOVERY_TIME: Final = 3.0
 """Seconds without a failure after which a host counts as healthy."""
@@ -51,7 +51,7 @@ class HostHealth:
         self._grace = MIN_GRACE
         self._transfer_at = NEVER
         self._transfers = 0
-        self._offered = NO_PROPOSAL
+        self._offered: ProposalID = NO_PROPOSAL
         """The last ballot that this node has tried to hand over."""
 
         self._chosen_below = -1
