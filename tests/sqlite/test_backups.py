@@ -231,7 +231,7 @@ async def test_rows_that_cannot_be_restored_need_salvage(tmp_path):
         await tamper(shop, script)
     with pytest.raises(BackupError, match=r"could not be restored.*NOT NULL.*--salvage"):
         back_up(shop, "A")
-    assert "cannot restore" in back_up(shop, "A", salvage=True).warnings()[0]
+    assert "cannot load" in back_up(shop, "A", salvage=True).warnings()[0]
 
 
 @with_threads

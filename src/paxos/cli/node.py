@@ -44,7 +44,7 @@ from paxos.runtime._bootstrap.first_start import (
     settings_for_joining,
 )
 from paxos.runtime._bootstrap.from_backup import BACKUP
-from paxos.runtime._data_dir.inspect import LogInspection, inspect_log
+from paxos.runtime._data_dir.inspect import LAST_ENTRIES, LogInspection, inspect_log
 from paxos.runtime._data_dir.recover import OtherMachineError
 from paxos.runtime._driver.disk_thread import InlineDisk
 from paxos.runtime._free_memory import free_addresses
@@ -303,7 +303,7 @@ def inspect(options: argparse.Namespace, out: Output) -> Answer:
         from paxos.cli.backup import show  # noqa: PLC0415 - only backups need it
 
         return show(options.data_dir, out)
-    log_inspection = inspect_log(options.data_dir)
+    log_inspection = inspect_log(options.data_dir, last_entries=LAST_ENTRIES)
     if log_inspection is not None:
         return _show_log(options.data_dir, log_inspection, out)
     record = inspect_bootstrap(options.data_dir)

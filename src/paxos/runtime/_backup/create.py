@@ -468,7 +468,7 @@ def _report_unrestorable(problem: str, *, salvage: bool) -> str:
             f"no backup was written, because it could not be restored: {problem}. Correct that, "
             "use another node, or add --salvage (or salvage=True) to write it anyway"
         )
-    return f"This class cannot restore the backup: {problem}"
+    return f"This class cannot load the saved state: {problem}"
 
 
 def _require_earlier_state(replica: Replica[M]) -> None:

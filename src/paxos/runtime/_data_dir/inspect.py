@@ -25,6 +25,7 @@ from paxos.store.recovery import Records, recovered
 _KINDS = {PROMISE: "a promise, ballot", CHOSEN: "a mark, chosen below"}
 
 LAST_ENTRIES: Final = 20
+"""How many entries `paxos inspect` asks for."""
 
 
 class LoggedEntry(NamedTuple):
@@ -65,12 +66,13 @@ class LogInspection:
 class _KeptRecords(Records):
     """A `Records` that keeps in memory the batches that `recovered` may read again."""
 
-    def __init__(self, data_dir: Path) -> None:
+    def __init__(self, data_dir: Path, last_entries: int) -> None:
         super().__init__(data_dir)
         self.starts: list[int] = []
         self.batches: list[bytes] = []
         self.records = 0
         self.last = "none"
+        self._max_last_votes = last_entries
         self._last_votes: dict[int, bytes] = {}
         self._undecided: deque[tuple[int, int]] = deque()
         """The highest slot and the index of each kept batch that has no membership change."""
@@ -89,9 +91,9 @@ class _KeptRecords(Records):
             _, index = self._undecided.popleft()
             self.batches[index] = b""  # a log can be larger than the state
         for kind, number, start, length in record_headers(batch):
-            if kind not in _KINDS:
+            if self._max_last_votes and kind not in _KINDS:
                 self._last_votes[number] = batch[start : start + length]
-            if len(self._last_votes) > LAST_ENTRIES:
+            if len(self._last_votes) > self._max_last_votes:
                 del self._last_votes[min(self._last_votes)]
             self.records += 1
             name, offset = place_of(position + start - RECORD_HEADER_BYTES)
@@ -115,7 +117,7 @@ class _KeptRecords(Records):
         return self.batches[index][start : start + length]
 
 
-def inspect_log(data_dir: Path) -> LogInspection | None:
+def inspect_log(data_dir: Path, *, last_entries: int = 0) -> LogInspection | None:
     """Inspect a log node's data directory. Return None if it does not hold a log.
 
     If the node is running (`report.locked`), the directory may change during the inspection. Raises
@@ -124,7 +126,7 @@ def inspect_log(data_dir: Path) -> LogInspection | None:
     encoded_manifest = durable.inspect(data_dir).state
     if encoded_manifest is None or not is_of_a_log(encoded_manifest):
         return None
-    replayed = _KeptRecords(data_dir)
+    replayed = _KeptRecords(data_dir, last_entries)
     anchor = None
     state = None
     problem = None

@@ -88,8 +88,10 @@ class RunningFile:
 
     def _write(self, data: bytes) -> None:
         if self._descriptor is not None:
-            with suppress(OSError):
+            try:  # noqa: SIM105 - `suppress` would take as long as the write
                 os.pwrite(self._descriptor, data, 0)
+            except OSError:
+                pass
 
     def reset(self, call: RunningCall | None) -> None:
         """Leave nothing in the file but this call."""

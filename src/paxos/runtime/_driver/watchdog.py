@@ -44,7 +44,7 @@ class Watchdog:
             self._has_warned = True
             log.warning(
                 "event loop of %s blocked for %.0f s%s; the node cannot serve requests. A "
-                "command that never returns blocks every node: fix it, and restart the nodes",
+                "command that never returns blocks every node: see the troubleshooting page",
                 self._data_dir,
                 monotonic() - self._pinged_at,
                 self._location(),
