@@ -75,12 +75,21 @@ async def test_a_resent_request_does_not_run_a_failed_migration_again(tmp_path, 
         client = await deploy(shop, **dict.fromkeys("ABC", UNIQUE))
         await client.call(App.run.call("insert into t values (1)"))
         for _ in range(3):
-            with pytest.raises(RefusedError, match="UNIQUE"):
-                await client._request(rpc.AskToActivate(rpc.UNIQUE_NUMBERS[0], 2), 10)
+            reply = await client._request(rpc.AskToActivate(rpc.UNIQUE_NUMBERS[0], 2), 10)
+            assert b"UNIQUE" in reply.outcome.answer
             successor = follower_of(shop)
             await client.transfer_leadership(successor.identity.node_id)
             await until(lambda successor=successor: successor.leads)
         assert caplog.text.count("an activation was refused") == len(shop.nodes)
+
+
+@in_event_loop
+async def test_a_client_without_unique_numbers_is_refused_too(tmp_path):
+    async with open_shop(tmp_path, machine=app(TABLE)) as shop:
+        client = await deploy(shop, **dict.fromkeys("ABC", UNIQUE))
+        await client.call(App.run.call("insert into t values (1)"))
+        with pytest.raises(RefusedError, match="UNIQUE"):
+            await client._request(rpc.AskToActivate(0, 2), 10)
 
 
 def test_a_corrected_script_is_activated_after_a_refused_one():

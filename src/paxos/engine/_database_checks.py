@@ -27,7 +27,7 @@ from paxos.state_machine._scripted import ScriptedStorage
 from paxos.state_machine._stored import disk_machine_in, why_not_migrate
 from paxos.state_machine._typed.versions import added_of, knows, parts_of, version_of
 from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ActivateVersion, Verdict, encode_request
+from paxos.state_machine.sessions import ActivateVersion, Outcome, Verdict, encode_request
 
 MAX_CHECKS: Final = 16
 """How many activations may wait for the members."""
@@ -72,15 +72,25 @@ class _Check:
     attempts: int = 0
 
 
+def _failure(number: int, reason: str) -> LogReply:
+    """Return the reply to a request whose migration has run and failed."""
+    if number not in UNIQUE_NUMBERS:  # an older client takes any outcome for a success
+        return Declined(number, reason)
+    # `Declined` would leave the client in doubt about its earlier attempts.
+    return Answered(
+        number, Outcome(None, number, Verdict.REJECTED, reason.encode(errors="replace"))
+    )
+
+
 class _Requester(NamedTuple):
-    """Stands in for a client, which would take any outcome of an activation for a success."""
+    """Stands in for a client, to tell it the cause that the replicated outcome omits."""
 
     client: Client
     replica: Replica[Any]
 
     def reply(self, reply: LogReply) -> None:
         if isinstance(reply, Answered) and reply.outcome.verdict is not Verdict.ACTIVATED:
-            reply = Declined(
+            reply = _failure(
                 reply.number, why_failed(self.replica.machine, reply.number) or REFUSED
             )
         if self.client is not None:
@@ -203,12 +213,16 @@ class DatabaseChecks:
         machine = self._replica.machine
         self._checks.remove(check)
         number = check.question.number
+        # A slow migration makes its client resend the request, which must not block all again.
+        if number in UNIQUE_NUMBERS and (failure := why_failed(machine, number)):
+            self._out.replies.append((check.client, _failure(number, failure)))
+            return
         versions = range(own_machine(machine).active_version + 1, len(check.question.checksums) + 1)
         migrate = request_for(self._storage, versions, number)
         is_active = disk_machine_in(machine) is not None
         if is_active and versions and len(migrate.scripts) <= self._value_bytes:
             request = encode_request(migrate)
-            reason = self._earlier_failure(number)
+            reason = ""
         else:  # each node runs its own scripts, as in a new cluster
             request = encode_request(ActivateVersion(check.version, number))
             reason = why_not_migrate(machine, check.version, has_time_limit=False)
@@ -227,11 +241,7 @@ class DatabaseChecks:
                     f"the script of migration {index + 1} differs from the leader's: deploy the "
                     "same code on all nodes"
                 )
-        return self._earlier_failure(question.number) or self._storage.why_unfit(version)
-
-    def _earlier_failure(self, number: int) -> str:
-        # A slow migration makes its client resend the request, which must not block all again.
-        return why_failed(self._replica.machine, number) if number in UNIQUE_NUMBERS else ""
+        return self._storage.why_unfit(version)
 
     def _checksums(self, version: int) -> tuple[bytes, ...]:
         scripts = map(self._storage.script, range(1, version + 1))

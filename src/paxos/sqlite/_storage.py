@@ -234,7 +234,8 @@ class SQLiteStorage(ScriptedStorage):
         try:
             self._begin_batch(first, scripts).run()
         except ScriptError as error:
-            log.warning("an activation was refused, because %s", error)
+            if self.is_durable:  # as opposed to a replay by `try-deploy` or `backup`
+                log.warning("an activation was refused, because %s", error)
             return str(error)
         self._record_migrations(first, scripts, before)
         for version, own in enumerate(self._migrations[first - 1 :][: len(scripts)], start=first):

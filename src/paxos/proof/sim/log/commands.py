@@ -225,6 +225,8 @@ def words_of_request(data: bytes) -> list[str]:
             return ["close", f"{session.slot}.{session.place}"]
         case sessions.ActivateVersion(version, number):
             return ["submit", str(version), str(number)]
+        case sessions.Migrate():
+            raise AssertionError("no simulated machine has a database")
 
 
 def _parse_call(words: Sequence[str]) -> LogCall:
