@@ -159,10 +159,10 @@ SWEPT_TESTS = (
 SWEEPS = tuple(f"{test} {FIRST_SEED} {SWEEP_SEEDS}" for test in SWEPT_TESTS)
 """Results are cached by command, so each command must contain its seeds."""
 
-POWER_CUT_SEEDS = 2000
-POWER_CUTS = tuple(
-    f"sqlite.power_cuts {first} {first + SLICE}"
-    for first in range(FIRST_SEED, FIRST_SEED + POWER_CUT_SEEDS, SLICE)
+SWARM_SEEDS = 2000
+SWARM = tuple(
+    f"operations.swarm {first} {first + SLICE}"
+    for first in range(FIRST_SEED, FIRST_SEED + SWARM_SEEDS, SLICE)
 )
 
 
@@ -519,13 +519,12 @@ servers, with crashes and power cuts. Run these commands in `tests`.
 {_table(_SWEEP_HEADERS, rows)}"""
 
 
-def _power_cuts(slices: Results) -> str:
-    command = f"sqlite.power_cuts {FIRST_SEED} {FIRST_SEED + POWER_CUT_SEEDS}"
+def _swarm(slices: Results) -> str:
+    command = f"operations.swarm {FIRST_SEED} {FIRST_SEED + SWARM_SEEDS}"
     return f"""\
-Each run keeps a machine's [own state](decisions.md#state-on-disk) on simulated disks, and kills
-nodes or cuts their power before random disk calls. Each command must be applied exactly once. Run
-this command in `tests`. `tests/sqlite/test_power_cuts.py` checks that it catches three mutants,
-which apply a command twice, skip one, and trim the log too early.
+Each run combines [random features and mistakes](simulation.md#the-swarm-test) on real servers, with
+a class in memory or in SQLite. Run this command in `tests`. `tests/operations/test_swarm.py` checks
+that it catches planted bugs, such as a database that is never synced.
 
 {_table(_SWEEP_HEADERS, [_sweep_row(command, list(slices.values()))])}"""
 
@@ -567,7 +566,7 @@ CHAPTERS = {
     ),
     "sweeps": Chapter("Tests with more seeds", SWEEPS, _sweeps, _run_more_seeds),
     "sequences": Chapter("Operator sequences", tuple(SEQUENCES), _sequences, _run_sequences),
-    "power-cuts": Chapter("State on disk", POWER_CUTS, _power_cuts, _run_sweep),
+    "swarm": Chapter("The swarm test", SWARM, _swarm, _run_sweep),
     "rollbacks": Chapter("Stale data directories", ROLLBACKS, _rollbacks, _run_rollback),
 }
 

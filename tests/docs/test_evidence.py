@@ -59,7 +59,7 @@ def test_every_rule_gets_a_run() -> None:
 
 
 @pytest.mark.parametrize(
-    "chapter", ["simulations", "simulations-of-logs", "sweeps", "sequences", "power-cuts"]
+    "chapter", ["simulations", "simulations-of-logs", "sweeps", "sequences", "swarm"]
 )
 def test_results_are_cached_with_their_seeds(chapter: str) -> None:
     command = evidence.CHAPTERS[chapter].commands[0]
@@ -125,7 +125,7 @@ def test_the_page_lists_the_failing_sequences():
 
 
 @pytest.mark.long
-def test_the_power_cuts_can_be_run_and_rendered():
-    chapter = evidence.CHAPTERS["power-cuts"]
-    command = "sqlite.power_cuts 0 0"
+def test_the_swarm_can_be_run_and_rendered():
+    chapter = evidence.CHAPTERS["swarm"]
+    command = "operations.swarm 0 0"
     assert "| none |" in chapter.render({command: chapter.run(command)})

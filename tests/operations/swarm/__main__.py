@@ -52,7 +52,6 @@ def _kind_of(error):
 def main():
     arguments = _parse_arguments()
     gc.freeze()
-    gc.disable()  # a collection closes databases, at a moment that would depend on earlier seeds
     seeds = range(arguments.first, arguments.end)
     performed = Counter()
     kinds = defaultdict(list)

@@ -14,7 +14,7 @@ from operations.swarm.operator import COMPARISON_SECONDS
 RECORD_SECONDS = 0.5
 """A node has recorded its results this long after it has applied them, even on a slow disk."""
 
-VERDICT_SECONDS = 15
+VERDICT_SECONDS = 40
 """A node whose replay differs has stopped waiting for its peers after this time."""
 
 
@@ -133,7 +133,9 @@ async def _recover(operator, node, source):
         return is_serving and not operator.has_alarm() and not operator.problem_of(node)
 
     await asyncio.sleep(COMPARISON_SECONDS)
-    await operator.happens(lambda: node.refusal or is_well(), VERDICT_SECONDS)
+    await operator.happens(
+        lambda: node.refusal or is_well(), operator.rng.choice([5, 5, VERDICT_SECONDS])
+    )
     if is_well():
         node.may_refuse = False
         return

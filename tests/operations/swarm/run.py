@@ -1,6 +1,7 @@
 """Runs one seed."""
 
 import asyncio
+import gc
 import logging
 import tempfile
 from contextlib import ExitStack, contextmanager
@@ -44,6 +45,7 @@ def run_seed(seed, switches=None, actions=None):
     if "short_log" in switches:
         sizes = {"segment_bytes": 8 << 10, "kept_entries": 1}
     with (
+        _without_collections(),
         tempfile.TemporaryDirectory() as root,
         simulated(seed, UNBROKEN, **sizes),
         observed_syncs(),
@@ -119,6 +121,17 @@ async def _shut_down(operator):
             operator.site.network.switch_off(node.process.host)
             node.process.task.cancel()
     await operator.clients.close()
+
+
+@contextmanager
+def _without_collections():
+    """A collection closes databases, at a moment that would depend on earlier seeds."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.collect(0)
+        gc.enable()
 
 
 @contextmanager

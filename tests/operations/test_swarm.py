@@ -1,0 +1,35 @@
+"""The swarm test passes, and finds planted bugs: see `swarm/__init__.py`."""
+
+import os
+
+import pytest
+
+from operations.swarm.mutants import MUTANTS
+from operations.swarm.run import SwarmError, run_seed
+from operations.swarm.sqlite_syncs import CAN_OBSERVE
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(not CAN_OBSERVE, reason="this Python hides the symbols of SQLite"),
+]
+
+FIRST_SEED = int(os.environ.get("PAXOS_SEED", "0"))
+
+CRASHING_DATABASE = frozenset(
+    {"sqlite", "one_node", "frequent_snapshots", "power_cuts", "restart", "crash_before_sync"}
+)
+
+
+def crash_databases(seeds):
+    for seed in range(FIRST_SEED, FIRST_SEED + seeds):
+        run_seed(seed, CRASHING_DATABASE, actions=3)
+
+
+def test_a_database_survives_power_cuts():
+    crash_databases(seeds=5)
+
+
+@pytest.mark.parametrize("mutant", MUTANTS)
+def test_a_mutant_is_found(mutant):
+    with MUTANTS[mutant](), pytest.raises(SwarmError, match=r"wrong|diverged|database"):
+        crash_databases(seeds=30)
