@@ -16,6 +16,9 @@ from paxos.testing.virtual_threads import SYNC_SECONDS, VirtualDiskThread
 
 DISKS = ContextVar("DISKS")
 
+_open = os.open
+"""These handles are not a node's, so they must work when a test makes `os.open` fail."""
+
 
 @dataclass(eq=False)
 class Inode:
@@ -83,7 +86,7 @@ class Disks:
         status = os.stat(path, dir_fd=directory)
         if status.st_ino not in self._inodes:
             empty = {} if stat.S_ISDIR(status.st_mode) else b""
-            handle = os.open(path, os.O_RDONLY, dir_fd=directory)
+            handle = _open(path, os.O_RDONLY, dir_fd=directory)
             self._inodes[status.st_ino] = Inode(empty, handle)
         return self._inodes[status.st_ino]
 

@@ -202,6 +202,7 @@ class Site:
         self.disk_delay = 0.0
         self.share_of_quick_disks = 0.0
         self.on_new_leader = lambda _node: None
+        self.host_name = HOST
         self.make = KeyValues
         self.network = asyncio.get_running_loop().network
         self.network.rng = rng
@@ -271,7 +272,7 @@ class Site:
         return self.nodes[-1]
 
     def address_of(self, node):
-        return f"{HOST}:{node.port}"
+        return f"{self.host_name}:{node.port}"
 
     def argument_for(self, node):
         """Return how `paxos members` names a node."""
@@ -281,7 +282,7 @@ class Site:
         return settings
 
     def settings(self, cluster_name, nodes, joining=()):
-        addresses = {node.name: Address(HOST, node.port) for node in nodes}
+        addresses = {node.name: Address(self.host_name, node.port) for node in nodes}
         return SmallCluster(
             cluster_name,
             dict(sorted(addresses.items())),

@@ -39,6 +39,11 @@ async def take_backup(operator, node=None):
     return backup
 
 
+async def take_snapshots(operator):
+    for node in operator.members:
+        await take_backup(operator, node)
+
+
 @action()
 async def back_up_cluster(operator):
     node = operator.rng.choice([None, *operator.members])

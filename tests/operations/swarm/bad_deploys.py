@@ -7,7 +7,9 @@ import asyncio
 from collections.abc import Callable
 from typing import NamedTuple
 
-from operations.swarm.app import holds
+from operations.swarm.app import holds, shop_of
+from operations.swarm.backups import take_snapshots
+from operations.swarm.deploys import acknowledge, try_release
 from operations.swarm.features import action
 from operations.swarm.operator import COMPARISON_SECONDS
 
@@ -16,6 +18,9 @@ RECORD_SECONDS = 0.5
 
 VERDICT_SECONDS = 40
 """A node whose replay differs has stopped waiting for its peers after this time."""
+
+
+OTHER_PRICE = 50
 
 
 def _succeeds(order):
@@ -53,17 +58,21 @@ def _draw_edit(operator):
     return operator.rng.choices(edits, [edit.weight for edit in edits])[0]
 
 
-async def _start_edited(operator, edit, nodes):
-    """Start nodes with an edit, and wait until each runs or has refused to."""
+async def _until_decided(operator, nodes):
+    """Wait until each node serves or has refused to. Without a quorum, some do neither."""
 
     def is_decided(node):
         return node.refusal or (node.is_ready and operator.has_caught_up(node))
 
+    await operator.happens(lambda: all(map(is_decided, nodes)), VERDICT_SECONDS)
+
+
+async def _start_edited(operator, edit, nodes):
     for node in nodes:
         node.release = operator.release.union(edit.tags.split())
         node.may_refuse = True
     operator.start(*nodes)
-    await operator.happens(lambda: all(map(is_decided, nodes)), VERDICT_SECONDS)
+    await _until_decided(operator, nodes)
     for node in nodes:
         if node.refusal:
             operator.performed["refused starts"] += 1
@@ -74,6 +83,12 @@ async def _start_edited(operator, edit, nodes):
 def _has_run_changed(operator, edit, node):
     orders = operator.clients.orders
     return any(edit.changes(orders[number]) for number in node.environment.orders_run)
+
+
+def _check_not_approved(operator, edit):
+    trial = try_release(operator, operator.release.union(edit.tags.split()))
+    if any(map(edit.changes, list(operator.clients.orders.values())[-3:])):
+        assert trial.problems or trial.doubts, f"missed alarm: try-deploy approves {edit.tags}"
 
 
 async def _go_back(operator, nodes):
@@ -95,10 +110,12 @@ async def edit_history(operator):
             pass
     await operator.check_replicas()
     await asyncio.sleep(operator.rng.choice([RECORD_SECONDS, COMPARISON_SECONDS]))
+    if "tries_deploys" in operator.switches:
+        _check_not_approved(operator, edit)
     nodes = operator.rng.choice([operator.members, [operator.rng.choice(operator.members)]])
     may_kill = "kills" in operator.switches and not edit.is_only_in_state
     await operator.end(*nodes, way="kills" if may_kill and operator.chance(0.7) else "stops")
-    with operator.step(edit.tags.split()[0]), operator.expecting("no such column"):
+    with operator.step(edit.tags.split()[0]):
         async with operator.expecting_alarms():
             await _start_edited(operator, edit, nodes)
             serving = [node for node in nodes if node.is_ready and operator.has_caught_up(node)]
@@ -116,7 +133,7 @@ async def edit_one_follower(operator):
     await operator.check_replicas()
     node = await operator.follower()
     source = await operator.leader()
-    with operator.step(edit.tags.split()[0]), operator.expecting("no such column"):
+    with operator.step(edit.tags.split()[0]):
         async with operator.expecting_alarms():
             await operator.end(node)
             await _start_edited(operator, edit, [node])
@@ -144,3 +161,87 @@ async def _recover(operator, node, source):
     elif not operator.switches & {"large_state", "huge_state"}:
         assert operator.has_alarm(), f"missed alarm: {operator.problem_of(node)} on {node}"
     await operator.repair(node, source)
+
+
+@action("sqlite !v2_active")
+async def use_column_after_crash(operator):
+    """Crash all nodes before they have recorded their results, and deploy a broken INSERT."""
+    await operator.clients.order("basic")
+    await operator.end(*operator.members)
+    async with operator.expecting_alarms():
+        await _start_edited(operator, Edit("early_status v2"), operator.members)
+        await _go_back(operator, operator.members)
+        for node in operator.members:
+            node.may_refuse = False
+
+
+@action(weight=1.5)
+async def keep_calls_of_wrong_code(operator):
+    """Run new calls with a wrong price on all nodes, and go back without losing them."""
+    members = operator.members
+    edit = Edit("other_price")
+    await take_snapshots(operator)
+    await operator.end(*members)
+    await _start_edited(operator, edit, members)
+    await operator.clients.order("basic")
+    operator.clients.ledger.surcharges[max(operator.clients.orders)] = OTHER_PRICE
+    await operator.check_replicas()
+    node = operator.rng.choice(members)
+    async with operator.expecting_alarms():
+        await operator.end(node, way="stops")
+        await _go_back(operator, [node])
+        await _until_decided(operator, [node])
+        if node.refusal:
+            assert "paxos backup --node" in node.refusal, f"no remedy: {node.refusal}"
+            await _start_edited(operator, edit, [node])
+    for member in members:
+        member.may_refuse = False
+    await take_snapshots(operator)
+    await _go_back(operator, members)
+
+
+@action("peers !message_network !unversioned_command")
+async def forget_since(operator):
+    """Call a new command while a follower lacks it, and finish the deploy."""
+    release = operator.release | {"unversioned_command"}
+    last = operator.rng.choice(operator.members)
+    await operator.deploy(release, operator.others(last))
+    source = operator.rng.choice(operator.others(last))
+    await operator.make_leader(source)
+    async with operator.expecting_alarms():
+        number = next(operator.clients.numbers)
+        await operator.clients.call(shop_of(release).mark_twice.call(number))
+        await operator.clients.order("basic")
+        await operator.pause(0.5, COMPARISON_SECONDS)
+        operator.release = release
+        await _go_back(operator, [last])
+        await _recover(operator, last, source)
+
+
+@action("!sqlite !peers")
+async def accept_changed_past(operator):
+    """Let a replay change the prices, on purpose or because a command is not deterministic."""
+    (node,) = operator.members
+    await take_snapshots(operator)
+    await operator.clients.order("basic")
+    await operator.end(node, way="stops")
+    node.environment.surcharge = OTHER_PRICE
+    node.may_refuse = "stop_serving" in operator.switches
+    async with operator.expecting_alarms():
+        operator.start(node)
+        await _until_decided(operator, [node])
+        if node.refusal:
+            assert "accept_changed_replay" in node.refusal, f"no remedy: {node.refusal}"
+            operator.start(node, accept_changed_replay=True)
+        elif node.environment.orders_run:
+            assert not node.may_refuse, "rewritten: a changed state serves despite stop_serving"
+        node.may_refuse = False
+        await operator.until_ready()
+        replayed = node.environment.orders_run
+        assert node.has_alarm == bool(replayed), "missed alarm: the replay has changed the state"
+        operator.clients.ledger.surcharges |= dict.fromkeys(replayed, OTHER_PRICE)
+        await acknowledge(operator)
+    await operator.end(node, way="stops")
+    operator.start(node)
+    await take_snapshots(operator)
+    node.environment.surcharge = 0

@@ -18,8 +18,10 @@ from paxos.state_machine import CommandError
 PLANS = {"basic": 4, "quoted": 2, "rejected": 1, "unknown": 1}
 """The weight of each kind of order.
 
-A quoted one returns its price, a rejected one keeps its changes, and an unknown one hits a bug.
+A quoted one returns its price, a rejected one raises `CommandError`, and an unknown one hits a bug.
 """
+
+ERRORS = {"rejected": "kept at", "unknown": "KeyError"}
 
 DISTANT = 86_400
 DELAYS = (None, None, None, 0, 0.7, DISTANT)
@@ -40,7 +42,7 @@ class Clients:
         self._site = site
         self._rng = rng
         self._release = release
-        self._numbers = count(1)
+        self.numbers = count(1)
         self._exits = AsyncExitStack()
 
     async def connect(self, settings):
@@ -81,7 +83,7 @@ class Clients:
 
     async def try_order(self, plan=None, *, timeout):
         """Place an order. If it gets no answer, return the error."""
-        number = next(self._numbers)
+        number = next(self.numbers)
         plan = plan or self._rng.choices(list(PLANS), list(PLANS.values()))[0]
         delay = self._rng.choice(DELAYS) if "timers" in self._release else None
         self.orders[number] = Order(plan, delay)
@@ -102,12 +104,15 @@ class Clients:
         return None
 
     def _record_error(self, number, plan, text):
-        if plan == "rejected" and "kept at" in text:
+        is_expected = plan in ERRORS and ERRORS[plan] in text
+        assert is_expected, f"wrong answer: a {plan} order fails with: {text}"
+        if plan == "rejected" and "atomic" not in self._release:
             self.ledger.positions[number] = int(text.split()[-1])
         else:
-            is_expected = plan == "unknown" and "KeyError" in text
-            assert is_expected, f"wrong answer: a {plan} order fails with: {text}"
             self.ledger.denied.add(number)
+
+    async def call(self, call):
+        return await self.connection.call(call, timeout=TIMEOUT)
 
     async def read(self):
         length = max(self.ledger.positions.values(), default=0)
@@ -125,5 +130,4 @@ class Clients:
     async def cancel_timer(self):
         numbers = [number for number, order in self.orders.items() if order.delay]
         if numbers:
-            call = self.shop.cancel.call(self._rng.choice(numbers))
-            await self.connection.call(call, timeout=TIMEOUT)
+            await self.call(self.shop.cancel.call(self._rng.choice(numbers)))

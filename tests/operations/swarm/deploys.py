@@ -1,15 +1,34 @@
 """Deploys that the manual allows. No node may refuse them."""
 
-from operations.swarm.backups import back_up_running_node, take_backup
+from operations.swarm.backups import back_up_running_node, take_snapshots
 from operations.swarm.faults import replace_member, restart, some_members
 from operations.swarm.features import action
+from operations.swarm.site import machine_of
 from paxos.cli._divergence import _acknowledge
+from paxos.runtime._backup.trial import try_deploy
+
+
+def try_release(operator, release):
+    """Run `paxos try-deploy`, with or without `--old`."""
+    node = operator.rng.choice(operator.members)
+    old = operator.rng.choice([None, machine_of(operator.release)])
+    trial = try_deploy(node.path, machine_of(release), old)
+    operator.note(f"  try on {node}, with the old class: {bool(old)}: {trial}")
+    operator.performed["tried deploys"] += 1
+    return trial
+
+
+async def deploy_safely(operator, release):
+    if "tries_deploys" in operator.switches:
+        problems = try_release(operator, release).problems
+        assert not problems, f"needless refusal: {problems}"
+    await operator.deploy(release)
 
 
 @action()
 async def deploy_equivalent_code(operator):
     edit = operator.rng.choice(["commented", "refactored"])
-    await operator.deploy(operator.release ^ {edit})
+    await deploy_safely(operator, operator.release ^ {edit})
 
 
 @action("!stop_serving")
@@ -35,7 +54,7 @@ async def roll_back_upgrade(operator):
 async def upgrade(operator):
     """Deploy version 2, with its migration and its new price, and activate it."""
     if "v2" not in operator.release:
-        await operator.deploy(operator.release | {"v2"})
+        await deploy_safely(operator, operator.release | {"v2"})
     async with (
         operator.disturbed(operator.members),
         operator.clients.ordering(2),
@@ -51,7 +70,6 @@ async def delete_old_branch(operator):
     """Delete the code for version 1, once no member would replay it."""
     if "v2_active" not in operator.situation:
         await upgrade(operator)
-    for node in operator.members:
-        await take_backup(operator, node)
+    await take_snapshots(operator)
     await operator.deploy(operator.release | {"old_branch_deleted"})
     await operator.one_of([replace_member, replace_member, restart, back_up_running_node])

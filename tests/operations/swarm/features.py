@@ -16,12 +16,16 @@ FEATURES = {
     "jobs": 0.6,
     "v2": 0.15,
     "objects": 0.4,
+    "atomic": 0.3,
+    "starts_at_newest": 0.3,
+    "ordinary_sql": 0.3,
     # The cluster.
     "one_node": 0.2,
     "five_nodes": 0.04,
     "stop_serving": 0.5,
     "read_lease": 0.15,
     "message_network": 0.05,
+    "host_names": 0.25,
     "frequent_snapshots": 0.5,
     "short_log": 0.6,
     # The hosts.
@@ -30,6 +34,8 @@ FEATURES = {
     "kills": 0.7,
     "power_cuts": 0.5,
     "faults_in_procedures": 0.3,
+    # The operator.
+    "tries_deploys": 0.4,
     # The thresholds.
     "large_state": 0.5,
     "huge_state": 0.2,

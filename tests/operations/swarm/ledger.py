@@ -56,6 +56,9 @@ class Ledger:
     denied: set = field(default_factory=set)
     """The orders that were refused, or have failed."""
 
+    surcharges: dict = field(default_factory=dict)
+    """The orders whose different price the operator has decided to keep."""
+
     finished_jobs: set = field(default_factory=set)
     doubtful_jobs: float = 0
     """How many more jobs may have been taken, by calls whose outcome is unknown."""
@@ -73,7 +76,7 @@ class Ledger:
                 yield f"order {order.number} exists, but has failed"
             if counts[order.number] > 1:
                 yield f"order {order.number} exists twice"
-            if order.cents != PRICES[order.version]:
+            if order.cents != PRICES[order.version] + self.surcharges.get(order.number, 0):
                 yield f"order {order.number} has the wrong price"
         for number, position in self.positions.items():
             if number not in counts:

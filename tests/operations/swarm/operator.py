@@ -10,6 +10,7 @@ from operations.hosts import TIMEOUT
 from operations.swarm.app import holds
 from operations.swarm.clients import Clients
 from operations.swarm.features import ACTIONS, FEATURES
+from operations.swarm.site import NEEDS_OBJECTS
 from paxos import PaxosError
 from paxos.runtime import LogClient
 from paxos.runtime._backup.repair import repair
@@ -48,6 +49,8 @@ class Operator:
     def situation(self):
         """The tags of the release, "peers" if a member can be spared, and "v2_active"."""
         tags = set(self.release)
+        if tags & NEEDS_OBJECTS:
+            tags.add("objects")
         if len(self.members) >= 3:
             tags.add("peers")
         if any(node.shop.active_version == 2 for node in self.members if node.server):

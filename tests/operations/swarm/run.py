@@ -12,9 +12,11 @@ from unittest.mock import patch
 from operations.hosts import simulated
 from operations.swarm import (  # noqa: F401 - they register their actions
     backups,
+    bad_calls,
     bad_deploys,
     deploys,
     faults,
+    sick_hosts,
     threads,
     wrong_replicas,
 )
@@ -64,7 +66,7 @@ async def _run(seed, switches, actions, root):
         async with asyncio.TaskGroup() as tasks, asyncio.timeout(MAX_SECONDS):
             site = new_site(root, rng, tasks, switches)
             operator = Operator(site, rng, switches)
-            with _logging_to(site.on_log):
+            with _logging_to(site.on_log), site.resolving_names():
                 try:
                     await _operate(operator, actions or rng.choice(ACTIONS_PER_SEED))
                 finally:

@@ -2,9 +2,13 @@
 
 import logging
 import re
-from contextlib import nullcontext
+import socket
+from collections import OrderedDict
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
+from types import SimpleNamespace
+from unittest.mock import patch
 
 from operations.hosts import LogsByName, MessageSite, Node, Site
 from operations.swarm.app import ENVIRONMENT, Environment, shop_of
@@ -13,13 +17,14 @@ from paxos import PaxosError, Timing
 from paxos.log.reads import Lease
 from paxos.objects import ticking, with_objects
 from paxos.runtime import serve_log
-from paxos.testing.virtual_network import current_host
+from paxos.runtime._net import dial
+from paxos.testing.virtual_network import HOST, current_host
 
 HEARTBEAT = 0.4
 ELECTION_TIMEOUT = 1.0
 """Both are long, because heartbeats would otherwise be most of a seed's work."""
 
-NEEDS_OBJECTS = frozenset({"objects", "timers", "jobs"})
+NEEDS_OBJECTS = frozenset({"objects", "timers", "jobs", "ordinary_sql"})
 
 _with_objects = cache(with_objects)
 
@@ -82,6 +87,9 @@ class ShopSite(Site):
         self._snapshot_entries = 10_000
         if "frequent_snapshots" in switches:
             self._snapshot_entries = rng.choice([6, 9, 14])
+        if "host_names" in switches:
+            self.host_name = "localhost"
+        self.lookup_seconds = 0.001
         if "slow_disks" in switches:
             self.slow_down_disks()
 
@@ -103,6 +111,26 @@ class ShopSite(Site):
             stop_serving_if_diverged="stop_serving" in self._switches,
             lease=Lease(0.5, 0.01) if "read_lease" in self._switches else None,
         )
+
+    @contextmanager
+    def resolving_names(self):
+        """Let each DNS lookup take `lookup_seconds` of virtual time, instead of a thread."""
+
+        def new_thread(target, args, **_options):
+            start = partial(self.network.loop.call_later, self.lookup_seconds, target, *args)
+            return SimpleNamespace(start=start)
+
+        def resolve(_name, port, **_options):
+            return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (HOST, port))]
+
+        threading = SimpleNamespace(Thread=new_thread)
+        with (
+            patch.object(socket, "getaddrinfo", resolve),
+            patch.multiple(
+                dial, threading=threading, _lookups={}, _answers=OrderedDict(), create=True
+            ),
+        ):
+            yield
 
     def current_node(self):
         """Return the node whose process is running this code, or None."""

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from operations.swarm.backups import take_backup
+from operations.swarm.backups import take_backup, take_snapshots
 from operations.swarm.faults import ORDERS_TO_TRIM, join
 from operations.swarm.features import action
 from operations.swarm.operator import COMPARISON_SECONDS
@@ -42,11 +42,10 @@ async def _until_outvoted(operator, wrong):
 async def _compare_large_states(operator):
     clients = operator.clients
     if "sqlite" in operator.release:
-        await clients.connection.call(clients.shop.compare_rows.call())
+        await clients.call(clients.shop.compare_rows.call())
         return
     while True:
-        for node in operator.members:
-            await take_backup(operator, node)
+        await take_snapshots(operator)
         if len({node.server.status().snapshot_below for node in operator.members}) == 1:
             return
 

@@ -1,0 +1,113 @@
+"""One host or its links are sick, but not down. A new client's write must still succeed."""
+
+import asyncio
+import errno
+import os
+import socket
+from contextlib import contextmanager
+from unittest.mock import patch
+
+from operations.swarm.backups import take_backup
+from operations.swarm.features import action
+from paxos.testing.virtual_network import Listener, current_host
+
+WRITE_SECONDS = 30
+"""The bound for that write. These clusters have an election timeout of one second."""
+
+
+async def _write_with_new_client(operator):
+    started = operator.site.now()
+    await operator.clients.connect(operator.settings())
+    error = await operator.clients.try_order("basic", timeout=WRITE_SECONDS)
+    seconds = operator.site.now() - started
+    assert error is None, f"unavailable: {error!r}"
+    assert seconds < WRITE_SECONDS, f"unavailable: a write takes {seconds:.0f} s"
+
+
+async def _any_member(operator):
+    return await operator.rng.choice([operator.leader, operator.leader, operator.follower])()
+
+
+def _silence(pipe):
+    """Lose all that is sent to this end of a connection, even that the other end has closed."""
+    pipe.receive = lambda _: None
+    pipe.other._close_other_side = lambda: None
+
+
+@contextmanager
+def _without_descriptors(host):
+    real_accept = Listener.accept
+
+    def failing(function):
+        def call(*arguments, **options):
+            if current_host() is host:
+                raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
+            return function(*arguments, **options)
+
+        return call
+
+    def accept(listener, other):
+        pipe = real_accept(listener, other)
+        if listener.host is host:  # the connection waits in the kernel's backlog
+            pipe.pause_reading()
+            backlog.append(pipe)
+        return pipe
+
+    backlog = []
+    with (
+        patch.object(os, "open", failing(os.open)),
+        patch.object(socket.socket, "__init__", failing(socket.socket.__init__)),
+        patch.object(Listener, "accept", accept),
+    ):
+        yield
+    for pipe in backlog:
+        pipe.close()
+
+
+@action("peers !message_network", weight=0.7)
+async def leak_descriptors(operator):
+    node = await _any_member(operator)
+    node.may_refuse = True  # it stops if it needs a new file to save a vote
+    with operator.expecting(os.strerror(errno.EMFILE)):
+        with _without_descriptors(node.process.host):
+            await _write_with_new_client(operator)
+            await operator.clients.work(2)
+        await asyncio.sleep(1)
+    node.may_refuse = False
+    operator.start(node)
+
+
+@action("peers !message_network", weight=0.7)
+async def forget_connections(operator):
+    """The proxy of one node, or of all, loses its connections without closing them."""
+    nodes = operator.rng.choice([operator.members, [await _any_member(operator)]])
+    hosts = [node.process.host for node in nodes]
+    await operator.clients.close()
+    for pipe in operator.site.network.pipes:
+        if pipe.host in hosts or pipe.other.host in hosts:
+            _silence(pipe)
+    await _write_with_new_client(operator)
+    await operator.happens(lambda: all(map(operator.has_caught_up, nodes)), WRITE_SECONDS)
+
+
+@action("host_names !message_network")
+async def slow_down_lookups(operator):
+    node = operator.rng.choice(operator.members)
+    with patch.object(operator.site, "lookup_seconds", operator.rng.choice([5, 15])):
+        await operator.end(node)
+        operator.start(node)
+        await _write_with_new_client(operator)
+
+
+@action(weight=0.7)
+async def delete_snapshot(operator):
+    """A job that deletes old files removes the snapshot of a running node, which later stops."""
+    node = operator.rng.choice(operator.members)
+    await take_backup(operator, node)
+    await operator.pause(0.5, 8)
+    with operator.expecting("is missing|is gone"):
+        for file in node.path.glob("snapshot*"):
+            file.unlink()
+        await _write_with_new_client(operator)
+        await operator.end(node, way="stops")
+    operator.start(node)
