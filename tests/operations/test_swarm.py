@@ -20,6 +20,11 @@ CRASHING_DATABASE = frozenset(
 )
 
 
+@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + 30))
+def test_a_random_mix_violates_nothing(seed):
+    run_seed(seed)
+
+
 def crash_databases(seeds):
     for seed in range(FIRST_SEED, FIRST_SEED + seeds):
         run_seed(seed, CRASHING_DATABASE, actions=3)

@@ -7,11 +7,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from operations.hosts import TIMEOUT
+from operations.swarm.app import shop_of
 from operations.swarm.features import action
 from operations.swarm.ledger import Ledger
 from operations.swarm.site import machine_of
 from operations.swarm.threads import beside_the_nodes
-from paxos import runtime
+from paxos import runtime, sqlite
 from paxos.runtime._backup.format import BackupError
 
 MAX_ORDERS_DURING_COPY = 5
@@ -106,6 +107,18 @@ async def lose_cluster(operator):
         create(paths[:survivors])
     operator.backup = backup if survivors == quorum else _without_promises(backup)
     await restore(operator, operator.rng.choice([1, len(nodes)]))
+
+
+@action("sqlite !timers !jobs", weight=1.5)
+async def move_file_in(operator):
+    """Export the rows as a plain SQLite file, and make a backup for a new cluster from that."""
+    backup = await take_backup(operator)
+    database = operator.site.new_path()
+    sqlite.export_backup(backup.file, database)
+    operator.backup = backup._replace(
+        file=operator.site.new_path(), release=backup.release - {"earlier_objects"} | {"objects"}
+    )
+    sqlite.import_database(database, operator.backup.file, shop_of(backup.release))
 
 
 async def restore(operator, size):

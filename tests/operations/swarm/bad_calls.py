@@ -51,7 +51,7 @@ async def _activate(operator, cause):
     return await operator.insist(command)
 
 
-@action("sqlite objects !v2", weight=2)
+@action("sqlite objects !earlier_objects !v2", weight=2)
 async def migrate_over_duplicate(operator):
     """Add a unique index, while a duplicate arrives at any moment. Then correct the script."""
     clients = operator.clients
@@ -72,7 +72,18 @@ async def migrate_over_duplicate(operator):
         await upgrade(operator)
 
 
-@action("sqlite ordinary_sql !v2", weight=2)
+@action("sqlite objects peers !earlier_objects !v2")
+async def deploy_two_scripts(operator):
+    odd = operator.rng.choice(operator.members)
+    operator.release |= {"v2"}
+    await operator.deploy(operator.release, operator.others(odd))
+    await operator.deploy(operator.release | {"unique_marks"}, [odd])
+    assert not await _activate(operator, "script"), "missed alarm: the members' scripts differ"
+    await operator.deploy(operator.release, [odd])
+    await upgrade(operator)
+
+
+@action("sqlite idioms !v2", weight=2)
 async def rebuild_parent_table(operator):
     await operator.clients.order("basic")
     await operator.deploy(operator.release | {"v2", "cascading_rebuild"})
@@ -81,14 +92,14 @@ async def rebuild_parent_table(operator):
     await upgrade(operator)
 
 
-@action("sqlite objects", weight=0.5)
+@action("sqlite objects !earlier_objects", weight=0.5)
 async def use_largest_id(operator):
     clients = operator.clients
     error = await _error_of(clients.call(clients.shop.import_events.call([LARGEST_ID, None])))
     assert isinstance(error, CommandError), f"wrong answer: the largest ID gives {error!r}"
 
 
-@action("timers")
+@action("timers !earlier_objects")
 async def fail_timer(operator):
     """A timer hits a bug. After the cause is gone, the operator runs it again."""
     clients = operator.clients

@@ -8,8 +8,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from operations.swarm.app import holds, shop_of
-from operations.swarm.backups import take_snapshots
+from operations.swarm.backups import take_backup, take_snapshots
 from operations.swarm.deploys import acknowledge, try_release
+from operations.swarm.faults import crash_soon
 from operations.swarm.features import action
 from operations.swarm.operator import COMPARISON_SECONDS
 
@@ -128,38 +129,67 @@ async def edit_history(operator):
 
 @action("peers !message_network", weight=3)
 async def edit_one_follower(operator):
-    """Let a follower run new calls with an edit, go back, and repair it if it says so."""
+    """Let a follower run new calls with an edit, go back, and repair it if necessary."""
     edit = _draw_edit(operator)
     await operator.check_replicas()
     node = await operator.follower()
     source = await operator.leader()
+    if operator.chance(0.5):
+        await take_backup(operator, node)  # so that it replays nothing, and starts
     with operator.step(edit.tags.split()[0]):
         async with operator.expecting_alarms():
             await operator.end(node)
             await _start_edited(operator, edit, [node])
+            has_rerun = not node.refusal and _has_run_changed(operator, edit, node)
             await operator.clients.order(edit.plan)
             await operator.clients.order("quoted")
             await operator.pause(0.5, COMPARISON_SECONDS)
+            await operator.end(node)
+            is_in_snapshot = "sqlite" not in operator.release and node.has_logged("has a snapshot")
             await _go_back(operator, [node])
-            await _recover(operator, node, source)
+            if "faults_in_procedures" in operator.switches:
+                await crash_soon(operator, node, syncs=50, timeout=5)
+            await _recover(operator, node, source, may_need_repair=has_rerun or is_in_snapshot)
 
 
-async def _recover(operator, node, source):
+@action("peers !message_network", weight=1.5)
+async def edit_majority(operator):
+    """Let all followers run a new call with an edit. The one correct state must survive."""
+    edit = _draw_edit(operator)
+    await take_snapshots(operator)
+    correct = await operator.leader()
+    async with operator.expecting_alarms():
+        for node in operator.others(correct):
+            await operator.end(node)
+            await _start_edited(operator, edit, [node])
+        await operator.make_leader(correct)
+        await operator.clients.order("quoted" if edit.plan == "basic" else edit.plan)
+        await operator.pause(0.5, COMPARISON_SECONDS, 10)
+        for node in operator.others(correct):
+            await _go_back(operator, [node])
+            await _recover(operator, node, correct)
+
+
+async def _recover(operator, node, source, *, may_need_repair=True):
+    """Wait until a node that runs the right code again has recovered, or else repair it."""
+
     def is_well():
-        is_serving = node.is_ready and operator.has_caught_up(node)
-        return is_serving and not operator.has_alarm() and not operator.problem_of(node)
+        if not (node.is_ready and operator.has_caught_up(node)):
+            return False
+        return not node.has_alarm and node.state == source.state
 
+    patience = operator.rng.choice([5, 5, VERDICT_SECONDS]) if may_need_repair else VERDICT_SECONDS
     await asyncio.sleep(COMPARISON_SECONDS)
-    await operator.happens(
-        lambda: node.refusal or is_well(), operator.rng.choice([5, 5, VERDICT_SECONDS])
-    )
+    await operator.happens(lambda: node.refusal or is_well(), patience)
     if is_well():
         node.may_refuse = False
         return
     if node.refusal:
         assert "paxos repair" in node.refusal, f"no remedy: {node.refusal}"
-    elif not operator.switches & {"large_state", "huge_state"}:
-        assert operator.has_alarm(), f"missed alarm: {operator.problem_of(node)} on {node}"
+    if node.refusal or operator.has_alarm():
+        assert may_need_repair, f"dead end: the old code does not restore {node}. {node.refusal}"
+    else:
+        assert operator.has_large_state, f"missed alarm: {node} differs"
     await operator.repair(node, source)
 
 

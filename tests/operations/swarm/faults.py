@@ -32,14 +32,14 @@ async def crash_before_sync(operator):
 
     async def crash(node):
         for _ in range(operator.rng.randint(1, 2)):
-            await _crash_soon(operator, node, syncs=14)
+            await crash_soon(operator, node, syncs=14)
 
     async with operator.clients.ordering(5):
         await asyncio.gather(*map(crash, some_members(operator)))
 
 
-async def _crash_soon(operator, node, syncs):
-    await operator.site.crash_before_sync(node, operator.rng.randint(1, syncs), timeout=1)
+async def crash_soon(operator, node, syncs, timeout=1):
+    await operator.site.crash_before_sync(node, operator.rng.randint(1, syncs), timeout)
     operator.note(f"  {node} has crashed")
     operator.start(node)
 
@@ -52,7 +52,7 @@ async def lag(operator):
     await operator.clients.work(ORDERS_TO_TRIM)
     operator.start(node)
     if "power_cuts" in operator.switches:
-        await _crash_soon(operator, operator.rng.choice([node, node, *operator.members]), syncs=35)
+        await crash_soon(operator, operator.rng.choice([node, node, *operator.members]), syncs=35)
 
 
 @action("peers")

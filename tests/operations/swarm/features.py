@@ -4,6 +4,7 @@ import sys
 from collections.abc import Callable
 from contextlib import ExitStack, contextmanager
 from functools import cache
+from importlib import import_module
 from inspect import isfunction, unwrap
 from random import Random
 from typing import NamedTuple
@@ -18,8 +19,9 @@ FEATURES = {
     "objects": 0.4,
     "atomic": 0.3,
     "starts_at_newest": 0.3,
-    "ordinary_sql": 0.3,
+    "idioms": 0.3,
     # The cluster.
+    "earlier_objects": 0.15,
     "one_node": 0.2,
     "five_nodes": 0.04,
     "stop_serving": 0.5,
@@ -44,6 +46,7 @@ FEATURES = {
     "frequent_scans": 0.25,
     "small_record": 0.4,
     "small_chunks": 0.3,
+    "small_steps": 0.3,
 }
 """The share of the seeds that have each feature."""
 
@@ -69,6 +72,7 @@ THRESHOLDS = {
         "sqlite._rows.ROWS_BYTES": 100,
         "store.archive.PAGE_BYTES": 2000,
     },
+    "small_steps": {"state_machine._checksums.STEP_BYTES": 50, "sqlite._guard.BRIEF_STEPS": 50},
     "short_log": {"runtime._data_dir.recover.KEPT_BESIDE_STORAGE": 1},
 }
 """The constants of `paxos` that a feature changes, so that a few writes reach a size limit."""
@@ -136,7 +140,7 @@ def _replace_default(function, original, value, stack):
 @cache
 def _uses_of(constant):
     module_name, _, name = f"paxos.{constant}".rpartition(".")
-    original = getattr(sys.modules[module_name], name)
+    original = getattr(import_module(module_name), name)
     loaded = [module for key, module in sys.modules.items() if key.startswith("paxos.")]
     modules = [module for module in loaded if vars(module).get(name) is original]
     functions = [function for module in modules for function in _functions_in(module)]

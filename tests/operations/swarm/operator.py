@@ -31,6 +31,8 @@ class Operator:
         self.note = site.note
         self.switches = switches
         self.release = switches.intersection(FEATURES)
+        if "idioms" in switches:
+            self.release -= {"earlier_objects"}
         self.clients = Clients(site, rng, self.release)
         self.cluster_name = "shop"
         self.members = []
@@ -56,6 +58,11 @@ class Operator:
         if any(node.shop.active_version == 2 for node in self.members if node.server):
             tags.add("v2_active")
         return tags
+
+    @property
+    def has_large_state(self):
+        """Whether nodes compare their states only at snapshots and scans."""
+        return bool(self.switches & {"large_state", "huge_state"})
 
     async def act(self):
         """Perform one of this seed's actions, and check all replicas."""

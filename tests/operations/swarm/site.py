@@ -18,20 +18,30 @@ from paxos.log.reads import Lease
 from paxos.objects import ticking, with_objects
 from paxos.runtime import serve_log
 from paxos.runtime._net import dial
+from paxos.state_machine._typed.versions import version_of
 from paxos.testing.virtual_network import HOST, current_host
 
 HEARTBEAT = 0.4
 ELECTION_TIMEOUT = 1.0
 """Both are long, because heartbeats would otherwise be most of a seed's work."""
 
-NEEDS_OBJECTS = frozenset({"objects", "timers", "jobs", "ordinary_sql"})
+NEEDS_OBJECTS = frozenset({"objects", "timers", "jobs", "idioms"})
 
-_with_objects = cache(with_objects)
+EARLIER_OBJECTS = 6
+"""The version that stays active while a member runs release 0.8.0."""
+
+
+@cache
+def _with_objects(shop, is_earlier):
+    machine = with_objects(shop)
+    if is_earlier:
+        machine.version = version_of(EARLIER_OBJECTS, shop.version)
+    return machine
 
 
 def machine_of(release):
     shop = shop_of(release)
-    return _with_objects(shop) if release & NEEDS_OBJECTS else shop
+    return _with_objects(shop, "earlier_objects" in release) if release & NEEDS_OBJECTS else shop
 
 
 @dataclass(eq=False)

@@ -32,7 +32,7 @@ async def _until_outvoted(operator, wrong):
             return False
         return len(divergence.other_side) == len(operator.members) - 1
 
-    if operator.switches & {"large_state", "huge_state"}:
+    if operator.has_large_state:
         await _compare_large_states(operator)
     assert await operator.happens(is_outvoted, 15), "missed alarm: the states differ"
     await asyncio.sleep(2)  # until the peers have reported that they agree
