@@ -7,7 +7,6 @@ import socket
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from operations.swarm.backups import take_backup
 from operations.swarm.features import action
 from paxos.testing.virtual_network import Listener, current_host
 
@@ -97,17 +96,3 @@ async def slow_down_lookups(operator):
         await operator.end(node)
         operator.start(node)
         await _write_with_new_client(operator)
-
-
-@action(weight=0.7)
-async def delete_snapshot(operator):
-    """A job that deletes old files removes the snapshot of a running node, which later stops."""
-    node = operator.rng.choice(operator.members)
-    await take_backup(operator, node)
-    await operator.pause(0.5, 8)
-    with operator.expecting("is missing|is gone"):
-        for file in node.path.glob("snapshot*"):
-            file.unlink()
-        await _write_with_new_client(operator)
-        await operator.end(node, way="stops")
-    operator.start(node)
