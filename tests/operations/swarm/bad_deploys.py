@@ -110,12 +110,13 @@ async def edit_history(operator):
         while await operator.clients.finish_job():
             pass
     await operator.check_replicas()
-    await asyncio.sleep(operator.rng.choice([RECORD_SECONDS, COMPARISON_SECONDS]))
+    is_killed = "kills" in operator.switches and not edit.is_only_in_state and operator.chance(0.7)
+    shortest_wait = RECORD_SECONDS if is_killed else 0
+    await asyncio.sleep(operator.rng.choice([shortest_wait, COMPARISON_SECONDS]))
     if "tries_deploys" in operator.switches:
         _check_not_approved(operator, edit)
     nodes = operator.rng.choice([operator.members, [operator.rng.choice(operator.members)]])
-    may_kill = "kills" in operator.switches and not edit.is_only_in_state
-    await operator.end(*nodes, way="kills" if may_kill and operator.chance(0.7) else "stops")
+    await operator.end(*nodes, way="kills" if is_killed else "stops")
     with operator.step(edit.tags.split()[0]):
         async with operator.expecting_alarms():
             await _start_edited(operator, edit, nodes)
@@ -198,8 +199,10 @@ async def use_column_after_crash(operator):
     """Crash all nodes before they have recorded their results, and deploy a broken INSERT."""
     await operator.clients.order("basic")
     await operator.end(*operator.members)
+    # No node can know that an order has failed with the old code too.
+    edit = Edit("early_status v2", changes=lambda _: True)
     async with operator.expecting_alarms():
-        await _start_edited(operator, Edit("early_status v2"), operator.members)
+        await _start_edited(operator, edit, operator.members)
         await _go_back(operator, operator.members)
         for node in operator.members:
             node.may_refuse = False

@@ -47,6 +47,7 @@ FEATURES = {
     "small_record": 0.4,
     "small_chunks": 0.3,
     "small_steps": 0.3,
+    "small_headroom": 0.25,
 }
 """The share of the seeds that have each feature."""
 
@@ -73,6 +74,10 @@ THRESHOLDS = {
         "store.archive.PAGE_BYTES": 2000,
     },
     "small_steps": {"state_machine._checksums.STEP_BYTES": 50, "sqlite._guard.BRIEF_STEPS": 50},
+    "small_headroom": {
+        "engine._headroom.SMALL_STATE": 10,
+        "engine._snapshot_schedule.REPORTED_FROM": 1,
+    },
     "short_log": {"runtime._data_dir.recover.KEPT_BESIDE_STORAGE": 1},
 }
 """The constants of `paxos` that a feature changes, so that a few writes reach a size limit."""

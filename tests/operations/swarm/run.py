@@ -66,7 +66,7 @@ async def _run(seed, switches, actions, root):
         async with asyncio.TaskGroup() as tasks, asyncio.timeout(MAX_SECONDS):
             site = new_site(root, rng, tasks, switches)
             operator = Operator(site, rng, switches)
-            with _logging_to(site.on_log), site.resolving_names():
+            with _logging_to(site.on_log), site.resolving_names(), site.measuring_room():
                 try:
                     await _operate(operator, actions or rng.choice(ACTIONS_PER_SEED))
                 finally:

@@ -5,13 +5,20 @@ import errno
 import os
 import socket
 from contextlib import contextmanager
+from pathlib import Path
 from unittest.mock import patch
 
+from operations.swarm.backups import take_backup, take_snapshots
 from operations.swarm.features import action
+from operations.swarm.site import AMPLE_BYTES
+from paxos.runtime import ClusterFullError
 from paxos.testing.virtual_network import Listener, current_host
 
 WRITE_SECONDS = 30
 """The bound for that write. These clusters have an election timeout of one second."""
+
+NOTICE_SECONDS = 7
+"""Within this time, nodes notice a change of their files, their free space or their peers."""
 
 
 async def _write_with_new_client(operator):
@@ -96,3 +103,43 @@ async def slow_down_lookups(operator):
         await operator.end(node)
         operator.start(node)
         await _write_with_new_client(operator)
+
+
+@action(weight=0.7)
+async def delete_files(operator):
+    """A job that deletes old files removes some of a running node, which later restarts."""
+    node = operator.rng.choice(operator.members)
+    await take_backup(operator, node)
+    await operator.pause(0.5, 8)
+    pattern = operator.rng.choice(["snapshot*", "snapshot*", "log*", "*"])
+    operator.note(f"  delete {pattern} on {node}")
+    with operator.expecting("files that were deleted"):
+        for file in filter(Path.is_file, sorted(node.path.glob(pattern))):
+            file.unlink()
+        await _write_with_new_client(operator)
+        way = operator.way_to_end()
+        if way != "stops":
+            await asyncio.sleep(NOTICE_SECONDS)
+        await operator.end(node, way=way)
+    operator.start(node)
+
+
+@action("peers small_headroom", weight=3)
+async def run_short_of_space(operator):
+    """One full disk refuses no order, unless the quorum needs that member."""
+    await operator.clients.order("basic")
+    await take_snapshots(operator)  # so that the size of the state is measured
+    short, *spare = operator.shuffled(operator.members)
+    short.free_bytes = 0
+    await asyncio.sleep(NOTICE_SECONDS)
+    await _write_with_new_client(operator)
+    absent = spare[: (len(operator.members) - 1) // 2]
+    await operator.end(*absent)
+    await asyncio.sleep(NOTICE_SECONDS)
+    error = await operator.clients.try_order("basic", timeout=WRITE_SECONDS)
+    assert isinstance(error, ClusterFullError), f"missed refusal: a full quorum gives {error!r}"
+    await operator.clients.read()
+    short.free_bytes = AMPLE_BYTES
+    await asyncio.sleep(NOTICE_SECONDS)
+    await _write_with_new_client(operator)
+    operator.start(*absent)

@@ -16,7 +16,7 @@ from operations.swarm.ledger import state_of
 from paxos import PaxosError, Timing
 from paxos.log.reads import Lease
 from paxos.objects import ticking, with_objects
-from paxos.runtime import serve_log
+from paxos.runtime import _headroom_driver, serve_log
 from paxos.runtime._net import dial
 from paxos.state_machine._typed.versions import version_of
 from paxos.testing.virtual_network import HOST, current_host
@@ -24,6 +24,8 @@ from paxos.testing.virtual_network import HOST, current_host
 HEARTBEAT = 0.4
 ELECTION_TIMEOUT = 1.0
 """Both are long, because heartbeats would otherwise be most of a seed's work."""
+
+AMPLE_BYTES = 1 << 40
 
 NEEDS_OBJECTS = frozenset({"objects", "timers", "jobs", "idioms"})
 
@@ -49,6 +51,7 @@ class ShopNode(Node):
     release: frozenset = frozenset()
     environment: Environment = field(default_factory=Environment)
     clock_offset: float = 0.0
+    free_bytes: int = AMPLE_BYTES
     messages: list = field(default_factory=list)
     """What its latest process has logged."""
 
@@ -141,6 +144,21 @@ class ShopSite(Site):
             ),
         ):
             yield
+
+    def measuring_room(self):
+        """Let each node measure its `free_bytes`, and nothing of the real host."""
+
+        def free_space_of(_path):
+            node = self.current_node()
+            return node and node.free_bytes
+
+        return patch.multiple(
+            _headroom_driver,
+            free_space_of=free_space_of,
+            free_pages=lambda _: None,
+            free_addresses=lambda _: None,
+            resident_bytes=lambda _: 0,
+        )
 
     def current_node(self):
         """Return the node whose process is running this code, or None."""
