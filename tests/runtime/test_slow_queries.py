@@ -1,6 +1,7 @@
 """A slow query blocks one node, and an endless one is interrupted."""
 
 import asyncio
+import sys
 import threading
 from contextlib import suppress
 from time import monotonic
@@ -9,7 +10,7 @@ import pytest
 
 from paxos.objects import with_objects
 from paxos.runtime import RefusedError, serve_log
-from paxos.runtime._driver.interrupts import interrupt_query
+from paxos.runtime._driver.interrupts import _is_in_query, interrupt_query
 from paxos.runtime._slow_queries import LIMIT_IN_WINDOWS
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import Replica, StateMachine, TypedStateMachine, query
@@ -91,22 +92,61 @@ async def test_a_client_on_the_loop_of_its_node_has_no_time_limit(tmp_path, has_
             assert await client.ask(Typed.report.call(1.5 * LIMIT), timeout=TIMEOUT) == 1
 
 
-def test_code_that_the_containers_call_is_not_interrupted():
-    def key(number):
+class Scanning(TypedStateMachine):
+    rows: list[list[int]] = [[-number] for number in range(500)]  # noqa: RUF012 - it is copied
+    by_id: dict[int, list[int]] = dict(enumerate(rows))  # noqa: RUF012 - as above
+
+    @query
+    def scan(self, code: str) -> None:
+        self.rows.copy()  # an endless scan saves each item only once
+        self.by_id.copy()
+        sys.setprofile(lambda frame, _event, _argument: SAMPLES.append(_is_in_query(frame)))
+        try:
+            exec(code, {"self": self})  # noqa: S102 - one of the expressions below
+        finally:
+            sys.setprofile(None)
+
+
+SAMPLES = []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "code",
+    [
+        "list(self.rows)",
+        "self.rows[:]",
+        "self.rows + []",
+        "[] + self.rows",
+        "self.rows * 2",
+        "self.rows.sort(key=lambda row: row[0])",
+        "dict(self.by_id)",
+        "list(map(self.by_id.get, self.by_id))",
+        "list(reversed(self.by_id.items()))",
+        "repr(self.by_id.values())",
+    ],
+)
+def test_a_scan_can_be_interrupted_most_of_the_time(code):
+    SAMPLES.clear()
+    Replica(Scanning).query(Scanning.scan.call(code).payload)
+    assert sum(SAMPLES) > 0.9 * len(SAMPLES)
+
+
+def test_a_change_of_a_container_is_not_interrupted():
+    def interrupted(number):
         other = threading.Thread(target=interrupt_query, args=[threading.get_ident()])
         other.start()
         other.join()
         return number
 
-    class Sorting(Typed):
+    class Extending(Typed):
         @query
         def first(self) -> float:
-            self.runs.append(1.0)
-            self.runs.sort(key=key)
+            self.runs.extend(map(interrupted, [1.0]))
             return self.runs[0]
 
-    call = Sorting.first.call()
-    assert call.decode(Replica(Sorting).query(call.payload).value()) == 1.0
+    call = Extending.first.call()
+    assert call.decode(Replica(Extending).query(call.payload).value()) == 1.0
 
 
 SHOP = """

@@ -16,6 +16,26 @@ _CALLERS_OF_QUERIES: Final = frozenset(
 )
 """The library's functions that call a user's query, and so expect any exception."""
 
+_READERS: Final = frozenset(
+    {
+        "NestedDict.__eq__",
+        "NestedDict.__getitem__",
+        "NestedDict.get",
+        "NestedList.__add__",
+        "NestedList.__getitem__",
+        "NestedList.__mul__",
+        "NestedList.__radd__",
+        "NestedList.copy",
+        "StateList.sort",
+        "_Items.__reversed__.<locals>.<genexpr>",
+        "_Items.__repr__",
+        "_Logged._read",
+        "_Values.__repr__",
+        "_in_order.<locals>.run",
+    }
+)
+"""The containers' functions in which a scan spends nearly all its time. They may end anywhere."""
+
 current_frames: Final = sys._current_frames  # pyright: ignore[reportPrivateUsage] - Python documents it
 
 
@@ -29,7 +49,7 @@ class QueryTimeout(BaseException):
 def interrupt_query(thread: int) -> None:
     """Raise `QueryTimeout` in a thread, if it is in a user's query right now.
 
-    The library's own code is never interrupted: it may be halfway through an undo.
+    The rest of the library is never interrupted: it may be halfway through a change or an undo.
     """
     import ctypes  # noqa: PLC0415 - some builds of Python lack it
 
@@ -47,7 +67,8 @@ def interrupt_query(thread: int) -> None:
 def _is_in_query(innermost: FrameType) -> bool:
     frame: FrameType | None = innermost
     while frame is not None:
-        if Path(frame.f_code.co_filename).is_relative_to(_PACKAGE):
-            return frame is not innermost and frame.f_code.co_qualname in _CALLERS_OF_QUERIES
+        name = frame.f_code.co_qualname
+        if name not in _READERS and Path(frame.f_code.co_filename).is_relative_to(_PACKAGE):
+            return frame is not innermost and name in _CALLERS_OF_QUERIES
         frame = frame.f_back
     return False
