@@ -1,5 +1,6 @@
 """`@command(atomic=True)`, and the warning for a command that does not state `atomic`."""
 
+import cProfile
 import heapq
 import random
 from contextlib import suppress
@@ -86,6 +87,10 @@ CHANGES = {
         "self.rows[0].count += 1",
         "self.rows[0].tags.append(2)",
         "self.rows.reverse()",
+        "self.rows[0].tags = [6]",
+        "self.rows.append(self.rows[0])",
+        "self.rows[-1].count += 1",
+        "self.row = self.rows.pop(); self.rows.append(Row(3, self.row.tags))",
         "self.row.tags = [3]",
         "self.row.tags.append(4)",
         "self.row = Row(9, [])",
@@ -166,6 +171,37 @@ def test_an_endless_recursion_fails_by_itself(cls):
     with pytest.raises(CommandError, match="EndlessRecursionError"):
         run(replica, Endless.recurse.call())
     assert replica.state_digest() == state_after(Endless, Endless.atomic.call(""))
+
+
+class Batches(InMemory):
+    @command(atomic=True)
+    def spoil(self, row: Row, tags: list[int]) -> None:
+        row.count += 1
+        tags.append(9)
+        raise NoFundsError
+
+    @command
+    def pass_on(self) -> list[int]:
+        self.rows[1].tags = [5]
+        with suppress(NoFundsError):
+            self.spoil(self.rows[0], tags=self.rows[1].tags)
+        return [self.rows[0].count, *self.rows[1].tags]
+
+
+def test_what_a_call_reaches_through_its_arguments_is_undone():
+    assert Batches().pass_on() == [1, 5]
+
+
+def test_a_batch_of_calls_takes_linear_work():
+    def work(size):
+        code = "self.rows.append(Row(0, [])); self.rows[-2].count += 1"
+        machine = InMemory()
+        machine.batch([code])
+        with cProfile.Profile() as profile:
+            machine.batch([code, code + REJECT] * size)
+        return sum(entry.callcount for entry in profile.getstats())
+
+    assert work(80) < 4.5 * work(20)
 
 
 def test_heapq_is_undone():

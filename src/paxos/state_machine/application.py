@@ -457,7 +457,8 @@ def _undoing_errors(function: Callable[..., R]) -> Callable[..., R]:
         changes = _changes_of(machine)
         if changes.journal.version == NEWEST:  # a query has called it, and keeps no change anyway
             return function(machine, *args, **kwargs)
-        with changes.storage_savepoint(), undone_on_error(vars(machine), changes.journal):
+        in_memory = undone_on_error(vars(machine), (args, kwargs), changes.journal)
+        with changes.storage_savepoint(), in_memory:
             return function(machine, *args, **kwargs)
 
     return run

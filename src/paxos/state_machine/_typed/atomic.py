@@ -1,6 +1,6 @@
 """Undoes one call of an atomic command, even if another command has made that call and goes on."""
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any
@@ -13,56 +13,76 @@ from paxos.state_machine._typed.undo import SMALL_DICT, Journal, State
 
 
 @contextmanager
-def undone_on_error(state: State, journal: Journal) -> Generator[None]:
+def undone_on_error(state: State, arguments: object, journal: Journal) -> Generator[None]:
     """Undo the changes of a block that raises, but not the earlier ones of the running command."""
     steps = len(journal.undo)
     records = len(journal.records)
     unsettled = len(journal.unsettled)
     reduced = journal.reduced
     journal.reduced = set[int]()  # so that each dict logs its present order
-    restorers = list(_save_unlogged(state, journal))
-    if journal.heaps is not None:
-        journal.heaps.make_undoable()
+    unlogged = _Unlogged(journal)
+    unlogged.save((state, arguments))
+    savers = journal.savers
     try:
+        journal.savers = (*savers, unlogged.save)
+        if journal.heaps is not None:
+            journal.heaps.make_undoable()
         yield
     except (RecursionError, MemoryError):  # undo could fail here, so leave it to the outer command
         raise
     except Exception:
         journal.undo_after(steps, records, max_reordered=SMALL_DICT)
-        for restore in restorers:
+        for restore in unlogged.restorers:
             restore()
         del journal.undo[steps:]
         del journal.unsettled[unsettled:]
         journal.reduced.clear()
         raise
     finally:
+        journal.savers = savers
         reduced |= journal.reduced
         journal.reduced = reduced
 
 
-def _save_unlogged(state: State, journal: Journal) -> Iterator[Callable[[], None]]:
-    """Yield how to restore each value that the journal will not save again, or never saves.
+class _Unlogged:
+    """Saves the values that the journal will not save again, or never saves.
 
     These are the attributes, the records that the command has read, and the values that it added.
+    Each is saved only when the call can reach it, so that a batch of calls takes linear time.
     """
-    values: list[Any] = [state, *(value for value, _, _ in journal.seen.values())]
-    visited = set[int]()
-    for value in values:  # grows during the loop
+
+    def __init__(self, journal: Journal) -> None:
+        self.restorers: list[Callable[[], None]] = []
+        self._records = journal.records
+        self._known_records = len(journal.records)
+        self._saved: dict[int, object] = {}
+
+    def save(self, reached: object) -> None:
+        """Save a value, and all in it that no container of the state will report."""
+        for _, record, _, _ in self._records[self._known_records :]:
+            self._saved[id(record)] = record  # the journal has saved it during this call
+        self._known_records = len(self._records)
+        values: list[Any] = [reached]
+        for value in values:  # grows during the loop
+            is_exempt = issubclass(value.__class__, (int, str, StateDict, StateList))
+            if not is_exempt and id(value) not in self._saved:
+                self._saved[id(value)] = value
+                values += self._save_one(value)
+
+    def _save_one(self, value: Any) -> Any:
+        """Save only this value, and return those that it contains."""
         kind = value.__class__
-        if id(value) in visited or issubclass(kind, (int, str, StateDict, StateList)):
-            continue
-        visited.add(id(value))
         if issubclass(kind, dict):
-            values += value.values()
-            yield partial(_restore_dict, value, dict(value))
-        elif issubclass(kind, list | bytearray):
-            values += value if issubclass(kind, list) else ()
-            yield partial(value.__setitem__, slice(None), value[:])
-        elif issubclass(kind, tuple):
-            values += value
-        elif fields := _fields_of(value):
-            values += fields.values()
-            yield partial(_restore_record, value, fields)
+            self.restorers.append(partial(_restore_dict, value, dict(value)))
+            return value.values()
+        if issubclass(kind, list | bytearray):
+            self.restorers.append(partial(value.__setitem__, slice(None), value[:]))
+            return value if issubclass(kind, list) else ()
+        if issubclass(kind, tuple):
+            return value
+        if fields := _fields_of(value):
+            self.restorers.append(partial(_restore_record, value, fields))
+        return fields.values()
 
 
 def _fields_of(value: object) -> State:

@@ -46,7 +46,8 @@ def _check_may_rebuild() -> None:
     if is_under_earlier_rules():
         raise TypeError(
             "before version 7 of the shared objects is active, a command cannot call the class of "
-            "a dict or list of the state, as `asdict` does: use `copy.deepcopy` on the value first"
+            "a dict or list of the state, as `asdict` does. Upgrade all members, and write to "
+            "any shared object to activate it. Or use `copy.deepcopy` in a new command"
         )
 
 
@@ -73,7 +74,11 @@ class _Logged:
         """Save a value for undo before the command receives it, because it may be mutated."""
         journal = self._journal
         inside = self._shape.inside
-        if inside is None or journal.is_read_only or id(value) in journal.seen:
+        if inside is None or journal.is_read_only:
+            return value
+        if id(value) in journal.seen:
+            for save in journal.savers:
+                save(value)
             return value
         if inside.is_opaque and journal.is_open:
             value = inside.check(value, journal)

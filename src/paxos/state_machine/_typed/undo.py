@@ -86,6 +86,9 @@ class Journal:
         or restored.
         """
 
+        self.savers: tuple[Callable[[object], None], ...] = ()
+        """For each running atomic call, how to save a value in `seen` that is read again."""
+
         self.indexes: dict[int, ItemIndex] = {}
         """The indexes of the lists that were searched since their last change, by ID."""
 
@@ -200,6 +203,7 @@ class Journal:
         self.undo = []
         self.records = []
         self.seen = {}
+        self.savers = ()
         self.indexes = {}
         self.reduced.clear()
         self.heaps = None
