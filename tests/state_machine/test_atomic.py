@@ -56,6 +56,7 @@ class Commands(TypedStateMachine):
 
 class InMemory(Commands):
     total: int = 0
+    empty: dict[int, int]
     flat: dict[int, int] = dict.fromkeys(range(300), 0)
     rows: list[Row] = [Row(1, [1]), Row(2, [])]  # noqa: RUF012 - each instance gets a copy
     row: Row = Row(0, [])
@@ -141,6 +142,7 @@ def test_only_a_command_that_states_nothing_is_warned_of_and_only_once(cls, code
     ("cls", "code"),
     [
         (InMemory, "self.opaque[0], self.rows[0].tags, self.raw"),
+        (InMemory, "self.empty.clear(), self.row.tags.clear()"),
         (OnDisk, "self.db.execute('delete from rows where count = 99')"),
         *[(cls, f"self.atomic({codes[-1] + REJECT!r})") for cls, codes in CHANGES.items()],
     ],
@@ -202,6 +204,24 @@ def test_a_batch_of_calls_takes_linear_work():
         return sum(entry.callcount for entry in profile.getstats())
 
     assert work(80) < 4.5 * work(20)
+
+
+@pytest.mark.parametrize(
+    "code", ["self.rows[0].tags.append(1)", "self.pairs[0][1][0] = 1", "self.lists[0].pop()"]
+)
+def test_a_change_inside_an_item_that_heapq_has_added_is_undone(code):
+    class Heaps(InMemory):
+        pairs: list[tuple[int, dict[int, int]]]
+        lists: list[list[int]]
+
+        @command
+        def push(self) -> None:
+            heapq.heappush(self.rows, Row(0, []))
+            heapq.heappush(self.pairs, (0, {}))
+            heapq.heappush(self.lists, [0])
+
+    replica = after(Heaps, Heaps.push.call(), Heaps.atomic.call(code + REJECT))
+    assert replica.state_digest() == state_after(Heaps, Heaps.push.call())
 
 
 def test_heapq_is_undone():

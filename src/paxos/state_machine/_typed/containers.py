@@ -76,9 +76,11 @@ class _Logged:
         inside = self._shape.inside
         if inside is None or journal.is_read_only:
             return value
-        if id(value) in journal.seen:
+        # An item that `heapq` has added may contain plain dicts and lists, which log nothing.
+        if journal.savers and (id(value) in journal.seen or self._shape.may_be_heap):
             for save in journal.savers:
                 save(value)
+        if id(value) in journal.seen:
             return value
         if inside.is_opaque and journal.is_open:
             value = inside.check(value, journal)
@@ -264,6 +266,8 @@ class StateDict(_Logged, dict[K, V]):
         return key, value
 
     def clear(self) -> None:
+        if not self:
+            return
         self._keep_order()
         self._log((_DICT.update, self, [*_DICT.items(self)]))
         super().clear()

@@ -87,7 +87,7 @@ class Journal:
         """
 
         self.savers: tuple[Callable[[object], None], ...] = ()
-        """For each running atomic call, how to save a value in `seen` that is read again."""
+        """For each running atomic call, how to save a value that `undo_after` would miss."""
 
         self.indexes: dict[int, ItemIndex] = {}
         """The indexes of the lists that were searched since their last change, by ID."""
