@@ -396,7 +396,7 @@ def test_an_attribute_that_is_used_before_its_version_has_no_effect():
 
 
 @pytest.mark.parametrize("has_new_command", [True, False])
-def test_a_timer_whose_call_is_not_active_undoes_its_command(has_new_command):
+def test_before_version_7_a_timer_whose_call_is_not_active_undoes_its_command(has_new_command):
     class Later(TypedStateMachine):
         version = 2
         timers: Timers

@@ -68,6 +68,13 @@ class Shop(Plain):
     jobs: Outbox[Mark]
     timers: Annotated[Timers, Since(2)]
     mail: Annotated[Outbox[str], Since(2)]
+    alarms: Timers
+
+    @command
+    def ring(self, note: Annotated[str, Since(2)] = "") -> None: ...
+
+    @command(since=2)
+    def chime(self) -> None: ...
 
 
 class WithoutUndo(Plain):
@@ -100,10 +107,14 @@ UNNOTICED_BEFORE = {
     "self.rows[0].extra.count += len(x)": "Row.extra",
     "if x: self.notes.clear()": "notes",
 }
+FAILED_BEFORE = {
+    "if x: self.alarms.set(1, 1, Shop.chime.call())": "a timer for chime",
+    "self.alarms.set(1, 1, Shop.ring.call(x))": "ring.note",
+}
 CASES = [
     *[(cls, 0, *use) for use in STATE.items() for cls in (Plain, WithoutUndo)],
     *[(Shop, 6, *use) for use in EFFECTS.items()],
-    *[(Shop, 7, *use) for use in (STATE | EFFECTS | UNNOTICED_BEFORE).items()],
+    *[(Shop, 7, *use) for use in (STATE | EFFECTS | UNNOTICED_BEFORE | FAILED_BEFORE).items()],
 ]
 
 
@@ -124,7 +135,9 @@ def test_the_command_does_what_it_would_without_that_use(cls, objects, code, nam
     )
 
 
-@pytest.mark.parametrize("code", [code for code in STATE | EFFECTS if "result" not in code])
+@pytest.mark.parametrize(
+    "code", [code for code in STATE | EFFECTS | FAILED_BEFORE if "result" not in code]
+)
 def test_a_plain_instance_raises(code):
     with pytest.raises(MisuseError, match="version 2"):
         Shop().act(code, True)

@@ -43,8 +43,8 @@ class Timers(EffectHandle):
             call: A command of this class, such as `Rentals.overdue.call(bike)`.
 
         Raises:
-            MisuseError: An argument is invalid, the call needs a version that is not active, or
-                the key and the call exceed 256 KiB.
+            MisuseError: An argument is invalid, or the key and the call exceed 256 KiB. A plain
+                instance also raises it if the call needs a version that is not active.
         """
         if self._is_dropped():
             return
@@ -61,12 +61,19 @@ class Timers(EffectHandle):
         # `.call(5)` converts 5 to a float only in code that has newer parameters. After decoding,
         # the bytes are the same in every version.
         payload = method._arguments.encode_for_all(arguments)
-        if not method.is_known(payload, self._effects.journal.version):
-            raise MisuseError(
-                f"this timer's call of {method.name} needs version {method.newest}: run "
-                f"`paxos activate {method.newest}` first, or set the timer only if "
-                f"`self.active_version >= {method.newest}`"
-            )
+        journal = self._effects.journal
+        if not method.is_known(payload, journal.version):
+            if not (journal.may_drop and journal.has_revised_rules):
+                raise MisuseError(
+                    f"this timer's call of {method.name} needs version {method.newest}: run "
+                    f"`paxos activate {method.newest}` first, or set the timer only if "
+                    f"`self.active_version >= {method.newest}`"
+                )
+            if method.since > journal.version:
+                journal.drop(f"a timer for {method.name}", method.since)
+                return
+            older = journal.without_inactive(method._arguments, arguments)
+            payload = method._arguments.encode_for_all(method._arguments.decode(older))
         self._check_size("timer", len(encoded_key) + len(payload))
         self._effects.record(SetTimer(self._name, encoded_key, delay_ms, payload, call))
 
