@@ -28,7 +28,10 @@ from paxos.engine.identity import KNOWS_ORIGINS, ClusterPin, NodeInfo, identify
 from paxos.engine.long_poll import when_changed
 from paxos.engine.rollback_detection import SAVE_INTERVAL, PeerDisks, encode_position
 from paxos.errors import FaultError
+from paxos.log.entries import Commands
 from paxos.log.messages import Learn
+from paxos.state_machine._typed.versions import BOOTSTRAP, version_of
+from paxos.state_machine.sessions import MAX_POSITION, ActivateVersion, encode_request
 
 CLIENT = LogClientHandshake("shop")
 PEER = PeerHandshake("shop", "B", "of B")
@@ -89,6 +92,7 @@ class Node(PeerWorld):
 
     def __init__(self):
         cluster = Cluster("AB")
+        self.replica = cluster["A"].replica
         store = cluster.archives["A"].store
         self.policy = AccessPolicy("A", now=0.0)
         self.gate = PeerGate(self, cluster["A"], store, PeerDisks(), OlderPeers(1, 2), self.policy)
@@ -107,6 +111,19 @@ class Node(PeerWorld):
 
     def save_positions_at(self, when):
         self.saves.append(when)
+
+
+@pytest.mark.parametrize(("in_origin", "supported"), list(product([0, 6, 7], repeat=2)))
+def test_a_peer_is_refused_if_it_would_ignore_the_rules_of_the_origin(in_origin, supported):
+    node = Node()
+    origin = ActivateVersion(BOOTSTRAP + in_origin * MAX_POSITION, 1)
+    node.replica.apply(node.replica.applied_below, Commands((encode_request(origin),)))
+    peer = replace(node.peer, version=version_of(supported, 1))
+    if (in_origin, supported) == (7, 6):
+        with pytest.raises(MalformedError, match="B has an older release"):
+            node.gate.admit(peer)
+    else:
+        assert node.gate.admit(peer).node_id == "B"
 
 
 @pytest.fixture

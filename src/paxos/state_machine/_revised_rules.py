@@ -15,6 +15,7 @@ from paxos.state_machine._heap_checks import journal_of, objects_version_of
 from paxos.state_machine._incidents import Incidents
 from paxos.state_machine._typed.inactive import InactiveParts
 from paxos.state_machine._typed.undo import Changes
+from paxos.state_machine._typed.versions import parts_of
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.sessions import Origin
 
@@ -25,6 +26,14 @@ def has_revised_rules(machine: StateMachine) -> bool:
     """Whether the rules apply to what this typed machine runs now."""
     journal = journal_of(machine)
     return journal is not None and journal.has_revised_rules
+
+
+def would_miss_rules(peer_version: int, machine: StateMachine, origin: Origin | None) -> bool:
+    """Whether a peer lacks the rules of this log, which has no activation that would stop it."""
+    supported, _ = parts_of(peer_version)
+    active, _ = parts_of(machine.active_version)
+    is_only_in_origin = active < REVISED_RULES <= objects_version_of(machine, origin)
+    return is_only_in_origin and 0 < supported < REVISED_RULES
 
 
 def incidents_of(machine: StateMachine) -> Incidents:

@@ -41,6 +41,7 @@ from paxos.engine.rpc import Offer, Part, Piece
 from paxos.errors import FaultError
 from paxos.log.messages import LogMessage
 from paxos.messages import Envelope
+from paxos.state_machine._revised_rules import would_miss_rules
 from paxos.store.disk_tasks import SavePeerPositions
 
 if TYPE_CHECKING:  # it does I/O, but the gate only reads its counters
@@ -259,8 +260,14 @@ class PeerGate:
             is_replaced=self.succession.is_replaced,
             predecessor=conflicting_incarnation(log, peer.node_id, peer.incarnation),
             is_successor=self.succession.is_successor(peer.node_id, peer.incarnation, log),
-            differences=peer.common.differs_from(self.settings),
+            differences=self._differences(peer),
         )
+
+    def _differences(self, peer: LogPeerHandshake) -> str:
+        replica = self._service.replica
+        if would_miss_rules(peer.version, replica.machine, replica.origin):
+            return f"{peer.node_id} has an older release of the library than this cluster needs"
+        return peer.common.differs_from(self.settings)
 
     def _current_facts(self, peer: LogPeerHandshake) -> Facts:
         """Return the facts about a peer that has passed `screen`."""
