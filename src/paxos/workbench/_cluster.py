@@ -13,7 +13,7 @@ from paxos.workbench._process import NO_OP, DurableVariables, Process
 from paxos.workbench._submission import Submission
 from paxos.workbench._values import copy_of, describe, kind_of
 
-NAMES = ("A", "B", "C", "D", "E")
+NAMES: tuple[str, ...] = ("A", "B", "C", "D", "E")
 VALUES = ("tea", "coffee", "cocoa", "milk", "juice", "water", "soda", "cider", "mate", "chai")
 MAX_IN_FLIGHT = 10_000
 MAX_TICKS = 40
