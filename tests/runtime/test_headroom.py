@@ -193,6 +193,13 @@ async def test_even_an_empty_node_notices_a_tight_disk(full_disks):
 
 
 @in_event_loop
+async def test_a_tiny_state_shows_no_headroom():
+    async with AsyncLocalCluster(nodes="A") as cluster:
+        await cluster.counter("writes").add()
+        assert headroom_in(await cluster.ask(NODE_METRICS, stale=True)) is None
+
+
+@in_event_loop
 async def test_a_peer_of_an_earlier_release_gets_no_report(full_disks, monkeypatch):
     monkeypatch.setattr(_log_peers, "COMPARES_DIGESTS", type(COMPARES_DIGESTS)(0, 0, b""))
     full_disks.update("ABC")

@@ -80,6 +80,9 @@ class SnapshotSchedule:
         self.report: Headroom | None = None
         """What the peers must hear after the last measurement, if anything."""
 
+        self.has_reported = False
+        """Whether the state has ever been large enough for its headroom to matter."""
+
     # Regular snapshots.
 
     def advance(self, now: float) -> None:
@@ -171,6 +174,8 @@ class SnapshotSchedule:
         headroom = self.headroom_with(free)
         previous = self._quota.headroom.own or headroom
         self.report = headroom if max(headroom.state, previous.state) >= REPORTED_FROM else None
+        if self.report is not None:
+            self.has_reported = True
         self._quota.headroom.record_own(self._machine.node.node_id, headroom, now)
         may_recount = self._quota.limit and not self._taking.in_progress
         if may_recount and self._footprint.claim_recount(headroom, free, now):

@@ -57,7 +57,7 @@ class MemoryMonitor:
     @property
     def headroom(self) -> Headroom | None:
         """This node's latest measurement, if its state is large enough to need one."""
-        return self._service.quota.headroom.own
+        return self._service.quota.headroom.own if self._service.schedule.has_reported else None
 
     def check(self) -> None:
         """Log a warning if the objects or the process are close to their limit."""
