@@ -386,6 +386,7 @@ COMMANDS = [
     "objects dump shop.jsonl {timeout}",
     "objects delete numbers {timeout}",
     "objects load hits.jsonl {timeout}",
+    "timers {timeout}",
     "locks {timeout}",
     "lock report {session_ttl} -- true",
     "lock report --timeout 0 --once-per 1w {session_ttl} -- true",
