@@ -245,6 +245,8 @@ class Listener:
 
     async def start_serving(self) -> None:
         """Start accepting connections."""
+        if not self.host.is_up:  # its tasks run on until they are cancelled
+            return
         if self._port in self._network.listeners:
             raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
         self._network.listeners[self._port] = self
