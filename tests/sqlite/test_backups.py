@@ -15,7 +15,7 @@ from paxos.objects import with_objects
 from paxos.runtime import BackupError, RefusedError, create_backup, restore
 from paxos.runtime._backup import create
 from paxos.runtime._data_dir.verdict import VerdictFile
-from paxos.sqlite import _rows, export_backup
+from paxos.sqlite import SQLiteStateMachine, _rows, export_backup
 from paxos.state_machine import command
 from paxos.store import create_log_store
 from runtime.event_loop import in_event_loop, until, with_threads
@@ -243,3 +243,19 @@ async def test_an_earlier_backup_with_statistics_is_restored(tmp_path, monkeypat
             back_up(shop, "A")
         assert b"sqlite_stat1" in (tmp_path / "backup").read_bytes()
         assert await restored(shop) == OLD
+
+
+class Bare(SQLiteStateMachine):
+    migrations = ("create table visits(id)",)
+
+    @command
+    def visit(self) -> None:
+        self.db.execute("insert into visits values (1)")
+
+
+@with_threads
+async def test_a_bare_class_backs_up_a_log_that_has_objects(tmp_path):
+    async with open_shop(tmp_path, "A", Bare) as shop:
+        await shop.nodes["A"].call(Bare.visit.call())
+        await shop.nodes["A"].counter("visits").add(1)
+    assert create.rescue([tmp_path / "A"], tmp_path / "backup", Bare).warnings() == []

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from itertools import zip_longest
 
 from paxos.state_machine._checksums import own_machine
-from paxos.state_machine._stored import disk_machine_in
+from paxos.state_machine._stored import disk_machine_in, fitted
 from paxos.state_machine.application import StateMachine, TypedStateMachine
 from paxos.state_machine.errors import words
 from paxos.state_machine.replica import Make
@@ -26,7 +26,7 @@ def _why_not_restore(
     read: Callable[[], Iterable[bytes]], make: Make[StateMachine], version: int
 ) -> str:
     try:
-        restored = make()
+        restored = fitted(make(), version)
         restored.active_version = version
         restored.restore(read())
         is_same = all(new == old for new, old in zip_longest(restored.snapshot(), read()))
