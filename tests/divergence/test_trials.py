@@ -4,6 +4,7 @@ import asyncio
 import shutil
 import sys
 import tempfile
+from contextlib import closing
 from functools import cache
 from importlib.util import module_from_spec, spec_from_file_location
 from inspect import unwrap
@@ -16,8 +17,11 @@ from paxos.cli import _release, main
 from paxos.objects import with_objects
 from paxos.objects.combined import EmptyMachine
 from paxos.runtime import create_backup, serve_log
+from paxos.runtime._backup import create, rehearsal
 from paxos.runtime._backup.trial import try_deploy
+from paxos.runtime._data_dir.running import RunningFile
 from paxos.state_machine import MachineError, StateMachine
+from paxos.state_machine._tracing import RunningCall
 from paxos.store import create_log_store
 from runtime.event_loop import with_threads
 from runtime.log_loopback import log_loopback
@@ -157,6 +161,29 @@ async def test_a_class_can_be_added_to_shared_objects(tmp_path, verdict, kind):
     async with open_shop(tmp_path, "A", EmptyMachine) as shop:
         await shop.nodes["A"].counter("visits").add(1)
     assert verdict(tmp_path / "A", SOURCES[kind]) == (0, [])
+
+
+def test_a_call_that_a_busy_node_finishes_is_not_stuck(tmp_path, verdict, data_dir, monkeypatch):
+    path = shutil.copytree(data_dir("memory", "no snapshot"), tmp_path / "A")
+    source = SOURCES["memory"]
+    copy = create._copy
+
+    def copy_during_a_call(*directories):
+        with closing(RunningFile(path)) as running:
+            running.trace(RunningCall(1000, 0, False, b"call"), lambda _: copy(*directories))
+
+    monkeypatch.setattr(create, "_copy", copy_during_a_call)
+    assert verdict(path, source, source) == (0, [])
+
+
+def test_a_crash_for_lack_of_earlier_calls_is_only_a_doubt(verdict, data_dir, monkeypatch):
+    monkeypatch.setattr(rehearsal, "RECENT_CALLS", 1)
+    monkeypatch.setattr(rehearsal, "CALLS_PER_COMMAND", 1)  # so alice does not enroll
+    price = "(self.accounts['alice'].cents if self.active_version >= 2 else 100) *"
+    new = Edit({"100 *": price}, migration="").applied_to("memory")
+    code, (reason,) = verdict(data_dir("memory", "no snapshot"), new, SOURCES["memory"])
+    assert code == 3
+    assert "enroll fails once version 2 is active" in reason
 
 
 class Total(StateMachine):

@@ -111,6 +111,11 @@ def select_calls(calls: Iterable[bytes], omitted: Container[str]) -> list[bytes]
     return [call for _, call in sorted(set(chain(recent, *by_name.values())))]
 
 
+def has_every_call(selected: Sequence[bytes]) -> bool:
+    """Whether `select_calls` has left out none for its age."""
+    return len(selected) < RECENT_CALLS
+
+
 def rehearse(
     replica: Replica[StateMachine],
     calls: Sequence[bytes],

@@ -52,6 +52,8 @@ def _gather(survivor: Survivor, job: Job, new: Release, old: Release | None) -> 
     record = record_of(survivor)
     unrecorded = max(survivor.start, max(record.page.results, default=-1) + 1)
     stuck = unfinished_call(Path(job.copy), unrecorded)
+    if stuck != unfinished_call(survivor.path):  # a running node has finished it since the copy
+        stuck = None
     if stuck is not None:
         job = _avoiding(job, stuck, survivor)
     pair = None

@@ -24,6 +24,7 @@ from paxos.runtime._backup.rehearsal import (
     Recorder,
     Rehearsal,
     Run,
+    has_every_call,
     rehearse,
     select_calls,
 )
@@ -86,6 +87,9 @@ class Stages(Struct):
     present: Rehearsal
     empty: Rehearsal
     """The present state rejects many repeated calls, such as one that creates an account."""
+
+    has_whole_history: bool
+    """If not, a call on the empty state may lack the data that an earlier one has stored."""
 
 
 class Activation(Struct):
@@ -241,7 +245,11 @@ class _Runner:
     ) -> Stages | None:
         if not self._job.rehearses:
             return None
-        return Stages(self._rehearse_on(present, samples=0), self._rehearse_on(empty, SAMPLES))
+        return Stages(
+            present=self._rehearse_on(present, samples=0),
+            empty=self._rehearse_on(empty, SAMPLES),
+            has_whole_history=self._survivor.anchor.first_kept == 0 and has_every_call(self._calls),
+        )
 
     def _rehearse_on(self, replica: Replica[StateMachine] | None, samples: int) -> Rehearsal:
         if replica is None:

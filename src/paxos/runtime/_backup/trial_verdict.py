@@ -152,7 +152,7 @@ def _doubts(trial: Trial, evidence: Evidence, edits: Edits) -> Iterator[str]:
     yield from _doubts_about_other_nodes(evidence, edits)
     for run, is_certain in _broken_by_activation(evidence.new):
         if not is_certain:
-            yield f"{_fails_later(run)}. The cause may be only that its calls were repeated"
+            yield f"{_fails_later(run)}. The cause may be only that its calls ran on another state"
     if evidence.stuck is not None and evidence.new.applied_below <= evidence.stuck.slot:
         yield f"the log of this node ends before {evidence.stuck}: try that of another node"
 
@@ -351,6 +351,10 @@ def _successes(runs: Iterable[Run]) -> set[str]:
     return {run.name for run in runs if run.ending is Ending.SUCCEEDED}
 
 
+def _crashes(runs: Iterable[Run]) -> set[str]:
+    return {run.name for run in runs if run.ending is Ending.CRASHED}
+
+
 def _all_runs(stages: Stages) -> list[Run]:
     return stages.empty.runs + stages.present.runs
 
@@ -364,10 +368,12 @@ def _broken_by_activation(report: Report) -> Iterator[tuple[Run, bool]]:
         return
     later = _all_runs(report.activation.stages)
     broken = _successes(_all_runs(report.stages)) - _successes(later)
-    worked_on_empty = _successes(report.stages.empty.runs)
+    certain = _crashes(report.activation.stages.present.runs) - _crashes(report.stages.present.runs)
+    if report.stages.has_whole_history:
+        certain |= _successes(report.stages.empty.runs)
     failures = {run.name: run for run in later if run.name in broken and run.error}
     for name, run in failures.items():
-        yield run, run.ending is Ending.CRASHED or name in worked_on_empty
+        yield run, name in certain
 
 
 def _untried_commands(evidence: Evidence) -> list[str]:
