@@ -18,9 +18,9 @@ def discount():
 
 SHOP = """
 import functools, time
-from typing import ClassVar
+from typing import Annotated, ClassVar
 from msgspec import Struct
-from paxos.state_machine import TypedStateMachine, command
+from paxos.state_machine import Since, TypedStateMachine, command
 import shop_prices
 from shop_prices import TAX, discount
 
@@ -41,7 +41,11 @@ def audited(method):
     return run
 
 class Order(Struct):
-    note: int = 203
+    count: int = 116
+    note: Annotated[int, Since(2)] = 203
+
+    def __post_init__(self):
+        self.count += 117
 
     def total(self):
         return 108
@@ -97,7 +101,7 @@ def original(tmp_path_factory):
     return fingerprints(tmp_path_factory.mktemp("shop") / "old")
 
 
-@pytest.mark.parametrize("number", range(101, 116))
+@pytest.mark.parametrize("number", range(101, 118))
 def test_an_edit_of_what_a_command_reaches_changes_only_its_fingerprint(tmp_path, original, number):
     edited = fingerprints(tmp_path / "new", str(number), "999")
     assert changed_commands(original, edited) == {"buy"}
@@ -119,7 +123,7 @@ def test_no_other_edit_changes_a_fingerprint(tmp_path, original, old, new):
 
 
 def test_fingerprints_are_the_same_in_every_python_and_release(original):
-    assert original == {"buy": 4083006264, "other": 1542119688}
+    assert original == {"buy": 2725049575, "other": 1542119688}
 
 
 def test_a_command_without_source_counts_as_unchanged(original):

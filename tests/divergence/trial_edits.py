@@ -18,6 +18,7 @@ class Plan(Enum):
 
 class Account(Struct):
     cents: int
+    grace: int = 7
 
 def fee(months):
     return PRICE * months
@@ -140,7 +141,8 @@ UNSAFE = {
         {"return months": "return months // (2 - self.active_version)"}, migration=""
     ),
     "new attribute": Edit(member("notes: list[str]"), "memory"),
-    "new field": Edit({"cents: int": "cents: int\n    tip: int = 0"}, "memory"),
+    "new field": Edit({"int = 7": "int = 7\n    tip: int = 0"}, "memory"),
+    "default of a field": Edit({"grace: int = 7": "grace: int = 8"}, "memory"),
     "renamed attribute": Edit({"accounts": "users"}, "memory"),
     "removed attribute": Edit({"limit: int = 5": ""}, "memory"),
     "column used too early": Edit({INSERT: NEW_INSERT}, "sqlite", NEW_COLUMN),
@@ -177,7 +179,7 @@ SAFE = {
     "versioned outbox": Edit(member("texts: Annotated[Outbox[str], Since(2)]"), migration=""),
     "versioned attribute": Edit(member("notes: Annotated[list[str], Since(2)]"), "memory", ""),
     "versioned field": Edit(
-        {"cents: int": "cents: int\n    tip: Annotated[int, Since(2)] = 0"}, "memory", ""
+        {"int = 7": "int = 7\n    tip: Annotated[int, Since(2)] = 0"}, "memory", ""
     ),
     "frozen record": Edit({"(Struct)": "(Struct, frozen=True)"}, "memory"),
     "removed empty attribute": Edit({"spare: list[int]": ""}, "memory"),

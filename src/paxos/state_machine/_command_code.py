@@ -84,6 +84,8 @@ class _Reader:
         if not self._is_new(namespace, name):
             return
         self._add_callable(namespace[name], self._class, owner=None)
+        if _is_a(namespace[name], type) and StateMachine not in namespace[name].__mro__:
+            self._add_class(namespace[name])
         source = self._source_of(namespace)
         self._add_definition(name, source.values_of(name), namespace)
         if name in source.imports:
@@ -91,6 +93,18 @@ class _Reader:
             with suppress(ImportError):  # a relative import that has failed, and has a fallback
                 module = resolve_name(module, namespace.get("__package__"))
                 self._add_global(_namespace_of(module), original)
+
+    def _add_class(self, cls: type) -> None:
+        """Add what runs without being named: defaults, constructors and other special methods."""
+        for base in cls.__mro__:
+            namespace = _namespace_of(base.__module__)
+            if not self._is_users(namespace):
+                continue
+            defaults = self._source_of(namespace).defaults_of(base.__qualname__)
+            self._add_definition(base.__name__, defaults, namespace)
+            for name, member in list(vars(base).items()):
+                if name.endswith("__") and _is_a(member, FunctionType):
+                    self.add_member(cls, name)
 
     def _add_definition(self, name: str, values: list[ast.expr], namespace: _Namespace) -> None:
         if values:

@@ -20,6 +20,7 @@ class Source:
         """`namespace` has the variables of its module."""
         self._functions: dict[tuple[str, int], Function] = {}
         self._assignments: dict[str, list[ast.expr]] = {}
+        self._defaults: dict[str, list[ast.expr]] = {}
         self.imports: dict[str, tuple[str, str]] = {}
         """For each name from a `from` statement: the module, and its name there."""
 
@@ -40,6 +41,10 @@ class Source:
         """Return the expressions that are assigned to a variable of the module, or of a class."""
         return self._assignments.get(qualified_name, [])
 
+    def defaults_of(self, qualified_name: str) -> list[ast.expr]:
+        """Return the defaults of the fields of a class, except those that a version has added."""
+        return self._defaults.get(qualified_name, [])
+
     def _index(self, node: ast.AST, scope: str) -> None:
         match node:
             case ast.FunctionDef() | ast.AsyncFunctionDef():
@@ -47,6 +52,7 @@ class Source:
                 self._functions[node.name, first_line] = node
                 scope += f"{node.name}.<locals>."
             case ast.ClassDef():
+                self._defaults[scope + node.name] = list(_defaults_in(node))
                 scope += f"{node.name}."
             case ast.Assign():
                 for target in node.targets:
@@ -74,6 +80,13 @@ class Source:
                     self._add_assignment(scope, item, value)
             case _:
                 pass
+
+
+def _defaults_in(node: ast.ClassDef) -> Iterator[ast.expr]:
+    fields = [statement for statement in node.body if isinstance(statement, ast.AnnAssign)]
+    for field in fields:
+        if field.value is not None and "Since" not in describe(field.annotation):
+            yield field.value
 
 
 def describe(node: object) -> str:
