@@ -4,6 +4,7 @@ import asyncio
 import sys
 from contextlib import suppress
 from itertools import count
+from unittest.mock import patch
 
 import pytest
 
@@ -15,9 +16,10 @@ from paxos.engine._divergence.probation import PROBATION_TIME
 from paxos.engine._divergence.rewrites import ChangedReplayError
 from paxos.engine._timeouts import stretched
 from paxos.objects import with_objects
-from paxos.runtime import LogClient, UnreachableError
+from paxos.runtime import LogClient, UnreachableError, log_server
 from paxos.runtime._backup.repair import repair
 from paxos.state_machine import CommandError
+from paxos.state_machine.replica import is_at_rest
 from runtime.event_loop import in_event_loop, until, with_threads
 
 COMMON = """
@@ -336,6 +338,37 @@ async def test_a_second_attempt_at_an_edit_is_no_rollback(tmp_path):
         await nodes.call(PUT)
         with pytest.raises(ChangedReplayError, match="make the change in a new version"):
             await nodes.restart("A", Doubling)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("size", [[], [LARGE]], ids=["small", "large"])
+@in_event_loop
+async def test_a_stop_during_a_snapshot_records_the_state(tmp_path, shop, size):
+    old = shop(*size)
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", old)
+        await renew(nodes, old)
+        nodes.servers["A"].replica.snapshot()
+        await nodes.stop()
+        await check_refusal_and_return(nodes, old, shop(*size, REWRITES["state"]))
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_stop_within_an_entry_records_the_state(tmp_path):
+    async with deployment(tmp_path, "A") as nodes, nodes.log.client() as client:
+        with patch.object(log_server, "running_clock", lambda: count().__next__):  # all is slow
+            await nodes.start("A", Bank)
+        await client.call(PUT)
+        calls = asyncio.gather(*[client.call(PUT) for _ in range(50)])
+        replica = nodes.servers["A"].replica
+        while is_at_rest(replica):
+            await asyncio.sleep(0)
+        await nodes.stop()
+        with pytest.raises(ChangedReplayError):
+            await nodes.start("A", Doubling)
+        await nodes.start("A", Bank)
+        await calls
 
 
 # With peers.

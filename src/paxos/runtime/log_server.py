@@ -626,6 +626,11 @@ class LogServer(Embedding[M_co]):
         self._headroom.stop()  # so that it starts no snapshot
         self._service.give_up()
         self.world.feed()
+        try:
+            self.replica.come_to_rest()  # or else the state has no checksum
+        except Exception as error:  # noqa: BLE001 - raised where the server is awaited
+            self.world.fail(error)
+            return
         self._monitor_driver.save_last_page()
         self._commit_storage()
         self.world.work(SavePeerPositions(self._peer_gate.disks.encode()))

@@ -28,7 +28,7 @@ from paxos.runtime._driver.loading import apply_in_steps, restore
 from paxos.state_machine._checksums import OWN, Checksummer, own_machine
 from paxos.state_machine._stored import disk_machine_in, durable_receipts
 from paxos.state_machine.errors import MachineError
-from paxos.state_machine.replica import Replica, is_at_rest
+from paxos.state_machine.replica import Replica
 from paxos.state_machine.snapshots import MAX_COMPARED
 from paxos.store.log_store import LogStore
 from paxos.store.task_results import Chunks
@@ -101,7 +101,7 @@ class CheckedReplay:
         is_replayed = replica.applied_below > self._snapshot_below
         if not is_large or not is_replayed or disk_machine_in(replica.machine) is not None:
             return
-        if not self._check.may_record_state or not is_at_rest(replica):
+        if not self._check.may_record_state:
             return
         checksummer = Checksummer(replica.machine)
         for _ in self._read_own_state(checksummer):
