@@ -1,6 +1,7 @@
 """New code never rewrites what was acknowledged, and going back to the old code works."""
 
 import asyncio
+import os
 import sys
 from contextlib import suppress
 from itertools import count
@@ -371,6 +372,26 @@ async def test_a_stop_within_an_entry_records_the_state(tmp_path):
         await calls
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(("plan", "is_synced"), [("basic", False), ("pro", True)])
+@in_event_loop
+async def test_a_database_syncs_only_the_record_of_a_crash(tmp_path, shop, plan, is_synced):
+    machine = shop(SQLITE)
+    synced = set()
+
+    def sync(descriptor):
+        synced.add(os.fstat(descriptor).st_ino)
+
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", machine)
+        await renew(nodes, machine)
+        with patch.multiple(os, fsync=sync, fdatasync=sync):
+            with suppress(CommandError):
+                await nodes.call(machine.make.renew.call(plan))
+            await nodes.settle()
+        assert ((tmp_path / "A" / "results").stat().st_ino in synced) == is_synced
+
+
 # With peers.
 
 
@@ -512,3 +533,21 @@ async def test_a_peer_also_resolves_a_difference_that_is_only_reported(tmp_path)
         await nodes.restart("B", Reworded)
         await nodes.settle()
         assert nodes.alarms() == ""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("members", ["AB", "ABC"])
+@in_event_loop
+async def test_restarted_peers_confirm_a_crash_that_was_not_recorded(tmp_path, shop, members):
+    old = shop(SQLITE)
+    new = shop(SQLITE, ('"free": 0', '"free": 1'))
+    async with deployment(tmp_path, members) as nodes:
+        await nodes.start(members, old)
+        await renew(nodes, old)
+        await nodes.settle()
+        await nodes.restart(members[1:], new)
+        await nodes.kill_all("A")
+        lose_commits(tmp_path / "A")
+        drop_unsynced_results(tmp_path / "A")
+        await nodes.start("A", new)
+        assert await stored(nodes, new) == ["900"]

@@ -339,8 +339,7 @@ class Monitor:
         self._sampled_below = -1  # the record lacks a sample of the repaired state
         self._on_change()
         self._world.warning(
-            f"the replay has repaired {self._node_id}: it now agrees with {witness}, which ran "
-            "the new code first"
+            f"the replay has repaired {self._node_id}: it now agrees with {witness}"
         )
 
     def _with_commands(self, divergence: Divergence | None) -> Divergence | None:

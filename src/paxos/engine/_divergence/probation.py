@@ -28,6 +28,9 @@ def confirming_member(
     is_rollback = observer.replay.rewrites.is_rollback
     if is_rollback and is_quorum:
         return min(agreeing)
+    rest = [node_id for node_id in quorums.members if node_id not in agreeing]
+    if rewrite.is_unrecorded and not quorums.has_phase2(rest):
+        return min(agreeing)  # one of them has voted for that entry, and has passed this check
     # Otherwise, the first follower with a bad edit would spread it through a rolling deploy,
     # although clients got the results of the leader.
     trusts_followers = is_rollback or is_quorum or rewrite.is_new_command

@@ -128,6 +128,8 @@ class RunRecord(NamedTuple):
     """The class that has run the entries, or None if that is unknown."""
 
     page: Page
+    needs_sync: bool = False
+    """Whether a command of a database has crashed. Unrecorded, that would look like a bad edit."""
 
     @property
     def is_unresolved(self) -> bool:

@@ -118,6 +118,7 @@ class ReplayCheck:
         self._expected_effects = record.page.effects
         self._recorded_below = max(max(self._expected, default=-1) + 1, sampled_below)
         self._unsaved = Page()
+        self._has_unsaved_crash = False
         self._corrections = Page()
         self._is_state_in_doubt = False
         """Whether the recorded samples must stay, so that the old code can match them again."""
@@ -348,6 +349,8 @@ class ReplayCheck:
         page = self._unsaved
         page.difference = self.difference
         self._unsaved = Page()
+        needs_sync = self._has_unsaved_crash
+        self._has_unsaved_crash = False
         if self.doubtful:
             return RunRecord(None, page)
         if self.difference is None:
@@ -356,11 +359,12 @@ class ReplayCheck:
         code = replace(
             self._code, meanings=accepted.meanings, orphaned_timers=accepted.orphaned_timers
         )
-        return RunRecord(code, page)
+        return RunRecord(code, page, needs_sync)
 
     def _check_first_run(self, slot: int, entry: Commands[bytes], outcomes: list[Outcome]) -> None:
         if slot in self.logged:
             self.check_vote(slot, entry)
+        if any(map(is_crash, outcomes)) and durable_receipts(self._replica.machine) is not None:
             self._check_crashes(slot, entry, outcomes)
         # An acknowledgment that is only replayed does not cover what this process has found.
         is_replayed = slot in self.logged and self.is_unreported
@@ -369,7 +373,8 @@ class ReplayCheck:
 
     def _check_crashes(self, slot: int, entry: Commands[bytes], outcomes: list[Outcome]) -> None:
         """A database would commit a failure, and then the old code could not undo it."""
-        if durable_receipts(self._replica.machine) is not None:
+        self._has_unsaved_crash = True
+        if slot in self.logged:
             for index, name in self._names_in(entry).items():
                 if is_crash(outcomes[index]):
                     self.rewrites.judge_crash(slot, name)

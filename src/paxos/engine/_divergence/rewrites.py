@@ -29,6 +29,9 @@ class Rewrite(NamedTuple):
     is_new_command: bool = False
     """Whether the code that ran last did not have this command, or these parameters."""
 
+    is_unrecorded: bool = False
+    """Whether the first result is unknown, and so may have been the same."""
+
 
 class ChangedReplayError(FaultError):
     """A replay would change what clients have been told."""
@@ -72,7 +75,7 @@ class Rewrites:
         """Judge a bug in a command of a database, whose first result was not recorded."""
         if name in changed_commands(self._old.fingerprints_at(slot), self._new.fingerprints):
             cause = f"the edited command {name} fails in slot {slot}, where it may have succeeded"
-            self._add(Rewrite(cause, Difference(slot, slot, in_results=True)))
+            self._add(Rewrite(cause, Difference(slot, slot, in_results=True), is_unrecorded=True))
 
     def judge_state(self, difference: Difference) -> None:
         """Judge a state that differs, or the timers and jobs of an entry."""

@@ -64,7 +64,7 @@ class ResultsFile:
                 if is_outdated or header != self._header:
                     self._rewrite(directory, header, page, snapshot_below)
                 else:
-                    must_sync = sync or page.difference != self._difference
+                    must_sync = sync or record.needs_sync or page.difference != self._difference
                     self._append(directory, page, sync=must_sync)
         except StorageError as error:
             if not self._has_failed:
