@@ -551,3 +551,19 @@ async def test_restarted_peers_confirm_a_crash_that_was_not_recorded(tmp_path, s
         drop_unsynced_results(tmp_path / "A")
         await nodes.start("A", new)
         assert await stored(nodes, new) == ["900"]
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_edited_code_serves_no_stale_read_until_its_replay_is_checked(tmp_path):
+    async with deployment(tmp_path, "AB") as nodes:
+        await nodes.start("AB", Bank)
+        await nodes.call(PUT, PUT)
+        await nodes.settle()
+        await nodes.kill_all()
+        await nodes.start("A", Reworded)
+        async with LogClient(nodes.log.cluster, node_id="A", pinned=True) as client:
+            with pytest.raises(UnreachableError):
+                await client.ask(Bank.balances.call(), stale=True, timeout=1)
+            await nodes.start("B", Bank)
+            assert await client.ask(Bank.balances.call(), stale=True) == {"alice": 10}

@@ -7,7 +7,7 @@ from typing import Any, Final
 from paxos.engine._divergence.monitor import Monitor
 from paxos.engine._divergence.probation import PROBATION_TIME, confirming_member, differs_from_all
 from paxos.engine._divergence.rewrites import Rewrite
-from paxos.engine._peers.standing import Standing
+from paxos.engine._peers.standing import Condition, Standing
 from paxos.engine._timeouts import stretched
 from paxos.engine.catch_up import COPY_TIMEOUT
 from paxos.engine.events import StepDown
@@ -45,9 +45,8 @@ class ProbationDriver:
         self._loop = asyncio.get_running_loop()
         self._deadline = 0.0
         self._timer: asyncio.Handle | None = None
-        self._replay.on_rewrite = self._begin
-        if self._replay.rewrite is not None:
-            self._begin(self._replay.rewrite)
+        self._replay.on_progress = self._on_progress
+        self._on_progress()
 
     async def wait(self) -> None:
         """Delay the start while the replay is in doubt. Raises `ChangedReplayError`."""
@@ -67,10 +66,17 @@ class ProbationDriver:
     def _after(self, seconds: float) -> float:
         return self._world.now() + stretched(seconds, self._service.node.heartbeats.timing)
 
-    def _begin(self, rewrite: Rewrite) -> None:
+    def _on_progress(self) -> None:
         """This may run within a step of the service, so it must feed no input."""
-        if self._timer is not None:
-            return
+        if self._replay.is_provisional:
+            reason = "the node needs a quorum to check the replay of an edited command"
+            self._standing.enter(Condition.UNCHECKED, reason)
+        else:
+            self._standing.leave(Condition.UNCHECKED)
+        if self._replay.rewrite is not None and self._timer is None:
+            self._begin(self._replay.rewrite)
+
+    def _begin(self, rewrite: Rewrite) -> None:
         log.warning(
             "%s does not serve until a member confirms its replay: %s", self._node_id, rewrite.cause
         )

@@ -100,8 +100,8 @@ class ReplayCheck:
         self.is_unreported = False
         """Whether this process has found a difference that the caller has not reported yet."""
 
-        self.on_rewrite: Callable[[Rewrite], None] | None = None
-        """Called after an entry, before any client gets its results, if `rewrite` is set."""
+        self.on_progress: Callable[[], None] | None = None
+        """Called if `rewrite` or `is_provisional` may have changed, before any client notices."""
 
         self._replica = replica
         self._max_state_bytes = max_state_bytes
@@ -205,8 +205,8 @@ class ReplayCheck:
         if receipts is not None:
             receipts.is_provisional = self.is_provisional
             receipts.refusal = "" if self.rewrite is None else self.rewrite.cause
-        if self.rewrite is not None and self.on_rewrite is not None:
-            self.on_rewrite(self.rewrite)
+        if self.on_progress is not None:
+            self.on_progress()
 
     def check_vote(self, slot: int, entry: Entry[bytes]) -> None:
         """Check an entry that may have run just before a crash. Raises `LostCommandError`.

@@ -63,6 +63,9 @@ class Condition(Enum):
     UNCONFIRMED = auto()
     """Its replay rewrites its history. Unless a member confirms that soon, it stops."""
 
+    UNCHECKED = auto()
+    """It runs edited code, and needs a quorum to finish the replay of its last entries."""
+
     DIVERGED = auto()
     """A quorum agrees on other results or another state, and the cluster file says to stop then."""
 
@@ -118,6 +121,8 @@ SERVING_RULES: Final[Mapping[Condition, ServingRule]] = {
     Condition.MISPLACED: ServingRule(REFUSE, REFUSE, REFUSE, SERVE, SERVE),
     # Its state may never have been the cluster's.
     Condition.UNCONFIRMED: ServingRule(REDIRECT, REDIRECT, REDIRECT, REDIRECT, REDIRECT),
+    # Commands and other reads wait for those entries anyway.
+    Condition.UNCHECKED: ServingRule(SERVE, SERVE, REDIRECT, REDIRECT, REDIRECT),
     # The quorum serves instead. The operator may still pick this side, and needs its snapshot then.
     Condition.DIVERGED: ServingRule(REDIRECT, REDIRECT, REDIRECT, SERVE, SERVE),
 }
