@@ -264,7 +264,7 @@ async def test_with_stop_serving_any_changed_state_is_refused(tmp_path, shop):
     async with deployment(tmp_path, "A", stop_serving_if_diverged=True) as nodes:
         await nodes.start("A", machine)
         await renew(nodes, machine)
-        with pytest.raises(ChangedReplayError, match="stop_serving is set"):
+        with pytest.raises(ChangedReplayError, match=r"stop_serving is set.*No command seems"):
             await nodes.restart("A", machine)
 
 
@@ -303,7 +303,7 @@ async def test_an_open_harmless_difference_does_not_hide_a_rewrite(tmp_path):
 @in_event_loop
 async def test_a_rewrite_that_a_power_cut_has_hidden_can_be_undone(tmp_path, shop, edit):
     old = shop()
-    async with deployment(tmp_path, "A") as nodes:
+    async with deployment(tmp_path, "A", stop_serving_if_diverged=True) as nodes:
         await nodes.start("A", old)
         await renew(nodes, old)
         await nodes.kill_all()
@@ -311,6 +311,7 @@ async def test_a_rewrite_that_a_power_cut_has_hidden_can_be_undone(tmp_path, sho
         await run_briefly(nodes, shop(REWRITES[edit]))
         await run_briefly(nodes, old)
         await nodes.start("A", old)
+        assert nodes.errors == []
         assert await stored(nodes, old) == ["900"]
 
 

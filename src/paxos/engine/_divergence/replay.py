@@ -289,7 +289,9 @@ class ReplayCheck:
     def _compare(self, expected: Sample, checksums: Checksums) -> None:
         names = differing_names(expected.checksums, checksums)
         names += dropped_names(expected.checksums, self._replica.machine)
-        if names:
+        if names and self.rewrites.is_restoring:
+            self._forget_samples()
+        elif names:
             self._is_state_in_doubt = True
             last = expected.applied_below - 1
             difference = Difference(self.logged.start, last, attributes=tuple(names))
@@ -336,11 +338,14 @@ class ReplayCheck:
         self._unsaved.results.update(self._corrections.results)
         self._unsaved.effects.update(self._corrections.effects)
         self._corrections = Page()
-        self._unsaved.state = Sample(self._replica.applied_below, {})
-        self._unsaved.stop_state = self._unsaved.state
+        self._forget_samples()
         deploy = Deploy(self.logged.start, self._code.fingerprints)
         self._code = replace(self._code, deploys=(*self._code.deploys[:-1], deploy))
         self._update_progress()
+
+    def _forget_samples(self) -> None:
+        self._unsaved.state = Sample(self._replica.applied_below, {})
+        self._unsaved.stop_state = self._unsaved.state
 
     def take_unsaved(self) -> RunRecord:
         """Return what has not been saved yet. That is nothing while `is_provisional`."""

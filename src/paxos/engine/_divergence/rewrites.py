@@ -51,10 +51,20 @@ class Rewrites:
         self._edited_calls: Difference | None = None
         """The slots and the names of the edited commands that were replayed so far."""
 
+        self._has_restored_calls = False
+
     @property
     def is_possible(self) -> bool:
         """Whether an edit may turn out to have rewritten history, even in an earlier entry."""
         return bool(self.edited) and self.refusing is not Refusing.NOTHING
+
+    @property
+    def is_restoring(self) -> bool:
+        """Whether the code that ran last has only replayed the calls that differ from this code.
+
+        If so, the states that it has recorded are not those of the first run.
+        """
+        return self._has_restored_calls and self._edited_calls is None
 
     def record_calls(self, slot: int, names: Collection[str]) -> None:
         """Note the commands of a replayed entry, before its differences are judged."""
@@ -62,6 +72,8 @@ class Rewrites:
         if edited:
             calls = Difference(slot, slot, commands=edited[: MAX_NAMES + 1])
             self._edited_calls = calls.merge(self._edited_calls)
+        elif any(self._key_of(name) in self.edited for name in names):
+            self._has_restored_calls = True
 
     def judge_outcome(self, slot: int, name: str, *, has_failed: bool) -> None:
         """Judge a command that has changed between success and failure."""
@@ -96,7 +108,13 @@ class Rewrites:
     def error(self, rewrite: Rewrite, node_id: str, *, is_everywhere: bool) -> ChangedReplayError:
         """Return the refusal. `is_everywhere` means that no member has the replayed state."""
         snapshot = "stop making such calls, run `paxos backup --node NODE FILE` for each node"
-        if self.is_rollback:
+        if self._new.fingerprints and self._new.fingerprints == self._old.fingerprints:
+            advice = (
+                "No command seems to be edited. If you have changed anything that one depends on, "
+                "such as a library, go back to the old code. Otherwise, a command is not "
+                "deterministic: repair this node if a member runs, or else accept the change"
+            )
+        elif self.is_rollback:
             where = "all nodes" if is_everywhere else "this node, and perhaps on all nodes"
             advice = (
                 f"The code that you are rolling back has already run new calls on {where}. To keep "
@@ -116,8 +134,11 @@ class Rewrites:
             "true under [divergence] in this node's cluster file"
         )
 
+    def _key_of(self, name: str) -> str:
+        return ANY_COMMAND if ANY_COMMAND in self.edited else name
+
     def _is_edited(self, name: str, slot: int) -> bool:
-        key = ANY_COMMAND if ANY_COMMAND in self.edited else name
+        key = self._key_of(name)
         if key not in self.edited:
             return False
         # Going back to the code that first ran this slot restores its history.
