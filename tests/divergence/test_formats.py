@@ -29,6 +29,7 @@ from paxos.engine.rpc import Offer
 from paxos.log import Commands
 from paxos.state_machine import Replica
 from paxos.state_machine._checksums import checksums_of
+from paxos.state_machine._command_code import checksum_of
 from paxos.state_machine._effects import CancelTimer, PutJob, SetTimer
 from paxos.state_machine._fingerprints import meanings_in
 from paxos.state_machine._logged_calls import signatures_of, versions_of
@@ -66,13 +67,18 @@ def record_with_deploys():
     checksum = 0
     for effect in SetTimer("t", b"k", 5, b"call", None), CancelTimer("t", b"k"), PutJob("o", b"j"):
         checksum = checksum_of_effect(effect, checksum)
-    code = replace(HEADER.code, deploys=(Deploy(3, {"put": 7}, 1),), orphaned_timers=("t",))
+    code = replace(HEADER.code, deploys=(Deploy(3, {"put": 7}, 1),), effects=("t",))
     return RunRecord(code, replace(PAGE, effects={4: checksum}, stop_state=PAGE.state))
 
 
 def test_a_stored_record_with_deploys_and_effects_keeps_its_meaning():
     data = bytes.fromhex(FIXTURE.with_name("results-with-deploys.hex").read_text())
     assert decode_record(data, HEADER.owner) == record_with_deploys()
+
+
+def test_a_first_run_with_a_checksum_of_its_code_keeps_its_encoding():
+    encoded = msgpack.encode(FirstRun(3, is_state_checked=True, code=checksum_of({"b": 2, "a": 1})))
+    assert encoded == b"\x83\xa5start\x03\xb0is_state_checked\xc3\xa4code\xce\x06\xed\x96~"
 
 
 def test_a_record_reads_back():

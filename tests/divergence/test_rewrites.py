@@ -393,6 +393,32 @@ async def test_a_database_syncs_only_the_record_of_a_crash(tmp_path, shop, plan,
         assert ((tmp_path / "A" / "results").stat().st_ino in synced) == is_synced
 
 
+@pytest.mark.long
+@in_event_loop
+async def test_the_first_outbox_of_a_class_gets_no_jobs_from_old_calls(tmp_path, shop):
+    uses = "charges:", "timers:", "self.charges", "self.timers"
+    old = shop(*[(use, "#") for use in uses])
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", old)
+        await renew(nodes, old)
+        await nodes.kill_all()
+        await check_refusal_and_return(nodes, old, shop())
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_node_that_never_had_an_attribute_accepts_its_timers(tmp_path, shop):
+    old = shop()
+    async with deployment(tmp_path, "A", stop_serving_if_diverged=True) as nodes:
+        await nodes.start("A", old)
+        await renew(nodes, old)
+        await take_snapshots(nodes)
+        await nodes.stop()
+        (tmp_path / "A" / "results").unlink()  # as after a restore
+        await nodes.start("A", shop(("timers", "renewals")))
+        assert nodes.alarms() == ""
+
+
 # With peers.
 
 

@@ -16,6 +16,8 @@ from types import FunctionType, ModuleType
 from typing import Any, Final, TypeAlias
 from zlib import crc32
 
+from msgspec import msgpack
+
 from paxos.state_machine._checksums import own_machine
 from paxos.state_machine._logged_calls import commands_of
 from paxos.state_machine._syntax import Function, Source, describe
@@ -39,6 +41,11 @@ def fingerprints_of(machine: StateMachine) -> Fingerprints:
 def changed_commands(old: Mapping[str, int], new: Mapping[str, int]) -> set[str]:
     """Return the commands that were edited. One that lacks a fingerprint counts as unchanged."""
     return {name for name in old.keys() & new.keys() if old[name] != new[name]}
+
+
+def checksum_of(fingerprints: Fingerprints) -> int:
+    """Return a number by which a peer recognizes the same commands."""
+    return crc32(msgpack.encode(sorted(fingerprints.items())))
 
 
 @lru_cache(maxsize=64)  # also because a deploy may replace the files of a running process

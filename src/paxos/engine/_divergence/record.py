@@ -63,8 +63,8 @@ class Code(Struct, frozen=True, omit_defaults=True):
     deploys: tuple[Deploy, ...] = ()
     """The node's latest changes of code, oldest first. The last one is this class."""
 
-    orphaned_timers: tuple[str, ...] = ()
-    """The former `Timers` attributes whose pending timers the operator has acknowledged."""
+    effects: tuple[str, ...] | None = None
+    """The names of its `Timers` and `Outbox` attributes, if they are known."""
 
     interface: Interface = ()
     """What `paxos try-deploy` compares a new class with."""

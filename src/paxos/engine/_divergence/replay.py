@@ -2,9 +2,7 @@
 
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
-from zlib import crc32
 
-from msgspec import msgpack
 from msgspec.structs import replace
 
 from paxos.codec.compatibility import ACKNOWLEDGMENT
@@ -22,7 +20,7 @@ from paxos.state_machine._checksums import (
     meanings_of,
     own_machine,
 )
-from paxos.state_machine._command_code import fingerprints_of
+from paxos.state_machine._command_code import checksum_of, fingerprints_of
 from paxos.state_machine._effects import effect_attributes
 from paxos.state_machine._interface import interface_of
 from paxos.state_machine._logged_calls import (
@@ -112,8 +110,8 @@ class ReplayCheck:
         """The class as of the last time that no difference was unresolved."""
 
         self.rewrites = Rewrites(self._accepted_code, self._code, refusing)
-        self.code_checksum = crc32(msgpack.encode(sorted(self._code.fingerprints.items())))
-        self._has_effects = bool(effect_attributes(type(own_machine(replica.machine))))
+        self.code_checksum = checksum_of(self._code.fingerprints)
+        self._has_effects = bool(self._code.effects)
         self._expected = _first_results(record, is_rollback=self.rewrites.is_rollback)
         self._expected_effects = record.page.effects
         self._recorded_below = max(max(self._expected, default=-1) + 1, sampled_below)
@@ -176,7 +174,8 @@ class ReplayCheck:
     ) -> None:
         if self.rewrites.is_possible:
             self.rewrites.record_calls(slot, self._names_in(entry).values())
-        expected_effects = self._expected_effects.pop(slot, effects)
+        if_unrecorded = 0 if self._accepted_code.effects == () else effects
+        expected_effects = self._expected_effects.pop(slot, if_unrecorded)
         has_other_effects = (effects or 0) != (expected_effects or 0)
         if result == expected and not has_other_effects:
             return
@@ -235,7 +234,7 @@ class ReplayCheck:
         if self._code != self._old_code:
             self._check_timers()
             self._check_meanings()
-        self._check_orphaned_timers()
+            self._check_orphaned_timers()
         self._update_progress()
 
     def _check_meanings(self) -> None:
@@ -246,9 +245,8 @@ class ReplayCheck:
     def _check_orphaned_timers(self) -> None:
         machine = self._replica.machine
         if isinstance(machine, Timed):
-            names = machine.orphaned_timers()
-            self._code = replace(self._code, orphaned_timers=tuple(names))
-            new = [name for name in names if name not in self._accepted_code.orphaned_timers]
+            former = self._accepted_code.effects or ()
+            new = [name for name in machine.orphaned_timers() if name in former]
             self._add_meanings([f"{name} (removed, but its timers still fire)" for name in new])
 
     def _add_meanings(self, names: list[str]) -> None:
@@ -361,9 +359,7 @@ class ReplayCheck:
         if self.difference is None:
             self._accepted_code = self._code
         accepted = self._accepted_code
-        code = replace(
-            self._code, meanings=accepted.meanings, orphaned_timers=accepted.orphaned_timers
-        )
+        code = replace(self._code, meanings=accepted.meanings, effects=accepted.effects)
         return RunRecord(code, page, needs_sync)
 
     def _check_first_run(self, slot: int, entry: Commands[bytes], outcomes: list[Outcome]) -> None:
@@ -438,6 +434,7 @@ def _code_of(machine: StateMachine, record: RunRecord, logged: range) -> Code:
         meanings_of(machine),
         versions_of(machine),
         deploys,
+        effects=tuple(each.name for each in effect_attributes(type(own_machine(machine)))),
         interface=interface_of(machine),
     )
 
