@@ -364,7 +364,7 @@ async def test_a_stop_within_an_entry_records_the_state(tmp_path):
         await client.call(PUT)
         calls = asyncio.gather(*[client.call(PUT) for _ in range(50)])
         replica = nodes.servers["A"].replica
-        while is_at_rest(replica):
+        while is_at_rest(replica):  # noqa: ASYNC110 - no virtual time passes within an entry
             await asyncio.sleep(0)
         await nodes.stop()
         with pytest.raises(ChangedReplayError):
@@ -573,6 +573,8 @@ async def test_restarted_peers_confirm_a_crash_that_was_not_recorded(tmp_path, s
         await renew(nodes, old)
         await nodes.settle()
         await nodes.restart(members[1:], new)
+        await nodes.elect("B")
+        await nodes.settle()
         await nodes.kill_all("A")
         lose_commits(tmp_path / "A")
         drop_unsynced_results(tmp_path / "A")

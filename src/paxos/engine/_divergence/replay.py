@@ -114,7 +114,7 @@ class ReplayCheck:
         self._has_effects = bool(self._code.effects)
         self._expected = _first_results(record, is_rollback=self.rewrites.is_rollback)
         self._expected_effects = record.page.effects
-        self._recorded_below = max(max(self._expected, default=-1) + 1, sampled_below)
+        self._recorded_below = max(max(record.page.results, default=-1) + 1, sampled_below)
         self._unsaved = Page()
         self._has_unsaved_crash = False
         self._corrections = Page()
@@ -149,6 +149,8 @@ class ReplayCheck:
 
     def check_entry(self, slot: int, entry: Commands[bytes], outcomes: list[Outcome]) -> None:
         """Handle an entry that was just applied. Raises `LostCommandError`."""
+        if self.is_replaying and self.rewrites.is_possible:
+            self.rewrites.record_calls(slot, self._names_in(entry).values())
         result = result_of(outcomes)
         effects = self._replica.machine.take_effects_checksum() if self._has_effects else None
         expected = self._expected.pop(slot, None)
@@ -172,8 +174,6 @@ class ReplayCheck:
         result: Result,
         effects: int | None,
     ) -> None:
-        if self.rewrites.is_possible:
-            self.rewrites.record_calls(slot, self._names_in(entry).values())
         if_unrecorded = 0 if self._accepted_code.effects == () else effects
         expected_effects = self._expected_effects.pop(slot, if_unrecorded)
         has_other_effects = (effects or 0) != (expected_effects or 0)
