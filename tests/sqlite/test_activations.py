@@ -1,6 +1,7 @@
 """What the members check before a migration, and what its caller learns."""
 
 import asyncio
+import shutil
 import sqlite3
 from decimal import Decimal
 from random import Random
@@ -8,8 +9,10 @@ from unittest.mock import patch
 
 import pytest
 
+from paxos import FaultError
 from paxos.engine import rpc
 from paxos.runtime import RefusedError
+from paxos.sqlite._storage import _checksum
 from paxos.state_machine._migrations import scripted_storage_of
 from paxos.testing import LocalCluster
 from runtime.event_loop import in_event_loop, until
@@ -90,6 +93,26 @@ async def test_a_client_without_unique_numbers_is_refused_too(tmp_path):
         await client.call(App.run.call("insert into t values (1)"))
         with pytest.raises(RefusedError, match="UNIQUE"):
             await client._request(rpc.AskToActivate(0, 2), 10)
+
+
+@pytest.mark.parametrize(
+    ("witness", "message"), [("database", "was edited"), ("record", "history")]
+)
+@in_event_loop
+async def test_a_completed_migration_cannot_be_rejected(tmp_path, witness, message):
+    async with open_shop(tmp_path, "A", app(TABLE)) as shop:
+        await shop.nodes["A"].call(App.run.call(""))
+        await shop.stop("A")
+        await shop.start("A", app(TABLE, INDEX))
+        await shop.nodes["A"].client.activate_version(2)
+        await shop.stop("A")
+        if witness == "record":
+            shutil.rmtree(tmp_path / "A" / "database")
+        with pytest.raises(FaultError, match=message):
+            await shop.start("A", app(TABLE, f"-- rejects {_checksum(INDEX).hex()}"))
+        await shop.start("A", app(TABLE, INDEX))
+        select = "select x from t indexed by i"
+        assert await shop.nodes["A"].read_local(App, lambda own: own.read(select)) == "[(1,)]"
 
 
 def test_a_corrected_script_is_activated_after_a_refused_one():

@@ -218,6 +218,22 @@ def test_a_kill_at_any_commit_of_an_activation_applies_it_once(tmp_path, commits
     assert again.replica.state_digest() == Solo(*scripts, log=solo.log).replica.state_digest()
 
 
+def test_a_migration_that_stops_every_node_can_be_rejected(tmp_path, caplog):
+    caplog.set_level("INFO")
+    endless = "with recursive n(i) as (select 1 union all select i from n) select i from n"
+    solo = Solo(family(), f"create table big as {endless}", directory=tmp_path)
+    solo.run("insert into c values (3, 1)")
+    solo.guard.execute("pragma max_page_count = 20")
+    with pytest.raises(MachineError, match="disk is full"):
+        solo.migrate()
+    corrected = f"-- rejects {caplog.messages[-1].split()[-1]}\ncreate table big as select * from c"
+    again = Solo(family(), corrected, directory=tmp_path, log=solo.log)
+    assert again.version == 1
+    assert again.migrate() == ""
+    assert again.rows("select * from big") == [*CHILDREN, (3, 1)]
+    assert Solo(family(), corrected, log=again.log).replica.digest == again.replica.digest
+
+
 STORED_REQUEST = bytes.fromhex(
     "0194a76d69677261746502c423"
     "789c9bb82bb92835b12455a124312907482a24162b14a7e6a4269728180200a3730a6100"

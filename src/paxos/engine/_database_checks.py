@@ -40,6 +40,8 @@ REPORT_INTERVAL: Final = 1.0
 
 MAX_REASON_LENGTH: Final = 1000
 
+_SUCCESSES: Final = (Verdict.ACTIVATED, Verdict.ANSWERED)
+
 _REVISED: Final = version_of(REVISED_RULES, 1)
 
 
@@ -89,7 +91,7 @@ class _Requester(NamedTuple):
     replica: Replica[Any]
 
     def reply(self, reply: LogReply) -> None:
-        if isinstance(reply, Answered) and reply.outcome.verdict is not Verdict.ACTIVATED:
+        if isinstance(reply, Answered) and reply.outcome.verdict not in _SUCCESSES:
             reply = _failure(
                 reply.number, why_failed(self.replica.machine, reply.number) or REFUSED
             )

@@ -229,7 +229,13 @@ class SQLiteStorage(ScriptedStorage):
     def batch_size(self, scripts: Sequence[str]) -> int:
         return batch_size(scripts)
 
+    def rejects(self, first: int, scripts: Sequence[str]) -> bool:
+        pairs = zip(scripts, self._migrations[first - 1 :], strict=False)
+        return any(f"-- rejects {_checksum(logged).hex()}" in own for logged, own in pairs)
+
     def run_scripts(self, first: int, scripts: Sequence[str]) -> str:
+        for version, script in enumerate(scripts, start=first):
+            log.info("running migration %d, with checksum %s", version, _checksum(script).hex())
         before = self._guard.schema
         try:
             self._begin_batch(first, scripts).run()

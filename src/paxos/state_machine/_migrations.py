@@ -59,11 +59,18 @@ def apply_migrations(
         run = partial(storage.run_scripts, own.active_version + 1, batch)
         last = own.active_version + len(batch)
         try:
-            receipts.migrate(request.scripts, last, partial(_run, run, receipts, request.number))
+            if storage.rejects(own.active_version + 1, batch):
+                # A receipt overrides this. Nothing commits, so a replay can still be refused.
+                receipts.apply(request.scripts, _reject)
+            else:
+                receipts.migrate(
+                    request.scripts, last, partial(_run, run, receipts, request.number)
+                )
         except CommandError:
             return Outcome(None, request.number, Verdict.REJECTED, REFUSED.encode())
         activate(last)
-    return Outcome(None, request.number, Verdict.ACTIVATED)
+    # The record of a run can tell this verdict from a failure, unlike `ACTIVATED`.
+    return Outcome(None, request.number, Verdict.ANSWERED)
 
 
 def _run(run_scripts: Callable[[], str], receipts: Receipts, number: int, _: bytes) -> bytes:
@@ -72,6 +79,10 @@ def _run(run_scripts: Callable[[], str], receipts: Receipts, number: int, _: byt
         receipts.failed_migration = {number: failure}
         raise CommandError(REFUSED)
     return b""
+
+
+def _reject(_: bytes) -> bytes:
+    raise CommandError(REFUSED)
 
 
 def _unpack(data: bytes) -> list[str]:

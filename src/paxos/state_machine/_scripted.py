@@ -29,6 +29,10 @@ class ScriptedStorage(Storage):
         """Return how many of these scripts, from the first, can run as one transaction."""
 
     @abstractmethod
+    def rejects(self, first: int, scripts: Sequence[str]) -> bool:
+        """Whether this code rejects a batch, because no node could complete it."""
+
+    @abstractmethod
     def run_scripts(self, first: int, scripts: Sequence[str]) -> str:
         """Run a batch between two commits. If it fails as on every node, undo it, and return why.
 

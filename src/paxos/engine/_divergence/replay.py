@@ -36,7 +36,7 @@ from paxos.state_machine.application import StateMachine
 from paxos.state_machine.errors import MachineError
 from paxos.state_machine.executor import is_crash
 from paxos.state_machine.replica import Replica, fired_timers, is_at_rest
-from paxos.state_machine.sessions import Outcome, Verdict
+from paxos.state_machine.sessions import Migrate, Outcome, Verdict, decode_requests
 from paxos.state_machine.snapshots import MAX_COMPARED
 
 T = TypeVar("T")
@@ -395,6 +395,9 @@ class ReplayCheck:
         _, failed = expected
         _, failing = result_of(outcomes)
         names = self._names_in(entry)
+        for index, request in enumerate(decode_requests(entry.commands)):
+            if isinstance(request, Migrate):
+                names[index] = "migrate"
         for index, name in names.items():
             if outcomes[index].verdict in _NOT_DECODED and index not in failed:
                 self._lose(name, slot, f"in slot {slot}")
