@@ -193,17 +193,22 @@ class ReplayCheck:
 
     def end_entry(self) -> None:
         """Finish the checks of an entry of any kind, while `is_replaying`."""
+        if self.rewrite is not None:
+            self._restrict_commits()  # or reading the state would commit it
         self.check_state()
         self._update_progress()
+
+    def _restrict_commits(self) -> None:
+        receipts = durable_receipts(self._replica.machine)
+        if receipts is not None:
+            receipts.is_provisional = self.is_provisional
+            receipts.refusal = "" if self.rewrite is None else self.rewrite.cause
 
     def _update_progress(self) -> None:
         replica = self._replica
         self.is_replaying = replica.applied_below < self._recorded_below
         replica.is_provisional = self.is_provisional
-        receipts = durable_receipts(replica.machine)
-        if receipts is not None:
-            receipts.is_provisional = self.is_provisional
-            receipts.refusal = "" if self.rewrite is None else self.rewrite.cause
+        self._restrict_commits()
         if self.on_progress is not None:
             self.on_progress()
 
