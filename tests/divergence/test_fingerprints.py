@@ -107,6 +107,11 @@ def test_an_edit_of_what_a_command_reaches_changes_only_its_fingerprint(tmp_path
     assert changed_commands(original, edited) == {"buy"}
 
 
+def test_making_a_command_atomic_is_an_edit(tmp_path, original):
+    edited = fingerprints(tmp_path / "new", "@command", "@command(atomic=True)")
+    assert changed_commands(original, edited) == {"buy", "other"}
+
+
 HARMLESS = [
     *[(str(number), "999") for number in range(201, 207)],
     ("\n\n", "\n\n# a comment\n\n"),
@@ -114,6 +119,7 @@ HARMLESS = [
     ("'Docstring 205'", ""),
     ('"basic"', "u'basic'"),
     ("@command", "@command(\nadds_data=True)"),
+    ("@command", "@command(atomic=False)"),
 ]
 
 

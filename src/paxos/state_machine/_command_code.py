@@ -121,6 +121,8 @@ class _Reader:
     def _add_callable(self, value: Any, cls: type, owner: type | None) -> None:
         if value is None or not self._is_new(value):
             return
+        if _is_a(value, MachineMethod) and value.is_atomic:
+            self.texts.add(f"atomic {value.name}")
         self._add_callable(_wrapped_by(value), cls, owner)
         if type(value) is not FunctionType or not self._is_users(value.__globals__):
             return

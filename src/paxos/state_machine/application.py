@@ -252,7 +252,12 @@ class MachineMethod(Generic[S, P, R]):
         self.__doc__ = function.__doc__
         self._functions: dict[type, Callable[..., R]] = {}
         self._analyses: dict[type, Analysis] = {}
-        self._is_atomic = atomic
+        self.is_atomic = atomic
+        """Whether a `CommandError` undoes its changes, or None if the user has not said.
+
+        :meta private:
+        """
+
         self._body: Callable[..., R] = _undoing_errors(function) if atomic else function
         self._is_read_only = False
         self._adds_data = False
@@ -362,7 +367,7 @@ class MachineMethod(Generic[S, P, R]):
         try:
             answer = self._invoke(arguments, machine)
         except CommandError:
-            if self._is_atomic is None and self.kind == "command":
+            if self.is_atomic is None and self.kind == "command":
                 self._warn_of_kept_changes(machine)
             raise
         return journal.encode(self._answers, answer, machine.active_version)
