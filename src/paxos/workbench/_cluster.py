@@ -78,6 +78,9 @@ class ProcessCluster:
         self._submission = submission
         self._step_id = 0
         self._sent_in_step: dict[tuple[str, str, str], int] = {}
+        self._immutable_kinds: dict[int, str] = {}
+        """The kinds of messages that need no copy, by their `id`. `sent` keeps them alive."""
+
         self._violation: Failure | None = None
 
     @property
@@ -123,7 +126,9 @@ class ProcessCluster:
                 self.in_flight.pop(step.message, None)
                 if step.verb != "drop":
                     handler = self.running[step.node].on_message
-                    message = copy_of(self.sent[step.message])
+                    message = self.sent[step.message]
+                    if id(message) not in self._immutable_kinds:
+                        message = copy_of(message)
                     self._call(step.node, handler, step.message.sender, message)
         finally:
             self.after_step()
@@ -194,7 +199,7 @@ class ProcessCluster:
         """Put a copy of a message in flight."""
         if recipient not in self.names:
             raise MisuseError(f"send(to, message) needs one of self.nodes, not {recipient!r}")
-        kind = kind_of(message)
+        kind, copy = self._kind_and_copy(message)
         if len(self.in_flight) >= MAX_IN_FLIGHT:
             sentence = (
                 f"{sender} sends {kind} while {MAX_IN_FLIGHT:,} messages are in flight: "
@@ -205,8 +210,17 @@ class ProcessCluster:
         number = self._sent_in_step.get(route, 0)
         self._sent_in_step[route] = number + 1
         id = MessageID(sender, recipient, kind, self._step_id, number)
-        self.sent[id] = copy_of(message)
+        self.sent[id] = copy
         self.in_flight[id] = None
+
+    def _kind_and_copy(self, message: object) -> tuple[str, object]:
+        if kind := self._immutable_kinds.get(id(message)):
+            return kind, message
+        kind = kind_of(message)
+        copy = copy_of(message)
+        if copy is message:
+            self._immutable_kinds[id(message)] = kind
+        return kind, copy
 
     def decide(self, name: str, value: object, slot: object) -> None:
         """Record a decision, and check it."""

@@ -294,7 +294,7 @@ class Episodes:
         """Add the messages of the last step to the next hop, and return them."""
         new = self._links.take_new()
         self._next_hop += new
-        if len({id.recipient for id in new}) > 1:
+        if len(new) > 1 and len({id.recipient for id in new}) > 1:
             self._speakers[-1] = new[0].sender
             self._deliver_old_replies(new[0])
         return new

@@ -18,6 +18,8 @@ class Links:
     def take_new(self) -> list[MessageID]:
         """Return the messages that were sent since the last call."""
         sent = self._cluster.sent
+        if len(sent) == len(self._positions):
+            return []
         new = list(islice(reversed(sent), len(sent) - len(self._positions)))
         new.reverse()
         for id in new:

@@ -48,10 +48,10 @@ def kind_of(message: object) -> str:
     The name labels arrows, and lets the search tell the phases of a protocol apart.
     """
     for tag in _possible_tags(message):
-        if isinstance(tag, Enum):
-            return tag.name
         if type(tag) is str:
             return tag.partition(" ")[0]
+        if isinstance(tag, Enum):
+            return tag.name
     return type(message).__name__
 
 
