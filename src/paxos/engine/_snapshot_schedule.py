@@ -184,7 +184,7 @@ class SnapshotSchedule:
 
     def _close_idle_sessions(self, now: float) -> None:
         """Shrink the next snapshot by what no client can delete, if that is needed."""
-        sessions = self._quota.sessions
+        sessions = self._requests.sessions
         if sessions.cached_bytes < REPORTED_FROM:
             return
         requests = self._idle_sessions.closing_requests(sessions, now)

@@ -39,7 +39,7 @@ from paxos.log.messages import Decisions
 from paxos.state_machine._stored import durable_receipts, prepare
 from paxos.state_machine.application import StateMachine, name_of
 from paxos.state_machine.errors import causes_of
-from paxos.state_machine.replica import Replica, Restored
+from paxos.state_machine.replica import Replica, Restored, executor_of
 from paxos.state_machine.snapshots import CHUNK_BYTES, Description, decode_description
 from paxos.store.disk_tasks import (
     AddPiece,
@@ -191,7 +191,7 @@ class CatchUp:
 
         With a `node_id`, writing waits for that member's turn.
         """
-        if self._requests.replica.is_provisional:
+        if executor_of(self._requests.replica).is_provisional:
             return
         own_below = self._requests.replica.applied_below
         if self.taking.in_progress:

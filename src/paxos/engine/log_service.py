@@ -188,6 +188,9 @@ class LogService(Generic[M]):
     _is_dirty = True
     """Whether `ready` may have something to return."""
 
+    _election_timeout: float
+    """The configured election timeout, in seconds."""
+
     _may_lead = True
     _is_saving = False
     _changed_while_saving = False
@@ -261,9 +264,7 @@ class LogService(Generic[M]):
         self._leader_transfer = LeaderTransfer(machine, self._connected)
         self.schedule = self._new_schedule(is_aligned=aligned_snapshots)
         self._host = HostHealth(machine, self._connected, self._out)
-        self._election_timeout: float = timing.window
-        """The configured election timeout, in seconds."""
-
+        self._election_timeout = timing.window
         self.stats = Stats(self._election_timeout)
         self._thrifty = thrifty or Thrifty(machine.node.log, delay=0.0)
         self._disks = disks or PeerDisks()

@@ -21,8 +21,8 @@ from paxos.heartbeat import NEVER
 from paxos.log.entries import Commands, Entry
 from paxos.state_machine._revised_rules import incidents_of
 from paxos.state_machine.application import MachineError
-from paxos.state_machine.replica import Replica, SlowCommandError
-from paxos.state_machine.sessions import Outcome
+from paxos.state_machine.replica import Replica, SlowCommandError, executor_of
+from paxos.state_machine.sessions import Outcome, Sessions
 
 MAX_BATCH_DELAY = 0.004
 """The maximum seconds that a request waits for its batch to fill. A lone client never waits."""
@@ -202,6 +202,11 @@ class PendingRequests:
     def queue_delay(self) -> float:
         """How long the oldest query has waited for time to run, in seconds."""
         return max(0.0, self.now - self._runnable.oldest)
+
+    @property
+    def sessions(self) -> Sessions:
+        """The sessions of the replica."""
+        return executor_of(self.replica).sessions
 
     @property
     def unapplied_bytes(self) -> int:

@@ -81,7 +81,7 @@ from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.runtime.tls import TLS
 from paxos.runtime.work_budget import WorkBudget, running_clock
 from paxos.state_machine.application import StateMachine
-from paxos.state_machine.replica import Make, Replica
+from paxos.state_machine.replica import Make, Replica, come_to_rest
 from paxos.state_machine.sessions import DEFAULT_LIMITS, REQUEST_OVERHEAD, SessionLimits
 from paxos.state_machine.snapshots import APPLIED_BELOW
 from paxos.store.disk_tasks import CloseStore, SavePeerPositions
@@ -159,13 +159,10 @@ async def serve_log(
                 cluster, recovered, disk_thread, tasks, tls, jitter, clock, may_bootstrap
             )
 
-        async with running(disk_thread, start, LogServer.close_store) as server:
+        async with running(disk_thread, start, LogServer._close_store) as server:  # pyright: ignore[reportPrivateUsage] - its own factory
             health.serves(server, data_dir)
-            await server.probation.wait()
-            async with server._helpers:  # pyright: ignore[reportPrivateUsage] - its own factory
+            async with server._serving():  # pyright: ignore[reportPrivateUsage] - as above
                 yield server
-            await server.world.transfer_leadership()
-            await server._exchange_last_reports()  # pyright: ignore[reportPrivateUsage] - as above
 
 
 @compatible
@@ -272,10 +269,9 @@ class LogServer(Embedding[M_co]):
         self._standing.start()
         self._file_watch = FileWatch(self.world, self._service, self._store)
         self._helpers.push_async_callback(self._file_watch.finish)
-        self.probation = ProbationDriver(
+        self._probation = ProbationDriver(
             self.world, self._service, found.checked_replay, self._standing, self._monitor
         )
-        """:meta private:"""
         self._monitor.start()
 
     def _new_standing(self, world: StandingWorld) -> Standing:
@@ -501,6 +497,15 @@ class LogServer(Embedding[M_co]):
         del peers[self.identity.node_id]  # a member with this ID is another node
         return peers
 
+    @asynccontextmanager
+    async def _serving(self) -> AsyncGenerator[None]:
+        """Wait until the replay is accepted. After the block, hand over to the other members."""
+        await self._probation.wait()
+        async with self._helpers:
+            yield
+        await self.world.transfer_leadership()
+        await self._exchange_last_reports()
+
     async def _exchange_last_reports(self) -> None:
         await self._log_peers.exchange_last_reports(self._service, self._store)
 
@@ -627,7 +632,7 @@ class LogServer(Embedding[M_co]):
         self._service.give_up()
         self.world.feed()
         try:
-            self.replica.come_to_rest()  # or else the state has no checksum
+            come_to_rest(self.replica)  # or else the state has no checksum
         except Exception as error:  # noqa: BLE001 - raised where the server is awaited
             self.world.fail(error)
             return
@@ -636,11 +641,8 @@ class LogServer(Embedding[M_co]):
         self.world.work(SavePeerPositions(self._peer_gate.disks.encode()))
         self._has_finished = True
 
-    async def close_store(self) -> None:
-        """Complete a clean stop.
-
-        :meta private:
-        """
+    async def _close_store(self) -> None:
+        """Complete a clean stop."""
         if not self._has_finished:
             return
         try:
@@ -650,7 +652,7 @@ class LogServer(Embedding[M_co]):
 
     def _release(self) -> None:
         self._headroom.stop()
-        self.probation.stop()
+        self._probation.stop()
         self._file_watch.stop()
         self._standing_driver.stop()
         self._log_peers.stop()

@@ -79,10 +79,7 @@ class SQLiteStateMachine(DiskStateMachine):
         return storage.open_reader()
 
     def has_converted(self, chunks: Iterable[bytes]) -> bool:
-        """Return whether the restored database has exactly these rows.
-
-        :meta private:
-        """
+        """Return whether the restored database has exactly these rows."""
         return super().has_converted(without_statistics(chunks))
 
     def _prepared_storage(self) -> SQLiteStorage:

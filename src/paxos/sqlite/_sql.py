@@ -46,7 +46,7 @@ _LOWERCASE: Final = str.maketrans(ascii_uppercase, ascii_lowercase)
 _MAX_NAMES: Final = 12
 
 
-class Call(NamedTuple):
+class FunctionCall(NamedTuple):
     """A word that is followed by parentheses, such as a function."""
 
     name: str
@@ -78,9 +78,9 @@ def names_in(statement: str) -> list[str]:
     return names
 
 
-def calls_in(sql: str) -> Iterator[Call]:
+def calls_in(sql: str) -> Iterator[FunctionCall]:
     """Yield the calls in a statement, the inner ones first."""
-    unclosed: list[Call] = []
+    unclosed: list[FunctionCall] = []
     previous = ("", "")
     for token in _tokens(sql):
         word = token[0].lower().lstrip("\ufeff")
@@ -90,7 +90,7 @@ def calls_in(sql: str) -> Iterator[Call]:
             unclosed[-1].arguments.append(token)
         if word == "(":
             name = "" if previous[0] in _BEFORE_TABLE else unquoted(previous[1])
-            unclosed.append(Call(name, [call.name for call in unclosed], []))
+            unclosed.append(FunctionCall(name, [call.name for call in unclosed], []))
         if word:
             previous = (previous[1], word)
 

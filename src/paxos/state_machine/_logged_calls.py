@@ -99,7 +99,7 @@ def why_slow(machine: StateMachine, call: bytes) -> str:
     method: AnyMethod | None = getattr(type(typed), name_of_call(call), None)
     if not isinstance(method, MachineMethod) or method.kind != "query":
         return ""
-    return method.why_slow(typed)
+    return method._why_slow(typed)  # pyright: ignore[reportPrivateUsage] - same package
 
 
 def _typed(machine: StateMachine) -> TypedStateMachine | None:

@@ -410,11 +410,8 @@ class MachineMethod(Generic[S, P, R]):
         analysis = self._analysis_for(machine)
         return analysis.reads_nested_values and Behavior.SETS_FIELDS not in analysis.behavior()
 
-    def why_slow(self, machine: TypedStateMachine) -> str:
-        """Explain why this query saves the records that it reads, or return an empty string.
-
-        :meta private:
-        """
+    def _why_slow(self, machine: TypedStateMachine) -> str:
+        """Explain why this query saves the records that it reads, or return an empty string."""
         analysis = self._analysis_for(machine)
         if self._is_read_only or not analysis.has_nested_values:
             return ""
@@ -428,7 +425,7 @@ class MachineMethod(Generic[S, P, R]):
     def _analysis_for(self, machine: TypedStateMachine) -> Analysis:
         cls = type(machine)
         if cls not in self._analyses:
-            self._analyses[cls] = Analysis(cls, cls._attributes, self)  # pyright: ignore[reportPrivateUsage] - same module
+            self._analyses[cls] = Analysis(cls, _changes_of(machine).attributes, self)
         return self._analyses[cls]
 
     def _function_of(self, machine: object) -> Callable[..., R]:

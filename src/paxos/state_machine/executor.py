@@ -124,6 +124,11 @@ class Executor(Generic[M]):
         self.savepoint = None if self.machine.undoes_failures else Savepoint(make)
         self.mistakes: deque[MachineError] = deque(maxlen=MAX_MISTAKES)
         self.tracer: Tracer | None = None
+        """Runs each command, if it is set. Any thread may set it."""
+
+        self.is_provisional = False
+        """Whether the node may still refuse its replay, and so must take no snapshot."""
+
         self._make = make
         self._limits = limits
         self._reported: set[tuple[str, ...]] = set()

@@ -128,10 +128,7 @@ class ActivateVersion(Wire, tag="activate", frozen=True):
 
 
 class Migrate(Wire, tag="migrate", frozen=True):
-    """Run these migrations, and activate their versions unless they fail. Only a leader sends it.
-
-    :meta private:
-    """
+    """Run these migrations, and activate their versions unless they fail. A leader sends it."""
 
     first: Number
     """The version of the first script."""

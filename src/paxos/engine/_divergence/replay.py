@@ -35,7 +35,7 @@ from paxos.state_machine._timed import Timed
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.errors import MachineError
 from paxos.state_machine.executor import is_crash
-from paxos.state_machine.replica import Replica, fired_timers, is_at_rest
+from paxos.state_machine.replica import Replica, executor_of, is_at_rest
 from paxos.state_machine.sessions import Migrate, Outcome, Verdict, decode_requests
 from paxos.state_machine.snapshots import MAX_COMPARED
 
@@ -207,7 +207,7 @@ class ReplayCheck:
     def _update_progress(self) -> None:
         replica = self._replica
         self.is_replaying = replica.applied_below < self._recorded_below
-        replica.is_provisional = self.is_provisional
+        executor_of(replica).is_provisional = self.is_provisional
         self._restrict_commits()
         if self.on_progress is not None:
             self.on_progress()
@@ -413,7 +413,8 @@ class ReplayCheck:
     def _names_in(self, entry: Commands[bytes]) -> dict[int, str]:
         """Return the calls and timers of the latest entry, by the index of their outcome."""
         names = {index: name_of_call(call) for index, call in calls_in(entry).items()}
-        for index, fired in enumerate(fired_timers(self._replica), start=len(entry.commands)):
+        timers = executor_of(self._replica).fired
+        for index, fired in enumerate(timers, start=len(entry.commands)):
             names[index] = name_of_call(fired.command)
         return names
 

@@ -22,7 +22,7 @@ from paxos.state_machine._typed.versions import OBJECTS_MARK
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.errors import CommandError, words
 from paxos.state_machine.executor import is_crash
-from paxos.state_machine.replica import Replica
+from paxos.state_machine.replica import Replica, executor_of
 from paxos.state_machine.sessions import ClientRequest, Outcome, encode_request, rejection_of
 
 RECENT_CALLS: Final = 1000
@@ -69,7 +69,7 @@ class Recorder:
         self._replica = replica
         self._tracer = tracer
         self._is_typed = bool(commands_of(replica.machine))
-        replica.set_tracer(self._trace)
+        executor_of(replica).tracer = self._trace
 
     def _trace(self, call: RunningCall, run: Callable[[bytes], bytes]) -> bytes:
         has_receipt = is_ahead(self._replica.machine)

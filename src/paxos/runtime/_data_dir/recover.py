@@ -137,14 +137,7 @@ def recover(
         binding = binding_file.read(owner)
         verdict_file = VerdictFile(data_dir.absolute(), owner.incarnation, disk)
         history = verdict_file.read()
-        # Rollback detection identifies each run of a node by a random number, and 0 is reserved.
-        peer_disks = PeerDisks(store.note(), (owner.node_id, owner.incarnation))
-        run_number = 1 + secrets.randbits(62)
-        try:
-            save_positions = peer_disks.start(run_number, began=store.began)
-            save_positions(archive)
-        except FullError:  # a node must be able to start on a full disk
-            peer_disks.start_failed()
+        peer_disks = _start_rollback_detection(archive)
         if crash_watch is not None:
             crash_watch.end_replay()
         on_failure.pop_all()
@@ -160,6 +153,18 @@ def recover(
         verdict_file,
         history,
     )
+
+
+def _start_rollback_detection(archive: Archive) -> PeerDisks:
+    store = archive.store
+    peer_disks = PeerDisks(store.note(), (store.owner.node_id, store.owner.incarnation))
+    run_number = 1 + secrets.randbits(62)  # identifies this run of the node; 0 is reserved
+    try:
+        save_positions = peer_disks.start(run_number, began=store.began)
+        save_positions(archive)
+    except FullError:  # a node must be able to start on a full disk
+        peer_disks.start_failed()
+    return peer_disks
 
 
 def _refusing(cluster: Cluster) -> Refusing:

@@ -23,7 +23,7 @@ from paxos.codec.decoders import msgpack_decoder
 from paxos.state_machine._tracing import RunningCall
 from paxos.state_machine._typed.versions import OBJECTS_MARK
 from paxos.state_machine.errors import CommandError
-from paxos.state_machine.replica import Replica
+from paxos.state_machine.replica import Replica, executor_of
 from paxos.store.snapshot_info import SnapshotInfo
 
 RUNNING_FILE: Final = "running"
@@ -136,7 +136,7 @@ class CrashWatch:
                 ADVICE,
             )
         if self._has_crashed:
-            replica.set_tracer(self._file.trace)
+            executor_of(replica).tracer = self._file.trace
             threading.Thread(target=self._watch, name="paxos-crash-watch", daemon=True).start()
 
     def end_replay(self) -> None:
@@ -153,7 +153,7 @@ class CrashWatch:
         self._file.reset(self._file.call or suspect)
         self._file.close()
         is_unresolved = self._has_crashed and (self._is_replaying or suspect is not None)
-        if not (is_unresolved or self._replica.has_failed):
+        if not (is_unresolved or executor_of(self._replica).has_failed):
             with suppress(OSError):
                 (self._data_dir / RUNNING_FILE).unlink()
 
@@ -182,4 +182,4 @@ class CrashWatch:
                 intervals += 1
             previous = call
             applied_below = self._replica.applied_below
-        self._replica.set_tracer(None)
+        executor_of(self._replica).tracer = None
