@@ -253,10 +253,7 @@ class MachineMethod(Generic[S, P, R]):
         self._functions: dict[type, Callable[..., R]] = {}
         self._analyses: dict[type, Analysis] = {}
         self.is_atomic = atomic
-        """Whether a `CommandError` undoes its changes, or None if the user has not said.
-
-        :meta private:
-        """
+        """Whether a `CommandError` undoes its changes, or None if the user has not said."""
 
         self._body: Callable[..., R] = _undoing_errors(function) if atomic else function
         self._is_read_only = False
