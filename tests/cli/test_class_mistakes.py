@@ -122,9 +122,9 @@ async def test_a_time_that_stands_still_is_reported_and_can_be_reset(tmp_path, c
         cluster.offsets["A"] += YEAR
         await cluster.call(Billing.stamp.call())
         cluster.offsets["A"] -= YEAR
-        await until(lambda: "now() stands still" in caplog.text)
+        await until(lambda: "now() is frozen" in caplog.text)
         code, text = await cluster.paxos("status")
         assert (code, "paxos timers --reset-clock" in text) == (0, True)
         assert (await cluster.paxos("timers", "--reset-clock"))[0] == 0
-        assert "stands still" not in (await cluster.paxos("status"))[1]
+        assert "is frozen" not in (await cluster.paxos("status"))[1]
         assert START < await cluster.call(Billing.stamp.call()) < START + 600

@@ -297,7 +297,7 @@ def slow_names(monkeypatch, records):
 async def test_the_last_answer_replaces_a_failed_lookup(monkeypatch, code):
     answers = [found((HOST, 1)), found((HOST, 2)), socket.gaierror(code, "no answer")]
     names(monkeypatch, Mock(side_effect=answers))
-    results = [await look_up(NAME, patience=None) for _ in answers]
+    results = [await look_up(NAME, max_wait=None) for _ in answers]
     assert results == [found((HOST, port)) for port in (1, 2, 2)]
 
 
@@ -327,5 +327,5 @@ async def test_only_the_newest_answers_are_kept(monkeypatch):
     names(monkeypatch, lambda _: found((HOST, 1)))
     monkeypatch.setattr(dial, "MAX_ANSWERS", 2)
     for host in "abac":
-        await look_up(Address(host, 1), patience=None)
+        await look_up(Address(host, 1), max_wait=None)
     assert [address.host for address in dial._answers] == ["a", "c"]

@@ -93,9 +93,8 @@ class LoopThread:
 
     def _serve(self) -> None:
         try:
-            with asyncio.Runner(
-                loop_factory=self._open_loop
-            ) as runner:  # cancels all tasks on exit
+            # The runner cancels all tasks on exit.
+            with asyncio.Runner(loop_factory=self._open_loop) as runner:
                 self._loop = runner.get_loop()
                 self._started.set()
                 if not self._is_ending:

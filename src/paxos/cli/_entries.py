@@ -37,8 +37,7 @@ def show_entries(inspection: LogInspection, out: Output) -> dict[str, object]:
     unfinished = None
     if call is not None:
         command = _described(call.command)
-        source = "a timer" if call.is_timer else f"command {call.index}"
-        out.print(f"unfinished call in slot {call.slot}, {source}: {_text_of(command)}")
+        out.print(f"unfinished call in slot {call.slot}, {call.source}: {_text_of(command)}")
         unfinished = {"slot": call.slot, "timer": call.is_timer} | command
     return {"last_entries": entries, "unfinished_call": unfinished}
 

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping
 
 from paxos.cli.status import Described, Details
-from paxos.runtime._class_report import ClassReport, describe_inactive, describe_standstill
+from paxos.runtime._class_report import ClassReport, describe_frozen_time, describe_inactive
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.state_machine._incidents import describe_drop
 from paxos.state_machine._typed.versions import parts_of
@@ -36,5 +36,5 @@ def class_findings(
     if failed := max(report.failed_timers for report in reports):
         notices.append(f"failed timers: {failed}. To see and retry them, run `paxos timers`")
     if seconds := max(report.time_ahead_seconds for report in reports):
-        notices.append(describe_standstill(seconds))
+        notices.append(describe_frozen_time(seconds))
     return notices, problems

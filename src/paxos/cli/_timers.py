@@ -17,7 +17,8 @@ from paxos.state_machine.errors import UnknownCommandError
 
 def timers(options: argparse.Namespace, out: Output) -> Answer:
     """Run the action that the flags select."""
-    if options.retry + options.discard + options.reset_clock > 1:
+    actions = [options.retry, options.discard, options.reset_clock]
+    if actions.count(True) > 1:
         raise MisuseError("give only one of --retry, --discard and --reset-clock")
     if options.key and options.reset_clock:
         raise MisuseError("--reset-clock takes no keys")

@@ -261,9 +261,9 @@ class DatabaseChecks:
                 conversion = theirs.pop(name)
                 if conversion != own[name]:
                     text = (
-                        f"has another sqlite3 adapter for {name} than {node_id}, so their rows may "
-                        f"diverge: it {own[name]}, but {node_id} {conversion}. Register the same "
-                        "adapters on all nodes, or convert the value in the command"
+                        f"has a different sqlite3 adapter for {name} than {node_id}, so their "
+                        f"rows may diverge: it {own[name]}, but {node_id} {conversion}. Register "
+                        "the same adapters on all nodes, or convert the value in the command"
                     )
                     self._out.notes.append(Note(text, MisuseError(text)))
 

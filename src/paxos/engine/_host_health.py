@@ -24,7 +24,7 @@ MAX_GRACE: Final = 60.0
 the cause may be the load of leading.
 """
 
-MEMORY: Final = 600.0
+GRACE_RESET_TIME: Final = 600.0
 """Seconds without a failure after which earlier terms are forgotten."""
 
 TRANSFER_TIMEOUTS: Final = 3
@@ -68,7 +68,7 @@ class HostHealth:
 
     def record_failure(self, reason: str, now: float, *, leads: bool, has_work: bool) -> None:
         """Handle one failure. `has_work` says whether any command waits to be committed."""
-        if now >= self._failed_at + MEMORY:
+        if now >= self._failed_at + GRACE_RESET_TIME:
             self._grace = MIN_GRACE
         if not self.is_sick(now):
             self._transfer_at = now + self._grace

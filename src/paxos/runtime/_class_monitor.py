@@ -7,7 +7,7 @@ from typing import Any, Final
 from paxos.engine._wall_clocks import WallClocks
 from paxos.engine.log_service import LogService
 from paxos.heartbeat import NEVER
-from paxos.runtime._class_report import ClassReport, describe_inactive, describe_standstill
+from paxos.runtime._class_report import ClassReport, describe_frozen_time, describe_inactive
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._net import log_protocol as wire
 from paxos.state_machine._checksums import own_machine
@@ -34,7 +34,7 @@ class ClassMonitor:
         self._reported_time = -NEVER
         self._warned_version = 1
         self._was_ahead = False
-        self._stood_still = False
+        self._was_frozen = False
         self._timer: asyncio.TimerHandle | None = None
         if self._timed is not None or own_machine(service.replica.machine).version > 1:
             self._check_later()
@@ -55,7 +55,7 @@ class ClassMonitor:
         return ClassReport(
             dropped=incidents_of(self._service.replica.machine).dropped,
             failed_timers=0 if timed is None else timed.count_kept_timers(),
-            time_ahead_seconds=self._standstill(),
+            time_ahead_seconds=self._time_ahead(),
         )
 
     @property
@@ -67,7 +67,7 @@ class ClassMonitor:
         timed = self._timed
         return 0.0 if timed is None else timed.recorded_time()
 
-    def _standstill(self) -> float:
+    def _time_ahead(self) -> float:
         """Return by how many seconds the log is ahead, unless a tolerated skew explains that."""
         recorded = self._recorded_time()
         members = self._service.node.log.voters
@@ -86,11 +86,9 @@ class ClassMonitor:
         if self._timed is not None:
             self._report_clock()
             self._check_own_clock()
-        service = self._service
-        is_current = not service.replica.is_blank and not service.not_ready_reason(
-            self._world.now()
-        )
-        if is_current:
+        if self._service.replica.is_blank:
+            return
+        if not self._service.not_ready_reason(self._world.now()):
             self._check_version()
             self._check_recorded_time()
 
@@ -115,10 +113,10 @@ class ClassMonitor:
         self._was_ahead = is_ahead
 
     def _check_recorded_time(self) -> None:
-        seconds = self._standstill()
-        if seconds and not self._stood_still:
-            log.error("%s", describe_standstill(seconds))
-        self._stood_still = bool(seconds)
+        seconds = self._time_ahead()
+        if seconds and not self._was_frozen:
+            log.error("%s", describe_frozen_time(seconds))
+        self._was_frozen = bool(seconds)
 
     def _check_version(self) -> None:
         own = own_machine(self._service.replica.machine)

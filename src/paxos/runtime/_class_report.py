@@ -45,9 +45,9 @@ def describe_inactive(supported: int, active: int) -> str:
     )
 
 
-def describe_standstill(seconds: float) -> str:
+def describe_frozen_time(seconds: float) -> str:
     """Say that the recorded time is this far ahead."""
     return (
-        f"now() stands still, because the time in the log is {timedelta(seconds=int(seconds))} "
+        f"now() is frozen, because the time in the log is {timedelta(seconds=int(seconds))} "
         "ahead of the members' clocks: correct all clocks, and run `paxos timers --reset-clock`"
     )

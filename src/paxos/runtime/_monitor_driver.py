@@ -125,7 +125,9 @@ class MonitorDriver(MonitorWorld):
             self._retry_delay = FIRST_RETRY_DELAY
         elif self._write_history not in self._timers:
             if self._retry_delay == FIRST_RETRY_DELAY:
-                log.warning("cannot save its comparisons, so a restart may forget them: %s", error)
+                log.warning(
+                    "this node cannot save its comparisons, so a restart may forget them: %s", error
+                )
             self.call_at(self.now() + self._retry_delay, self._write_history)
             self._retry_delay = min(2 * self._retry_delay, MAX_RETRY_DELAY)
 

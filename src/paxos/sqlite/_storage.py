@@ -244,8 +244,8 @@ class SQLiteStorage(ScriptedStorage):
                 log.warning("an activation was refused, because %s", error)
             return str(error)
         self._record_migrations(first, scripts, before)
-        for version, own in enumerate(self._migrations[first - 1 :][: len(scripts)], start=first):
-            if own != scripts[version - first]:
+        for version, script in enumerate(scripts, start=first):
+            if version <= len(self._migrations) and script != self.script(version):
                 log.warning("after a migration, this node cannot restart: %s", _edited(version))
         return ""
 

@@ -18,10 +18,14 @@ class RunningCall(Struct, frozen=True, array_like=True, gc=False):
     is_timer: bool
     command: bytes
 
+    @property
+    def source(self) -> str:
+        """Where in its entry the call comes from."""
+        return "a timer" if self.is_timer else f"command {self.index}"
+
     def __str__(self) -> str:
         """Describe the call without its arguments, which may be secrets."""
-        source = "a timer" if self.is_timer else f"command {self.index}"
-        return f"{typed_name_of(self.command) or 'apply'} (slot {self.slot}, {source})"
+        return f"{typed_name_of(self.command) or 'apply'} (slot {self.slot}, {self.source})"
 
 
 Tracer: TypeAlias = Callable[[RunningCall, Callable[[bytes], bytes]], bytes]

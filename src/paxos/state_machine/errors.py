@@ -22,7 +22,8 @@ SHORTAGES: Final = frozenset(
 
 
 _PACKAGE: Final = __file__.removesuffix("errors.py")
-_OURS: Final = (_PACKAGE, "sqlite".join(_PACKAGE.rsplit("state_machine", maxsplit=1)))
+_ROOT, _, _SEPARATOR = _PACKAGE.rpartition("state_machine")
+_OURS: Final = (_PACKAGE, f"{_ROOT}sqlite{_SEPARATOR}")
 """The directories of the library's code that runs inside a command."""
 
 MAX_REASON_LENGTH = 1000

@@ -239,7 +239,7 @@ class Executor(Generic[M]):
             f"slot {self._slot}, a timer", ("timer", name, outcome.verdict.name), text
         )
         # Only the outcome may decide, because a database replays nothing else of a failure.
-        if outcome.verdict is not Verdict.REJECTED or reason.startswith(CRASHED):
+        if outcome.verdict is not Verdict.REJECTED or is_crash(outcome):
             is_kept = machine.keep_taken(command, outcome.answer)
             what = f"{name} for {timer} in slot {self._slot}"
             self.incidents.record_failed_timer(what, reason, is_kept=is_kept)

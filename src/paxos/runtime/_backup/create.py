@@ -340,7 +340,8 @@ def rescue(
         limits = limits_of(survivors) or sessions
         new_replica = partial(Replica[M], make, limits=limits, window=anchor.window)
         machine_name = name_of(make())
-        _require_machine(survivors, machine_name)
+        for survivor in survivors:
+            survivor.require_machine(machine_name)
         require_one_cluster(survivors, new_replica)
         differences = _set_outvoted_aside(survivors)
         survivors.sort(key=lambda survivor: why_outvoted(survivor) is not None)
@@ -382,13 +383,6 @@ def rescue(
     return Rescue(
         backup, merged.has_quorum, damage, max(furthest.end, backup.chosen_below), differences
     )
-
-
-def _require_machine(survivors: Sequence[Survivor], name: str) -> None:
-    for survivor in survivors:
-        stored = survivor.anchor.machine
-        if stored not in {name, ""}:  # empty if the node has never run
-            raise MisuseError(f"{survivor.path} holds the state of {stored}, not of {name}")
 
 
 def _set_outvoted_aside(survivors: Sequence[Survivor]) -> list[str]:

@@ -19,6 +19,7 @@ from paxos.durable.segment_files import Manifest
 from paxos.durable.state_file import BLOCK_BYTES, MAX_SLOT_BYTES, SECTOR_BYTES, Owner
 from paxos.durable.store import STATE_FILE
 from paxos.engine.rollback_detection import PeerDisks
+from paxos.errors import MisuseError
 from paxos.log.entries import Entry
 from paxos.messages import Proposal
 from paxos.runtime._backup.format import BackupError
@@ -87,6 +88,12 @@ class Survivor:
         """Return the newest readable vote in a slot."""
         data = self._votes.get(slot)
         return None if data is None else decode_proposal(data)
+
+    def require_machine(self, name: str) -> None:
+        """Raise `MisuseError` if the directory belongs to another state machine."""
+        stored = self.anchor.machine
+        if stored not in {name, ""}:  # empty if the node has never run
+            raise MisuseError(f"{self.path} holds the state of {stored}, not of {name}")
 
     def entries(self) -> Iterator[Entry[bytes]]:
         """Yield the entries of all readable votes."""

@@ -15,7 +15,6 @@ from msgspec import Struct, field
 
 from paxos.durable.disk import Directory, real_disk
 from paxos.engine._divergence.findings import Difference
-from paxos.errors import MisuseError
 from paxos.runtime._backup.create import limits_of
 from paxos.runtime._backup.merge import merge
 from paxos.runtime._backup.recorded import check_replay
@@ -158,9 +157,7 @@ class _Runner:
         self._tracer = tracer
         stored = survivor.anchor.machine
         self._make = machine_for_entries(stored, survivor.entries(), survivor.path, make)
-        name = name_of(self._make())
-        if stored not in {name, ""}:
-            raise MisuseError(f"{survivor.path} holds the state of {stored}, not of {name}")
+        survivor.require_machine(name_of(self._make()))
         calls = (call for entry in survivor.entries() for call in calls_in(entry).values())
         self._calls = select_calls(calls, job.omitted)
 

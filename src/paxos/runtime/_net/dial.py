@@ -267,10 +267,10 @@ async def _connected_socket(address: Address, rotation: AddressRotation) -> sock
     return sock
 
 
-async def look_up(address: Address, patience: float | None = SLOW_LOOKUP) -> Sequence[AddressInfo]:
+async def look_up(address: Address, max_wait: float | None = SLOW_LOOKUP) -> Sequence[AddressInfo]:
     """Resolve a host to all of its addresses. Raises `OSError`.
 
-    If the lookup fails, or takes more than `patience` seconds, the name's last answer is used.
+    If the lookup fails, or takes more than `max_wait` seconds, the name's last answer is used.
     """
     if isinstance(address, NodeName):
         raise OSError("only a MessageNetwork can reach a node without an address")
@@ -281,7 +281,7 @@ async def look_up(address: Address, patience: float | None = SLOW_LOOKUP) -> Seq
     if last_answer is None:
         return await lookup
     with suppress(OSError):
-        async with asyncio.timeout(patience):
+        async with asyncio.timeout(max_wait):
             return await lookup
     return last_answer
 

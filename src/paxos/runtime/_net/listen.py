@@ -224,7 +224,7 @@ async def _hosts(bind: Address) -> list[str]:
     """
     hosts = [bind.host]
     if bind.ip is None:
-        resolved = await look_up(bind, patience=None)  # a listener would keep an old address
+        resolved = await look_up(bind, max_wait=None)  # a listener would keep an old address
         hosts = sorted({str(socket_address[0]) for *_, socket_address in resolved})
     elif bind.ip == IPv6Address("::"):
         hosts.append("0.0.0.0")  # noqa: S104 - asyncio would listen on IPv6 alone

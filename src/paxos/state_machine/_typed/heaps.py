@@ -154,7 +154,7 @@ class _WatchedList:
             (_LIST.__setitem__, self.items, slice(None), _LIST.copy(self.items))
         )
         if self._shape.may_be_heap:
-            self.items.copy()
+            self.items.copy()  # reading the items saves them in the journal
 
     def _encode(self, items: list[Any]) -> bytes:
         with suppress(Exception):
