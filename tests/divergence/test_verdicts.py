@@ -1,6 +1,8 @@
 """A verdict lasts, and an outvoted state reaches no other node and no backup."""
 
+import asyncio
 from pathlib import Path
+from typing import Annotated
 
 import pytest
 from msgspec import msgpack
@@ -12,6 +14,7 @@ from divergence.tills import (
     Book,
     FailingBook,
     FailingTill,
+    RewordedBook,
     RewordedTill,
     SkimmingBook,
     SkimmingTill,
@@ -26,11 +29,12 @@ from paxos.engine._divergence.record import Sample
 from paxos.engine._divergence.verdict import MAX_RUNS, RESULTS, History, Run, Span, Verdict
 from paxos.log.entries import Member
 from paxos.quorum import Quorums
-from paxos.runtime import RefusedError, create_backup, create_store
+from paxos.runtime import LogClient, RefusedError, create_backup, create_store
 from paxos.runtime._backup.repair import repair
 from paxos.runtime._data_dir import recover
 from paxos.runtime._data_dir.verdict import VERDICT_FILE, VerdictFile
-from paxos.state_machine._checksums import Key
+from paxos.state_machine import Since
+from paxos.state_machine._checksums import Key, checksums_of, part_names
 from runtime.event_loop import in_event_loop, until, with_threads
 
 FIXTURES = Path(__file__).parent / "fixtures"
@@ -218,14 +222,111 @@ async def test_one_member_of_the_quorum_extends_a_verdict_to_a_large_state(tmp_p
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(("right", "reworded"), [(Till, RewordedTill), (Book, RewordedBook)])
 @in_event_loop
-async def test_a_node_whose_results_alone_differ_still_sends_its_snapshot(tmp_path):
-    async with two_against_one(tmp_path, Till, RewordedTill, snapshot_entries=10) as nodes:
+async def test_a_node_whose_results_alone_differ_still_sends_its_snapshot(
+    tmp_path, right, reworded
+):
+    async with two_against_one(tmp_path, right, reworded, snapshot_entries=10) as nodes:
+        await until_compared(nodes, ENLARGE, PAY)
+        await leave_behind(nodes, "B")
+        await nodes.settle()
+        await nodes.stop("A")
+        await nodes.restart("C", reworded)
+        await nodes.start("B", right)
+        await until(lambda: not nodes.servers["B"].not_ready_reason())
+
+
+async def write_until(nodes, condition):
+    """Leave the nodes no pause."""
+    async with asyncio.timeout(20), nodes.log.client() as client:
+        while not condition():
+            await client.call(PAY)
+            await asyncio.sleep(0.3)  # of virtual time
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("edited", "differs"), [(FailingBook, True), (RewordedBook, False)])
+@in_event_loop
+async def test_rows_in_doubt_are_compared_although_writes_never_pause(tmp_path, edited, differs):
+    def is_decided():
+        verdict = stored_verdict(nodes, "C")
+        return verdict and (verdict.is_about_state or verdict.was_state_equal)
+
+    async with two_against_one(tmp_path, Book, edited) as nodes:
+        await nodes.call(ENLARGE)
+        await write_until(nodes, is_decided)
+        assert stored_verdict(nodes, "C").distrusts_state == differs
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("right", "wrong"), [(Till, FailingTill), (Book, FailingBook)])
+@in_event_loop
+async def test_a_state_is_withheld_from_the_verdict_on_its_results_on(tmp_path, right, wrong):
+    async with deployment(tmp_path, "ABC", joining="D") as nodes:
+        await nodes.start("AB", right)
+        await nodes.start("C", wrong)
+        await nodes.elect("A")
+        await nodes.call(ENLARGE)
+        await write_until(nodes, lambda: stored_verdict(nodes, "C"))
+        await nodes.kill_all("AB")
+        async with LogClient(nodes.log.cluster, node_id="C", pinned=True) as client:
+            await client.snapshot_part(1, below=1, offset=0, timeout=10)
+        create_store(nodes.log.cluster, "D", tmp_path / "D")
+        await nodes.start("D", right)
+        await nodes.settle()
+        assert not stored_verdict(nodes, "C").is_about_state
+        assert nodes.servers["D"].replica.applied_below == 0
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_idle_databases_end_a_verdict_whose_cause_a_restart_has_undone(tmp_path):
+    async with two_against_one(tmp_path, Book, Book) as nodes:
+        await nodes.call(ENLARGE)
+        for _ in range(2):  # the second scan must wait for its turn
+            await nodes.call(PAY)
+            server = nodes.servers["C"]
+            slots = Span(0, nodes.servers["A"].replica.applied_below - 1)
+            await nodes.stop("C")
+            verdict = Verdict(("C",), ("A", "B"), {"the database": slots})
+            VerdictFile(tmp_path / "C", server.identity.incarnation).write(History(verdict))
+            await nodes.start("C", Book)
+            await until(lambda: stored_verdict(nodes, "C") is None)
+
+
+def test_a_whole_state_has_its_empty_attributes_but_no_inactive_one():
+    class Next(Till):
+        version = 2
+        names: dict[str, int]
+        lines: list[str]
+        tips: Annotated[int, Since(2)] = 0
+
+    machine = Next()
+    machine.active_version = 1
+    assert part_names(machine) == [key.name for key in checksums_of(machine)]
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_an_outvoted_leader_passes_over_a_member_that_does_not_take_over(tmp_path):
+    async with deployment(tmp_path, "ABCD", snapshot_entries=10) as nodes:
+        await nodes.start("ABD", Book)
+        await nodes.start("C", SkimmingBook)
+        await nodes.elect("C")
         await until_compared(nodes, PAY)
         await leave_behind(nodes, "B")
-        await nodes.stop("A")
-        await nodes.start("B", Till)
-        await until(lambda: not nodes.servers["B"].not_ready_reason())
+        nodes.servers["A"]._standing.record_probation("it must not lead")
+        await nodes.start("B", Book)
+        await nodes.settle()
+        assert (nodes.servers["B"].not_ready_reason(), total(nodes, "B")) == ("", 5)
+
+
+def test_the_leadership_may_go_to_a_repaired_node_but_to_no_outvoted_one():
+    comparison = comparison_with(10, A=1, repaired=1, same=0)
+    comparison.receive("other", DigestReport(0, {}, {}, (), None, verdict=VERDICT))
+    verdict = Verdict(("C", "repaired", "same"), ("A", "B"), VERDICT.parts)
+    assert comparison.distrusted(verdict) == ("C", "other", "same")
 
 
 @pytest.mark.long

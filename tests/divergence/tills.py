@@ -85,6 +85,13 @@ class SkimmingBook(Book):
         return "paid"
 
 
+class RewordedBook(Book):
+    @command
+    def pay(self, cents: int) -> str:
+        self.db.execute("insert into payments values (?)", [cents])
+        return "thank you"
+
+
 class FailingBook(Book):
     @command
     def pay(self, cents: int) -> str:

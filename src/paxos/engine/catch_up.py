@@ -158,7 +158,7 @@ class CatchUp:
         """Whether an empty node gets a snapshot, even if the log has all entries."""
 
         self.outvoted_side: tuple[str, ...] = ()
-        """If a quorum has another state than this node: the nodes that share this one."""
+        """If this node must not pass on its state: all nodes of which that is known."""
 
         self._stranded: dict[str, float] = {}
         """The members that an outvoted node has refused a snapshot, and when each last asked."""

@@ -1,6 +1,6 @@
 """Leadership transfer before a node stops, or when clients cannot reach the leader."""
 
-from collections.abc import Container
+from collections.abc import Collection, Container
 
 from paxos.heartbeat import NEVER
 from paxos.log.events import Transfer
@@ -26,6 +26,8 @@ class LeaderTransfer:
         self._machine = machine
         self._connected = connected
         self._asked: list[str] = []
+        self._passed_over: list[str] = []
+        self._hand_over_at = -NEVER
 
     def begin(self, now: float, *, leads: bool, stops: bool) -> None:
         """Ask a member to take over. If this node is stopping, keep asking until one does."""
@@ -35,13 +37,21 @@ class LeaderTransfer:
             self.is_stopping = True
             self.ask_next(now, leads=leads)
         elif leads:
-            self.hand_over(now)
+            successor = self._best_successor()
+            if successor is not None:
+                self._machine.receive(Transfer(successor), now)
 
-    def hand_over(self, now: float, unfit: Container[str] = ()) -> None:
-        """As the leader, ask one member to take over, other than those that are unfit."""
-        successor = self._best_successor(unfit)
-        if successor is not None:
-            self._machine.receive(Transfer(successor), now)
+    def hand_over(self, now: float, unfit: Collection[str]) -> None:
+        """Ask all but the unfit members in turn. Call this repeatedly, while this node leads."""
+        if now < self._hand_over_at:
+            return
+        successor = self._best_successor([*unfit, *self._passed_over])
+        if successor is None:
+            self._passed_over.clear()
+            return
+        self._passed_over.append(successor)
+        self._hand_over_at = now + self._machine.node.heartbeats.timeout
+        self._machine.receive(Transfer(successor), now)
 
     def ask_next(self, now: float, *, leads: bool) -> None:
         """Ask the next member to take over, or let this node stop if none is left."""

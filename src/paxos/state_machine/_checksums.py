@@ -187,6 +187,18 @@ def dropped_names(earlier: Mapping[Key, int], machine: StateMachine) -> list[str
     ]
 
 
+def part_names(machine: StateMachine) -> list[str]:
+    """Return the parts that make up the whole state."""
+    components = components_of(machine)
+    names = [OBJECTS] if OBJECTS in components else []
+    if OWN in components:
+        keys = _keys_of(components[OWN])
+        names += [key.name for head, key in keys.items() if head != PARTIAL_HEAD]
+    version = own_machine(machine).active_version
+    inactive = [name for name, shape in attributes_in(machine).items() if shape.since > version]
+    return [name for name in names if name not in inactive]
+
+
 def attributes_in(machine: StateMachine) -> Mapping[str, Shape]:
     """Return the attributes of the user's class. An untyped machine declares none."""
     own = own_machine(machine)

@@ -405,8 +405,8 @@ class Comparison:
                 resolved.append(part)
         return verdict.without(resolved)
 
-    def extended_to_state(self, verdict: Verdict) -> Verdict:
-        """Extend a verdict on results to the state, if one of its quorum shows a difference there.
+    def extended_to_state(self, verdict: Verdict, all_parts: Collection[str]) -> Verdict:
+        """Add to a verdict on results whether the state differs, as any one of its quorum shows.
 
         Large states are seldom compared, and the member that will need a snapshot is away by then.
         """
@@ -414,7 +414,10 @@ class Comparison:
             return verdict
         quorum = [peer for name, peer in self._peers.items() if name in verdict.quorum]
         parts = dict(verdict.parts)
+        last = parts[RESULTS].last
         for peer in quorum:
+            if all(peer.is_equal_after(part, last) for part in all_parts):
+                verdict = replace(verdict, was_state_equal=True)
             for part, bounds in peer.attributes.items():
                 slots = bounds.suspects()
                 is_shared = any(each.is_equal_after(part, verdict.cause.last) for each in quorum)
@@ -422,14 +425,31 @@ class Comparison:
                     parts.setdefault(part, Span(slots[0], slots[-1]))
         return replace(verdict, parts=parts)
 
-    def is_in_doubt(self, part: str) -> bool:
-        """Whether a peer's results differ, and this part has not been compared with it since."""
+    def doubts(self, part: str, own_verdict: Verdict | None) -> set[int]:
+        """Return the slots in which a peer has differed, if this part was not compared since.
+
+        A stored verdict counts, because a restart may have undone its cause.
+        """
+        doubts: set[int] = set()
         for peer in self._peers.values():
-            slots = peer.results.suspects()
-            is_known_to_differ = bool(peer.bounds_of(part).suspects())
-            if slots and not is_known_to_differ and not peer.is_equal_after(part, slots[-1]):
-                return True
-        return False
+            if peer.bounds_of(part).suspects():
+                continue
+            verdicts = [verdict for verdict in (own_verdict, peer.report.verdict) if verdict]
+            slots = [verdict.parts.get(part, verdict.cause).last for verdict in verdicts]
+            slots += peer.results.suspects()[-1:]
+            doubts.update(slot for slot in slots if not peer.is_equal_after(part, slot))
+        return doubts
+
+    def distrusted(self, own_verdict: Verdict) -> tuple[str, ...]:
+        """Return the nodes that may still share this node's state, or that distrust their own."""
+        node_ids = set(own_verdict.own_side)
+        for node_id, peer in self._peers.items():
+            verdict = peer.report.verdict
+            if verdict is not UNSET and verdict.distrusts_state:
+                node_ids.add(node_id)
+            elif peer.difference() is not None:
+                node_ids.discard(node_id)
+        return tuple(sorted(node_ids))
 
     def has_split(self, verdict: Verdict, quorums: Quorums) -> bool:
         """Whether the nodes behind a verdict are known to differ, so that no quorum agrees."""
@@ -454,7 +474,7 @@ class Comparison:
         if peer is None:
             return None
         verdict = peer.report.verdict
-        if verdict is not UNSET and verdict.is_about_state:
+        if verdict is not UNSET and verdict.distrusts_state:
             return verdict.divergence.difference
         for part, bounds in peer.attributes.items():  # an older release reports no verdict
             suspects = bounds.suspects()

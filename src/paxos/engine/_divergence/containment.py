@@ -16,6 +16,7 @@ from paxos.engine._divergence.verdict import History, Run, Verdict
 from paxos.engine.events import Outvoted, ReplaceState, ServiceInput
 from paxos.engine.log_service import LogService
 from paxos.quorum import Quorums
+from paxos.state_machine._checksums import part_names
 from paxos.state_machine._stored import durable_receipts, is_ahead
 
 SETTLING_TIME: Final = 2.0
@@ -100,7 +101,7 @@ class Containment:
         verdict = self.verdict
         if verdict is None:
             return False
-        return verdict.is_about_state or any(map(self._service.is_connected, verdict.quorum))
+        return verdict.distrusts_state or any(map(self._service.is_connected, verdict.quorum))
 
     @property
     def may_replace(self) -> bool:
@@ -124,7 +125,8 @@ class Containment:
         if found is not None:
             verdict = found.merge(verdict)
         if verdict is not None:
-            verdict = self._comparison.extended_to_state(verdict)
+            all_parts = part_names(self._service.replica.machine)
+            verdict = self._comparison.extended_to_state(verdict, all_parts)
         if verdict != self.history.verdict:
             self.history = replace(self.history, verdict=verdict)
             self._settled_at = self._world.now() + SETTLING_TIME
@@ -147,7 +149,9 @@ class Containment:
     def enforce(self) -> None:
         """Tell the service and the world what the verdict forbids."""
         verdict = self.verdict
-        outvoted = Outvoted(verdict.own_side if verdict and verdict.is_about_state else ())
+        outvoted = Outvoted(side=())
+        if verdict is not None and verdict.distrusts_state:
+            outvoted = Outvoted(self._comparison.distrusted(verdict))
         if outvoted != self._outvoted:
             self._outvoted = outvoted
             self._world.feed(outvoted)

@@ -235,10 +235,13 @@ class Monitor:
             scanner.start_if_due()
         self._schedule_scan(scanner)
 
-    def _scan_in_pause(self, scanner: Scanner) -> None:
-        """Find out whether the rows differ, if results do. The peers pause at the same slot."""
-        is_in_doubt = self._comparison.is_in_doubt(DATABASE)
-        if is_in_doubt and not self.replay.is_provisional and is_at_rest(self._service.replica):
+    def _scan_if_in_doubt(self, scanner: Scanner, *, is_paused: bool) -> None:
+        """Find out whether rows that are in doubt differ. The peers pause at the same slot."""
+        scanner.plan_extra(self._comparison.doubts(DATABASE, self.containment.verdict))
+        if not scanner.wants_extra or self.replay.is_provisional:
+            return
+        self._check_soon()
+        if is_paused and is_at_rest(self._service.replica):
             with self._reporting_scan_errors():
                 scanner.start_extra(self._world.now())
             self._schedule_scan(scanner)
@@ -281,15 +284,16 @@ class Monitor:
         self._is_check_scheduled = False
         self._observer.commit_storage()
         applied_below = self._service.replica.applied_below
-        if applied_below == earlier_applied_below:
+        is_paused = applied_below == earlier_applied_below
+        if is_paused:
             self._sample_in_pause(applied_below)
-            if self._scanner is not None:
-                self._scan_in_pause(self._scanner)
         if applied_below != self._sampled_below:
             self._check_soon()
         self._forget_departed_peers()
         self._update_findings()
         self._log_divergence()
+        if self._scanner is not None:
+            self._scan_if_in_doubt(self._scanner, is_paused=is_paused)
         if self.containment.replace_database():
             self._check_soon()
         for node_id, sent in self._sent.items():

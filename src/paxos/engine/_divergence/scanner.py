@@ -1,6 +1,6 @@
 """Checksums a machine's own storage in the background, because its snapshots do not read it."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Any, Final
 
 from paxos.engine._divergence.record import Sample
@@ -22,7 +22,7 @@ The storage must buffer all writes during a scan, and syncing a large backlog st
 
 FIRST_EXTRA_DELAY: Final = 10.0
 MAX_EXTRA_DELAY: Final = 86_400.0
-"""Seconds between two scans outside the schedule. A peer may never scan the same slot."""
+"""Seconds between two scans in pauses. A peer may never scan the same slot."""
 
 
 class Scanner:
@@ -39,6 +39,8 @@ class Scanner:
         self._written_before = 0
         self._extra_at = -NEVER
         self._extra_delay = FIRST_EXTRA_DELAY
+        self._extra_below: int | None = None
+        """While the rows are in doubt: the slot of the next scan, even if writes never pause."""
 
     @property
     def is_running(self) -> bool:
@@ -53,15 +55,28 @@ class Scanner:
             return
         is_due = receipts.is_scan_requested
         receipts.is_scan_requested = False
-        if not self.is_running and self._replica.applied_below % self._stride == 0:
+        below = self._replica.applied_below
+        if (below % self._stride == 0 or below == self._extra_below) and not self.is_running:
             is_due = True
         if is_due:
             self._start()
 
+    def plan_extra(self, doubts: Collection[int]) -> None:
+        """Scan at a power of two after each of these slots, as the peers do. That backs off."""
+        below = self._replica.applied_below
+        upcoming = [slot + (1 << (below - slot).bit_length()) for slot in doubts]
+        self._extra_below = min(upcoming, default=None)
+        if not doubts:
+            self._extra_delay = FIRST_EXTRA_DELAY
+
+    @property
+    def wants_extra(self) -> bool:
+        """Whether the rows are in doubt, and the present slot has not been scanned."""
+        return self._extra_below is not None and self._replica.applied_below > self._applied_below
+
     def start_extra(self, now: float) -> None:
-        """Scan the present slot, unless that is done, or it is too soon after the last time."""
-        is_new = self._replica.applied_below > self._applied_below
-        if is_new and not self.is_running and now >= self._extra_at:
+        """Scan the present slot, unless it is too soon after the last time."""
+        if not self.is_running and now >= self._extra_at:
             self._extra_at = now + self._extra_delay
             self._extra_delay = min(2 * self._extra_delay, MAX_EXTRA_DELAY)
             self._start()

@@ -23,13 +23,16 @@ class Span(NamedTuple):
     last: Number
 
 
-class Verdict(Struct, frozen=True):
+class Verdict(Struct, frozen=True, omit_defaults=True):
     """A quorum has agreed on other results, or on another state, than this node."""
 
     own_side: tuple[Name, ...]
     quorum: tuple[Name, ...]
     parts: Annotated[dict[str, Span], Meta(min_length=1)]
     """For `RESULTS` and each attribute that differs, the slots that contain the cause."""
+
+    was_state_equal: bool = False
+    """Whether the whole state has equaled that of the quorum, after the results had differed."""
 
     @property
     def attributes(self) -> tuple[str, ...]:
@@ -40,6 +43,11 @@ class Verdict(Struct, frozen=True):
     def is_about_state(self) -> bool:
         """Whether the state is known to differ. Results alone may just be reworded."""
         return bool(self.attributes)
+
+    @property
+    def distrusts_state(self) -> bool:
+        """Whether the state differs, or has not been compared since the results did."""
+        return self.is_about_state or not self.was_state_equal
 
     @property
     def cause(self) -> Span:
@@ -68,7 +76,7 @@ class Verdict(Struct, frozen=True):
         parts = dict(earlier.parts)
         for name, span in self.parts.items():
             parts[name] = earliest_of([span, parts.get(name, span)])
-        return replace(self, parts=parts)
+        return replace(self, parts=parts, was_state_equal=earlier.was_state_equal)
 
     def without(self, resolved: Container[str]) -> "Verdict | None":
         """Return the verdict on the other parts, if there are any."""

@@ -41,9 +41,9 @@ def check_replay(replica: Replica[Any], survivor: Survivor) -> ReplayCheck:
 
 
 def why_outvoted(survivor: Survivor) -> Divergence | None:
-    """Return how the node's state differs from that of a quorum, if it is known to."""
+    """Return how a quorum has outvoted the node, unless its state is known to be equal."""
     with suppress(StorageError):  # a damaged directory can still be salvaged
         verdict = VerdictFile(survivor.path, survivor.owner.incarnation).read().verdict
-        if verdict is not None and verdict.is_about_state:
+        if verdict is not None and verdict.distrusts_state:
             return verdict.divergence
     return None
