@@ -171,9 +171,9 @@ class Ready(Immutable, Generic[D, V], gc=True):
     @property
     def is_empty(self) -> bool:
         """Whether there is nothing to do."""
-        for_others = self.send or self.send_after_persist or self.parts
-        for_users = self.replies or self.events or self.notes
-        return not (for_others or for_users or self.jobs) and self.persist is None
+        if self.send or self.replies or self.persist is not None:
+            return False
+        return not (self.send_after_persist or self.parts or self.events or self.notes or self.jobs)
 
 
 class Snapshot(NamedTuple, Generic[N, D]):

@@ -523,11 +523,13 @@ class LogService(Generic[M]):
         if isinstance(message, (AcceptIn, Decisions, ChosenBelow)) and self._must_defer(envelope):
             self._deferred.append(envelope)
             return False
-        if isinstance(message, (HeartbeatAnswer, TakeOver)) and self._avoids_leading(message):
-            return False  # without these, a node neither starts a ballot nor stays the leader
-        if isinstance(message, HeartbeatAnswer):
-            self._measure(envelope.sender.node_id, message.round)
-            self._members.record_answer(before.heartbeats, envelope.sender.node_id, message.round)
+        if isinstance(message, (HeartbeatAnswer, TakeOver)):
+            if self._avoids_leading(message):
+                return False  # without these, a node neither starts a ballot nor stays the leader
+            if isinstance(message, HeartbeatAnswer):
+                sender = envelope.sender.node_id
+                self._measure(sender, message.round)
+                self._members.record_answer(before.heartbeats, sender, message.round)
         elif now < self._election_paused_until and _is_pre_vote(message):
             return False  # a promise for the current election is still in transit
         self.stats.observe(message, before.heartbeats, now)
