@@ -148,6 +148,11 @@ FAILING = {
     "delete from p": "has no parent",
     f"{OFF} drop table p": "has no parent",
     f"{OFF} insert into c values (9, 9); alter table c rename to d": "has no parent",
+    "alter table c add q references p default 9": "has no parent",
+    """create table n(p references p); insert into n values (9);
+        alter table c rename to old; alter table n rename to c""": "has no parent",
+    f"""{OFF} pragma legacy_alter_table = on; alter table p rename to old;
+        create table p(id integer primary key); drop table old""": "has no parent",
     "rollback": "ROLLBACK is refused",
     "release _paxos_migration": "SAVEPOINT is refused",
     "create temp table _paxos(x)": "is refused",

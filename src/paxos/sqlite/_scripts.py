@@ -123,11 +123,22 @@ class Batch:
     def _run_script(self, script: str, children: ChildRows | None) -> None:
         guard = self._guard
         statements = [it for it in statements_in(script) if not _is_skipped(it)]
-        before = set(guard.schema.tables)
         run_statements(guard, statements, children)
-        renamed = before.symmetric_difference(guard.schema.tables)
-        self._changed.update(map(folded, guard.written | renamed))
+        self._changed.update(map(folded, guard.written))
+        for statement in statements:
+            self._changed.update(_relinked_by(statement))
         _clean_up(guard)
+
+
+def _relinked_by(statement: str) -> list[str]:
+    """Return the tables that get other parents or children, although no row is written."""
+    match names_in(statement):
+        case ["alter", "table", old, "rename", "to", new]:
+            return [old, new]
+        case ["alter", "table", table, "add", *_] if "references" in words_in(statement):
+            return [table]
+        case _:
+            return []
 
 
 def run_statements(guard: Guard, statements: Sequence[str], children: ChildRows | None) -> None:
