@@ -9,12 +9,15 @@ from contextlib import suppress
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from functools import partial
+from types import SimpleNamespace
 from uuid import UUID
+from weakref import ref
 
 import pytest
 
 from paxos.sqlite import _guard
 from paxos.state_machine import CommandError, MachineError
+from paxos.state_machine._migrations import scripted_storage_of
 from paxos.testing import LocalCluster
 from sqlite.solo import App, Solo, app, index_of
 from sqlite.test_sql import REFUSED
@@ -317,6 +320,54 @@ def test_a_short_query_with_a_date_causes_no_commit():
     for _ in range(200):
         assert solo.rows("select date(x) from t") == [("2001-02-03",)]
     assert solo.guard.connection.in_transaction
+
+
+LONG_WITH_DATES = App.read.call(f"{NUMBERS} select count(date(i)) from n").payload
+
+
+def test_the_time_limit_of_a_query_does_not_interrupt_its_commit(tmp_path, monkeypatch):
+    def stall(sql):
+        if "_paxos_receipts" in sql:
+            clock.monotonic = lambda: 1000
+
+    clock = SimpleNamespace(monotonic=lambda: 0)
+    monkeypatch.setattr(_guard, "time", clock)
+    monkeypatch.setattr(_guard, "CLOCK_STEPS", 1)
+    solo = Solo(TABLE, directory=tmp_path)
+    solo.run("update t set x = 1")
+    solo.guard.connection.set_trace_callback(stall)
+    assert b"2000" in solo.replica.query(LONG_WITH_DATES).value()
+    assert solo.rows("select x from t") == [(1,)]
+
+
+def test_the_commit_of_an_interrupted_query_can_be_repeated(tmp_path):
+    def commit_and_raise(*arguments):
+        del storage.commit
+        storage.commit(*arguments)
+        raise TimeoutError
+
+    solo = Solo(TABLE, directory=tmp_path)
+    solo.run("insert into t values (1)")
+    storage = scripted_storage_of(solo.machine)
+    storage.commit = commit_and_raise
+    with pytest.raises(MachineError, match="TimeoutError"):
+        solo.replica.query(LONG_WITH_DATES)
+    solo.machine.own.open_reader().close()
+    solo.kill()
+    assert Solo(TABLE, directory=tmp_path, log=solo.log).replica.digest == solo.replica.digest
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("sql", ["select 1", "select date(1)"])
+def test_queries_leave_no_references_to_their_cursors(sql):
+    def references():
+        return sum(type(it) is ref for it in gc.get_objects())
+
+    solo = Solo(TABLE)
+    before = references()
+    for _ in range(2000):
+        solo.rows(sql)
+    assert references() - before < 1000
 
 
 def test_a_query_with_a_date_keeps_its_time_limit():

@@ -151,7 +151,9 @@ class _Cursor(sqlite3.Cursor):
         self._rest = None
         row_factory = self.row_factory
         arraysize = self.arraysize
-        super().__init__(guard.fastest_connection())
+        connection = guard.fastest_connection()
+        connection.cursor()  # see `Database.cursor`
+        super().__init__(connection)
         self.row_factory = row_factory
         self.arraysize = arraysize
         start()
@@ -174,7 +176,8 @@ class Database:
         guard = self._guard
         if guard.failure is not None:
             raise guard.failure
-        return _Cursor(guard)
+        # Only this method makes a connection drop its references to earlier cursors.
+        return guard.connection.cursor(lambda _: _Cursor(guard))
 
     @property
     def row_factory(self) -> RowFactory:

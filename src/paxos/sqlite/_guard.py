@@ -511,13 +511,7 @@ class Guard:
 
     def fastest_connection(self) -> sqlite3.Connection:
         """Return a connection that sees all commands, if possible with SQLite's own functions."""
-        cursors = self.cursors
-        self.cursors = set()  # or the commit would close those of the running query
-        try:
-            with suppress(MachineError):  # a replay may forbid it
-                self.context.commit()
-        finally:
-            self.cursors = cursors
+        self._commit_in_query()
         if self.failure is not None or self.connection.in_transaction:
             return self.connection
         if self._reader is None:
@@ -528,6 +522,27 @@ class Guard:
                 reader.set_progress_handler(self._check_deadline, CLOCK_STEPS)
                 self._reader = reader
         return self._reader or self.connection
+
+    def _commit_in_query(self) -> None:
+        """Commit outside of the time limit, because an interrupt would undo earlier commands."""
+        had_timer = self._timer is not None
+        self._stop_timer()
+        if self._check_deadline():  # the timer's interrupt may still be pending
+            self.raise_hidden()
+        deadline = self._deadline
+        cursors = self.cursors
+        started = time.monotonic()
+        try:
+            self._deadline = None
+            self.cursors = set()  # or the commit would close those of the running query
+            with suppress(MachineError):  # a replay may forbid it
+                self.context.commit()
+        finally:
+            self.cursors = cursors
+            if deadline is not None:
+                self._deadline = deadline + time.monotonic() - started
+        if had_timer:
+            self._start_timer()
 
     def close(self) -> None:
         """Close the connection, unless this is a forked child."""

@@ -393,8 +393,8 @@ class SQLiteStorage(ScriptedStorage):
         if self._guard.failure is None and not (receipts or self._guard.connection.in_transaction):
             return
         self._begin()
-        if receipts:
-            execute("insert into _paxos_receipts values (?, ?)", (progress.commands, receipts))
+        if receipts:  # they come twice if the watchdog has interrupted a query's commit
+            execute("replace into _paxos_receipts values (?, ?)", (progress.commands, receipts))
         execute("update _paxos set commands = ?", (progress.commands,))
         execute("commit")
         if self._has_migrated:
