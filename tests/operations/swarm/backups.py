@@ -1,8 +1,8 @@
 """Backups of clusters, and of running and dead nodes. Each must be one prefix of the log."""
 
 from copy import deepcopy
+from dataclasses import replace
 from functools import partial
-from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
@@ -52,6 +52,15 @@ async def back_up_cluster(operator):
         operator.backup = await take_backup(operator, node)
 
 
+def merge_directories(operator, nodes):
+    """Run `paxos backup --data-dir`, with the directory of each of these nodes."""
+    operator.note(f"  back up the directories of {' '.join(map(str, nodes))}")
+    backup = _new_backup(operator)
+    paths = [node.path for node in nodes]
+    runtime.create_backup_from_dir(paths, backup.file, machine_of(operator.release))
+    return backup if 2 * len(nodes) > len(operator.members) else _without_promises(backup)
+
+
 @action(weight=2)
 async def back_up_running_node(operator):
     node = operator.rng.choice(operator.members)
@@ -78,7 +87,8 @@ async def back_up_running_node(operator):
 
 def _without_promises(backup):
     """A minority may lack acknowledged commands, but never half of one."""
-    return backup._replace(ledger=Ledger(backup.ledger.shop, doubtful_jobs=inf))
+    ledger = replace(backup.ledger, positions={}, finished_jobs=set(), has_all_finished_jobs=False)
+    return backup._replace(ledger=ledger)
 
 
 @action(weight=1.5)
@@ -90,22 +100,13 @@ async def lose_cluster(operator):
         for node in nodes:
             await operator.end(node)
             await operator.pause(0, 0, 0.05)
-    quorum = len(nodes) // 2 + 1
-    paths = [node.path for node in operator.shuffled(nodes)]
-    survivors = operator.rng.choice([1, quorum])
-    backup = _new_backup(operator)
-    create = partial(
-        runtime.create_backup_from_dir, file=backup.file, make=machine_of(operator.release)
-    )
+    quorum = operator.rng.sample(nodes, len(nodes) // 2 + 1)
     try:
-        create(paths[:survivors])
-    except BackupError as error:
-        is_justified = survivors < quorum and "sqlite" in operator.release
-        if not (is_justified and "--data-dir" in str(error)):
+        operator.backup = merge_directories(operator, operator.rng.choice([quorum[:1], quorum]))
+    except BackupError as error:  # a database can be ahead of its own log
+        if "sqlite" not in operator.release or "--data-dir" not in str(error):
             raise
-        survivors = quorum
-        create(paths[:survivors])
-    operator.backup = backup if survivors == quorum else _without_promises(backup)
+        operator.backup = merge_directories(operator, quorum)
     await restore(operator, operator.rng.choice([1, len(nodes)]))
 
 

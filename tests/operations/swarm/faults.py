@@ -93,13 +93,21 @@ async def run_report(operator):
     operator.start(node)
 
 
-async def join(operator):
+async def start_new_node(operator):
     node = operator.new_node(joins=True)
     operator.members.append(node)
     operator.start(node)
     await operator.until(lambda: node.server, f"{node} runs")
-    added = [operator.site.argument_for(node)]
-    await operator.insist(lambda: change_members(operator.settings(), 10, added, []))
+    return node
+
+
+async def add_member(operator, node):
+    await change_members(operator.settings(), 10, [operator.site.argument_for(node)], [])
+
+
+async def join(operator):
+    node = await start_new_node(operator)
+    await operator.insist(lambda: add_member(operator, node))
     return node
 
 

@@ -60,8 +60,7 @@ class Ledger:
     """The orders whose different price the operator has decided to keep."""
 
     finished_jobs: set = field(default_factory=set)
-    doubtful_jobs: float = 0
-    """How many more jobs may have been taken, by calls whose outcome is unknown."""
+    has_all_finished_jobs: bool = True
 
     def problem_in(self, state):
         """Return how a replica that has caught up contradicts what was acknowledged, or ""."""
@@ -111,5 +110,5 @@ class Ledger:
             yield f"job {min(again)} is queued again"
         elif queued != taken + state.jobs:
             yield "the jobs do not match the orders"
-        elif len(set(taken) - self.finished_jobs) > self.doubtful_jobs:
+        elif self.has_all_finished_jobs and not self.finished_jobs.issuperset(taken):
             yield "a job is lost"

@@ -1,11 +1,13 @@
 """A node that a quorum has outvoted never serves, spreads its state or gets backed up."""
 
 import asyncio
+from contextlib import suppress
 
-from operations.swarm.backups import take_backup, take_snapshots
-from operations.swarm.faults import ORDERS_TO_TRIM, join
+from operations.swarm.backups import merge_directories, take_backup, take_snapshots
+from operations.swarm.faults import ORDERS_TO_TRIM, add_member, join, start_new_node
 from operations.swarm.features import action
 from operations.swarm.operator import COMPARISON_SECONDS
+from paxos.runtime import RefusedError
 
 
 @action("peers !message_network", weight=5)
@@ -14,15 +16,34 @@ async def misconfigure_host(operator):
     await operator.check_replicas()
     wrong = await operator.follower()
     async with operator.expecting_alarms():
-        wrong.environment.surcharge = 30
-        await operator.clients.order(operator.rng.choice(["basic", "basic", "quoted"]))
-        await operator.until(lambda: operator.has_caught_up(wrong), f"{wrong} has caught up")
-        wrong.environment.surcharge = 0
+        await _order_with_surcharge(operator, wrong)
         await _until_outvoted(operator, wrong)
         delays = [restart_wrong_node, return_beside_wrong_node] * 2
         await operator.one_of([*delays, join_beside_wrong_node, back_up_beside_wrong_node], wrong)
         await operator.check_replicas(operator.others(wrong))
         await operator.repair(wrong, operator.rng.choice(operator.others(wrong)))
+
+
+@action("peers !message_network !large_state !huge_state")
+async def add_wrong_node(operator):
+    wrong = await start_new_node(operator)
+    await operator.until(lambda: operator.has_caught_up(wrong), f"{wrong} has caught up")
+    async with operator.expecting_alarms():
+        await _order_with_surcharge(operator, wrong)
+        if operator.problem_of(wrong):  # a snapshot may have skipped that order
+            await _until_outvoted(operator, wrong)
+            with suppress(RefusedError):
+                await add_member(operator, wrong)
+                raise AssertionError("wrong replica: an outvoted node is added")
+        await operator.end(wrong)
+        operator.members.remove(wrong)
+
+
+async def _order_with_surcharge(operator, wrong):
+    wrong.environment.surcharge = 30
+    await operator.clients.order(operator.rng.choice(["basic", "basic", "quoted"]))
+    await operator.until(lambda: operator.has_caught_up(wrong), f"{wrong} has caught up")
+    wrong.environment.surcharge = 0
 
 
 async def _until_outvoted(operator, wrong):
@@ -89,7 +110,13 @@ async def join_beside_wrong_node(operator, wrong):
 
 async def back_up_beside_wrong_node(operator, wrong):
     await _lead_if_allowed(operator, wrong)
-    operator.backup = await take_backup(operator)
+    if operator.chance(0.5):
+        operator.backup = await take_backup(operator)
+    else:
+        await take_backup(operator, wrong)  # now it has the newest snapshot
+        await operator.end(*operator.members)
+        operator.backup = merge_directories(operator, operator.shuffled(operator.members))
+        operator.start(*operator.members)
 
 
 async def _lead_if_allowed(operator, wrong):
