@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos.runtime._file_watch import CHECK_INTERVAL
+from paxos.runtime._file_watch import CHECK_INTERVAL, LAST_CHECK_TIMEOUT, FileWatch
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop, until
 from sqlite.test_disk_space import Album, open_shop
@@ -28,11 +28,27 @@ async def test_a_node_restarts_with_all_its_data(prefix, end, caplog):
                 disk.remove_file(Path("/A", name))
         await values.set(-1, b"")
         if end == "crash":
-            await asyncio.sleep(3 * CHECK_INTERVAL)
+            await asyncio.sleep(CHECK_INTERVAL)
         await getattr(cluster, end)("A")
         await cluster.start("A")
         assert await values.size() == 9
     assert "is replacing files" in caplog.text
+
+
+@in_event_loop
+async def test_a_stopping_node_waits_for_a_slow_repair(monkeypatch):
+    def late(*arguments, real=FileWatch._checked):
+        asyncio.get_running_loop().call_later(4 * LAST_CHECK_TIMEOUT, real, *arguments)
+
+    monkeypatch.setattr(FileWatch, "_checked", late)
+    async with AsyncLocalCluster(nodes="A", snapshot_entries=8) as cluster:
+        for _ in range(8):
+            await cluster.counter("calls").add()
+        await asyncio.sleep(1)
+        cluster._disks["A"].remove_file(Path("/A/snapshot-00000001"))
+        await cluster.stop("A")
+        await cluster.start("A")
+        assert await cluster.counter("calls").add() == 9
 
 
 @in_event_loop

@@ -8,7 +8,8 @@ import pytest
 
 from durable.stores import OWNER
 from paxos.durable import segment_files, write_ahead_log
-from paxos.durable.errors import LostError, StorageError
+from paxos.durable._restoration import UNFINISHED_COPY
+from paxos.durable.errors import CorruptError, LostError, StorageError
 from paxos.proof.sim.disk_state import Drawn
 from paxos.proof.sim.simulated_disk import SimulatedDisk, nth_call_fails
 
@@ -79,7 +80,7 @@ def test_an_unfinished_spare_that_was_deleted_is_written_again(tmp_path):
         assert log.missing_files() == []
 
 
-@pytest.mark.parametrize("nth", range(1, 32))
+@pytest.mark.parametrize("nth", range(1, 33))
 def test_a_log_that_survives_a_failed_restoration_loses_nothing_in_a_power_cut(nth):
     disk = SimulatedDisk()
     log = new_log("/log", disk)
@@ -97,3 +98,38 @@ def test_a_log_that_survives_a_failed_restoration_loses_nothing_in_a_power_cut(n
     else:
         with pytest.raises(StorageError):
             log.append(b"second")
+
+
+@pytest.mark.parametrize("names", [OPEN_FILES, *([name] for name in OPEN_FILES)], ids=str)
+def test_after_a_power_cut_during_a_restoration_a_log_is_whole_or_refused(names):
+    disk = SimulatedDisk()
+    log = new_log("/log", disk)
+    for name in names:
+        disk.remove_file(log._directory.path / name)
+    log.append(b"second")
+    moments = disk.moments_of(log.restore_files)
+    for seed, moment in enumerate(moments * 3):
+        survivor = SimulatedDisk(moment.power_cut(Drawn(Random(seed))))
+        refusals = () if moment is moments[-1] else (CorruptError, LostError)
+        with suppress(*refusals):
+            assert batches_in("/log", survivor) == [b"first", b"second"], f"seed {seed}"
+            assert UNFINISHED_COPY not in survivor.names(log._directory.path), f"seed {seed}"
+
+
+def test_a_leftover_copy_that_is_linked_to_a_segment_is_not_overwritten(tmp_path):
+    with new_log(tmp_path) as log:
+        (tmp_path / UNFINISHED_COPY).hardlink_to(tmp_path / "segment-00000001")
+        (tmp_path / "state").unlink()
+        log.restore_files()
+    assert batches_in(tmp_path) == [b"first"]
+
+
+def test_a_deleted_segment_that_was_being_read_stays_readable(tmp_path):
+    with new_log(tmp_path) as log:
+        position = log.append(b"second")
+        while len(log.segments) < 2:
+            log.append(bytes(1000))
+        for name in OPEN_FILES:
+            (tmp_path / name).unlink()
+        log.restore_files()
+        assert log.read(position, 6) == b"second"

@@ -21,6 +21,8 @@ def require_same_directory(directory: Directory, manifest: File | None) -> None:
 
 def restore(directory: Directory, file: File, guard: Guard) -> None:
     """Copy a deleted file to its old name, and make `file` refer to the copy."""
+    with suppress(LostError):
+        directory.remove(UNFINISHED_COPY)  # never overwrite it: it may be a link to a live file
     try:
         with closing(directory.create(UNFINISHED_COPY)) as unfinished:
             unfinished.write(0, file.read(file.size))

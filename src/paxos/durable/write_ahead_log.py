@@ -27,7 +27,7 @@ from typing import Self
 
 from paxos._legacy.names import compatible
 from paxos.durable import store as durable
-from paxos.durable._restoration import require_same_directory, restore
+from paxos.durable._restoration import UNFINISHED_COPY, require_same_directory, restore
 from paxos.durable.disk import Directory, Disk, File, Guard, real_disk
 from paxos.durable.errors import (
     CorruptError,
@@ -149,6 +149,9 @@ class WriteAheadLog:
 
         self.full: FullError | None = None
         """The error that prevents creating a spare segment. If set, only the reserve is left."""
+
+        self.known_missing: list[str] = []
+        """The last result of `missing_files`."""
 
         self._store = store
         self._manifest_file = _manifest_file
@@ -360,6 +363,7 @@ class WriteAheadLog:
             missing = [name for name in needed if name not in present]
             if missing:
                 require_same_directory(self._directory, self._manifest_file)
+        self.known_missing = missing
         return missing
 
     def restore_files(self) -> None:
@@ -369,12 +373,11 @@ class WriteAheadLog:
         """
         missing = self.missing_files()
         with self._guard.turn():
-            while self._readers:  # they would keep reading a deleted file
-                _, reader = self._readers.popitem()
-                reader.close()
             for file in (self._manifest_file, self._file, self._spare):
                 if file is not None and file.path.name in missing:
                     restore(self._directory, file, self._guard)
+                    if file is self._file:  # its reader would miss all later batches
+                        self._close_reader(self._manifest.last)
 
     def close(self) -> None:
         """Close the files and release the lock. Idempotent."""
@@ -417,7 +420,7 @@ class WriteAheadLog:
                 # It was replaced, or it was finished and never installed.
                 is_leftover = number < installed or number == installed + 1
             else:
-                is_leftover = name == f"{snapshot_name(number)}.new"
+                is_leftover = name in (f"{snapshot_name(number)}.new", UNFINISHED_COPY)
             if is_leftover:
                 self._directory.discard(name)
 
@@ -516,9 +519,12 @@ class WriteAheadLog:
         self._readers[number] = file
         return file
 
-    def _drop(self, number: int) -> None:
+    def _close_reader(self, number: int) -> None:
         if number in self._readers:
             self._readers.pop(number).close()
+
+    def _drop(self, number: int) -> None:
+        self._close_reader(number)
         self._directory.discard(segment_name(number))
 
 

@@ -50,7 +50,6 @@ class FileWatch:
         self._loop = asyncio.get_running_loop()
         self._interval = CHECK_INTERVAL
         self._timer = self._loop.call_later(self._interval, self._check)
-        self._needs_snapshot = False
         self._warn = log_once(log.warning)
 
     def stop(self) -> None:
@@ -62,13 +61,17 @@ class FileWatch:
         with suppress(TimeoutError):
             async with asyncio.timeout(LAST_CHECK_TIMEOUT):
                 await self._check().wait()
-        if not self._needs_snapshot:
+        if not self._store.known_missing:  # the check itself may still be copying files
             return
         with suppress(TimeoutError):
             async with asyncio.timeout(SNAPSHOT_TIMEOUT):
-                while self._service.schedule.is_taking and not self._world.is_closed:  # noqa: ASYNC110 - no event marks its end
-                    await asyncio.sleep(POLL_INTERVAL)
-                await self._check().wait()  # this drops the missing segments
+                await self._wait_for_snapshot()  # it may have begun too early to cover the files
+                await self._check().wait()
+                await self._wait_for_snapshot()
+
+    async def _wait_for_snapshot(self) -> None:
+        while self._service.schedule.is_taking and not self._world.is_closed:  # noqa: ASYNC110 - no event marks its end
+            await asyncio.sleep(POLL_INTERVAL)
 
     def _check(self) -> asyncio.Event:
         """Start a check. The result is set when it has ended."""
@@ -98,13 +101,13 @@ class FileWatch:
         if error is not None and not (isinstance(error, StorageError) and self._store.is_usable):
             self._world.fail(error)
             return
-        self._needs_snapshot = findings is not None and bool(findings.remaining)
-        is_unresolved = self._needs_snapshot or error is not None
-        longer = min(2 * self._interval, MAX_CHECK_INTERVAL)
-        self._interval = longer if is_unresolved else CHECK_INTERVAL
+        needs_snapshot = findings is not None and bool(findings.remaining)
+        is_unresolved = needs_snapshot or error is not None
+        delay = self._interval if is_unresolved else CHECK_INTERVAL
+        self._interval = min(2 * delay, MAX_CHECK_INTERVAL) if is_unresolved else CHECK_INTERVAL
         self._timer.cancel()
-        self._timer = self._loop.call_later(self._interval, self._check)
-        if self._needs_snapshot:
+        self._timer = self._loop.call_later(delay, self._check)
+        if needs_snapshot:
             self._world.feed(SnapshotWanted())
         if findings is None:
             self._warn(f"{self._store.owner.node_id} cannot check or replace its files: {error}")

@@ -21,7 +21,7 @@ from paxos._legacy.names import compatible
 from paxos.codec.decision import MAX_NUMBER
 from paxos.codec.log import MAX_PAGE, RECORD_HEADER_BYTES, Encoder, decode_proposal
 from paxos.durable import Disk, FullError, Owner, write_ahead_log
-from paxos.durable.segments import OFFSET_BITS
+from paxos.durable.segments import OFFSET_BITS, segment_name
 from paxos.durable.snapshot_files import SnapshotReader, SnapshotWriter
 from paxos.durable.write_ahead_log import SEGMENT_BYTES, WriteAheadLog
 from paxos.errors import FaultError, MisuseError
@@ -301,6 +301,11 @@ class LogStore:
         """Whether the store is open, and no call has failed permanently."""
         return self._log.is_usable
 
+    @property
+    def known_missing(self) -> list[str]:
+        """The last result of `missing_files`. Any thread may read this."""
+        return self._log.known_missing
+
     def belong_to(self, machine: str) -> None:
         """Record the name of this log's state machine. Raises the same errors as `save`."""
         anchor = replace(self._anchor, machine=machine)
@@ -409,7 +414,8 @@ class LogStore:
     def install(self, incoming: IncomingSnapshot) -> None:
         """Atomically replace the current snapshot. Any error discards the new one.
 
-        If the snapshot is ahead of the log, the log's earlier entries are discarded.
+        If the snapshot is ahead of the log, the log's earlier entries are discarded. So are the
+        segments that it covers and that are known to be missing.
 
         Raises:
             SnapshotRefusedError: It is incomplete, lists no members, or does not match its `info`.
@@ -422,13 +428,16 @@ class LogStore:
             self._check_installable(incoming)
             is_ahead = info.chosen_below > self._chosen_below
             first_kept = info.chosen_below if is_ahead else self.first_kept
+            first_segment = self._first_after_missing(info.chosen_below)
+            first_kept = max(first_kept, self._index.highest_before(first_segment) + 1)
             anchor = self._anchor_with(info, first_kept)
-            self._log.commit(encode_anchor(anchor), snapshot=incoming.writer)
+            self._log.commit(encode_anchor(anchor), first=first_segment, snapshot=incoming.writer)
         except BaseException:
             incoming.give_up()
             raise
         self._anchor = anchor
         self._index.forget_below(first_kept)
+        self._index.forget_segments_before(first_segment)
         if is_ahead:
             self._chosen_below = info.chosen_below
             self.state = _after_snapshot(info, self.state)
@@ -545,6 +554,13 @@ class LogStore:
     def _head(self) -> bytes:
         """Return the head of a new segment: the newest promise and mark, which outlive trimming."""
         return self._promise + self._encoder.record(ChosenRecord(self._chosen_below))
+
+    def _first_after_missing(self, snapshot_below: int) -> int:
+        """Return the first segment after all the missing ones that this snapshot covers."""
+        segments = self._log.segments
+        covered = range(segments.start, self._index.first_needed(segments, snapshot_below))
+        missing = [number for number in covered if segment_name(number) in self.known_missing]
+        return missing[-1] + 1 if missing else segments.start
 
     def _anchor_with(self, info: SnapshotInfo, first_kept: int) -> Anchor:
         """Return the anchor with this snapshot. Raises `SnapshotRefusedError` if too large."""
