@@ -7,7 +7,9 @@ from contextlib import closing
 
 import pytest
 
+from cli.test_members import log_of
 from paxos import MisuseError
+from paxos.cli import main
 from paxos.objects import join
 from paxos.runtime import BackupError, restore
 from paxos.sqlite import import_database
@@ -45,6 +47,13 @@ async def test_a_cluster_continues_from_a_file_without_a_temporary_directory(tmp
             assert (
                 await cluster.ask(App.read.call(select)) == "[(2, 2, 4, 'own'), (3, 4, 10, 'own')]"
             )
+
+
+@pytest.mark.long
+def test_restoring_a_file_names_no_cluster_to_stop(tmp_path, capsys):
+    node = ["--cluster", log_of(tmp_path, "A"), "--node", "A", tmp_path / "new"]
+    assert main([str(it) for it in ("restore", imported(tmp_path, ""), *node)]) == 0
+    assert "Stop" not in capsys.readouterr().out
 
 
 UNFIT = {

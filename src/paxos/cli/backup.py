@@ -14,7 +14,7 @@ from paxos.cli.output import OK, Answer, Output, name_of_file
 from paxos.cli.status import cluster_of, with_node_ids
 from paxos.errors import MisuseError
 from paxos.runtime._backup.create import create_backup, machine_in, rescue
-from paxos.runtime._backup.format import File, LogBackup, read_backup
+from paxos.runtime._backup.format import IMPORTED_CLUSTER, File, LogBackup, read_backup
 from paxos.runtime._bootstrap.restore import restore
 from paxos.runtime._net.settings import on_network
 from paxos.runtime.cluster_file import read_cluster_file
@@ -82,7 +82,8 @@ def restore_node(options: argparse.Namespace, out: Output) -> Answer:
         cluster = on_network(cluster, options.message_network)
     info = restore(file, cluster, node_id, data_dir)
     out.print(f'Created data directory {data_dir} for node {node_id} of cluster "{cluster.name}"')
-    out.print(f'Stop all nodes of "{info.cluster}" first, or both clusters will accept writes')
+    if info.cluster != IMPORTED_CLUSTER:
+        out.print(f'Stop all nodes of "{info.cluster}" first, or both clusters will accept writes')
     others = sorted(cluster.addresses.keys() - cluster.joining - {node_id})
     if others:
         out.print(f"Restore {', '.join(others)} from the same file, then start all nodes")

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import MisuseError
-from paxos.runtime._backup.format import BackupError, LogBackup, write_backup
+from paxos.runtime._backup.format import IMPORTED_CLUSTER, BackupError, LogBackup, write_backup
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.sqlite._children import check_parents
 from paxos.sqlite._files import connect, current_in
@@ -22,9 +22,6 @@ from paxos.state_machine import _stored
 from paxos.state_machine._storage import Place
 from paxos.state_machine.application import name_of
 from paxos.state_machine.sessions import DEFAULT_LIMITS
-
-_CLUSTER: Final = "sqlite-file"
-"""The cluster that such a backup claims to come from."""
 
 _SELECT_PARTS: Final = """
     with parts as (
@@ -80,7 +77,7 @@ def import_database(
 
 def _metadata_of(machine: SQLiteStateMachine) -> LogBackup:
     return LogBackup(
-        cluster=_CLUSTER,
+        cluster=IMPORTED_CLUSTER,
         node_id="",
         machine=name_of(machine),
         taken_at=int(time.time()),

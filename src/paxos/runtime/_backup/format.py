@@ -61,6 +61,9 @@ _CANNOT_SYNC_DIRECTORY: Final = {
 File: TypeAlias = Path | str | IO[bytes]
 """The path of a backup, or an open binary stream."""
 
+IMPORTED_CLUSTER = "sqlite-file"
+"""The cluster in a backup that was made from an SQLite file."""
+
 
 class BackupError(FaultError):
     """A backup cannot be written or read, or is damaged or incomplete."""
