@@ -86,9 +86,11 @@ def _has_run_changed(operator, edit, node):
     return any(edit.changes(orders[number]) for number in node.environment.orders_run)
 
 
-def _check_not_approved(operator, edit):
+def _check_not_approved(operator, edit, order, first_slot):
+    """An edit that changes only rare calls may pass, unless this order is logged and shows it."""
     trial = try_release(operator, operator.release.union(edit.tags.split()))
-    if any(map(edit.changes, list(operator.clients.orders.values())[-3:])):
+    is_logged = all(node.server.status().first_kept <= first_slot for node in operator.members)
+    if edit.changes is _succeeds or (is_logged and edit.changes(order)):
         assert trial.problems or trial.doubts, f"missed alarm: try-deploy approves {edit.tags}"
 
 
@@ -104,7 +106,9 @@ async def edit_history(operator):
     """Restart one node or all with an edit, make no new calls, and go back."""
     edit = _draw_edit(operator)
     await operator.pause(0, COMPARISON_SECONDS)
+    first_slot = (await operator.leader()).server.replica.applied_below
     await operator.clients.order(edit.plan)
+    order = operator.clients.orders[max(operator.clients.orders)]
     await operator.clients.work(2)
     if "jobs" in operator.release and operator.chance(0.5):
         while await operator.clients.finish_job():
@@ -114,7 +118,7 @@ async def edit_history(operator):
     shortest_wait = RECORD_SECONDS if is_killed else 0
     await asyncio.sleep(operator.rng.choice([shortest_wait, COMPARISON_SECONDS]))
     if "tries_deploys" in operator.switches:
-        _check_not_approved(operator, edit)
+        _check_not_approved(operator, edit, order, first_slot)
     nodes = operator.rng.choice([operator.members, [operator.rng.choice(operator.members)]])
     await operator.end(*nodes, way="kills" if is_killed else "stops")
     with operator.step(edit.tags.split()[0]):
@@ -206,6 +210,11 @@ async def use_column_after_crash(operator):
         await _go_back(operator, operator.members)
         for node in operator.members:
             node.may_refuse = False
+        # A node that had not logged the order may have run it as a new one, and now needs a copy.
+        await operator.until_ready()
+        await operator.happens(
+            lambda: not any(map(operator.problem_of, operator.members)), VERDICT_SECONDS
+        )
 
 
 @action(weight=1.5)
