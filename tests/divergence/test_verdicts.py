@@ -26,7 +26,14 @@ from divergence.tills import (
 )
 from paxos.engine._divergence.comparison import Comparison, DigestReport, FirstRun, encode_report
 from paxos.engine._divergence.record import Sample
-from paxos.engine._divergence.verdict import MAX_RUNS, RESULTS, History, Run, Span, Verdict
+from paxos.engine._divergence.verdict import (
+    MAX_RUNS,
+    RESULTS,
+    NodeHistory,
+    QuorumVerdict,
+    Run,
+    Span,
+)
 from paxos.log.entries import Member
 from paxos.quorum import Quorums
 from paxos.runtime import LogClient, RefusedError, create_backup, create_store
@@ -38,8 +45,8 @@ from paxos.state_machine._checksums import Key, checksums_of, part_names
 from runtime.event_loop import in_event_loop, until, with_threads
 
 FIXTURES = Path(__file__).parent / "fixtures"
-VERDICT = Verdict(("C",), ("A", "B"), {RESULTS: Span(7, 7), "cents": Span(3, 9)})
-HISTORY = History(VERDICT, (Run(0, 0), Run(5, 5), Run(9, None), Run(12, 20)))
+VERDICT = QuorumVerdict(("C",), ("A", "B"), {RESULTS: Span(7, 7), "cents": Span(3, 9)})
+HISTORY = NodeHistory(VERDICT, (Run(0, 0), Run(5, 5), Run(9, None), Run(12, 20)))
 CENTS = Key("cents", schema=0)
 
 both_kinds = pytest.mark.parametrize(
@@ -77,11 +84,11 @@ def test_a_report_with_a_verdict_keeps_its_format():
 
 def test_the_verdict_of_another_node_is_ignored(tmp_path):
     VerdictFile(tmp_path, "one").write(HISTORY)
-    assert VerdictFile(tmp_path, "another").read() == History()
+    assert VerdictFile(tmp_path, "another").read() == NodeHistory()
 
 
 def test_a_history_is_bounded():
-    history = History()
+    history = NodeHistory()
     for start in range(2 * MAX_RUNS):
         history = history.with_run(Run(start))
     assert len(history.runs) == MAX_RUNS
@@ -289,8 +296,8 @@ async def test_idle_databases_end_a_verdict_whose_cause_a_restart_has_undone(tmp
             server = nodes.servers["C"]
             slots = Span(0, nodes.servers["A"].replica.applied_below - 1)
             await nodes.stop("C")
-            verdict = Verdict(("C",), ("A", "B"), {"the database": slots})
-            VerdictFile(tmp_path / "C", server.identity.incarnation).write(History(verdict))
+            verdict = QuorumVerdict(("C",), ("A", "B"), {"the database": slots})
+            VerdictFile(tmp_path / "C", server.identity.incarnation).write(NodeHistory(verdict))
             await nodes.start("C", Book)
             await until(lambda: stored_verdict(nodes, "C") is None)
 
@@ -325,7 +332,7 @@ async def test_an_outvoted_leader_passes_over_a_member_that_does_not_take_over(t
 def test_the_leadership_may_go_to_a_repaired_node_but_to_no_outvoted_one():
     comparison = comparison_with(10, A=1, repaired=1, same=0)
     comparison.receive("other", DigestReport(0, {}, {}, (), None, verdict=VERDICT))
-    verdict = Verdict(("C", "repaired", "same"), ("A", "B"), VERDICT.parts)
+    verdict = QuorumVerdict(("C", "repaired", "same"), ("A", "B"), VERDICT.parts)
     assert comparison.distrusted(verdict) == ("C", "other", "same")
 
 

@@ -15,7 +15,7 @@ from paxos.cli._machine_class import load_for_node
 from paxos.cli.output import InconclusiveError
 from paxos.codec.decoders import msgpack_decoder
 from paxos.errors import FaultError, PaxosError
-from paxos.runtime._backup.trial_run import Job, Report, run_job
+from paxos.runtime._backup.trial_run import Job, JobReport, run_job
 from paxos.runtime._data_dir.running import unfinished_call
 
 CALL_TIMEOUT: Final = 30.0
@@ -35,7 +35,7 @@ do_job(copy, argument)
 """
 
 
-def run_in_process(argument: str, job: Job) -> Report:
+def run_in_process(argument: str, job: Job) -> JobReport:
     """Do a job with the class that `--with` or `--old` names. Raises `FaultError`."""
     copy = Path(job.copy)
     (copy / _JOB).write_bytes(msgpack.encode(job))
@@ -56,7 +56,7 @@ def run_in_process(argument: str, job: Job) -> Report:
         cause = f"was killed by signal {-code}" if code < 0 else f"exited with {code}"
         place = "" if call is None else f" in {call}"
         raise FaultError(f"the process for {argument} {cause}{place}")
-    report: Report | str = msgpack_decoder(Report | str).decode((copy / _REPORT).read_bytes())
+    report: JobReport | str = msgpack_decoder(JobReport | str).decode((copy / _REPORT).read_bytes())
     if isinstance(report, str):
         raise FaultError(report)
     return report
@@ -83,7 +83,7 @@ def do_job(copy: str, argument: str) -> None:
     """The main function of the new process."""
     threading.Thread(target=_exit_with_parent, daemon=True).start()
     job = msgpack_decoder(Job).decode(Path(copy, _JOB).read_bytes())
-    report: Report | str
+    report: JobReport | str
     try:
         report = run_job(load_for_node(argument), job)
     except (PaxosError, OSError) as error:

@@ -10,7 +10,7 @@ from paxos.durable.errors import StorageError
 from paxos.engine._divergence.containment import Containment
 from paxos.engine._divergence.monitor import Monitor, MonitorWorld
 from paxos.engine._divergence.record import RunRecord
-from paxos.engine._divergence.verdict import History
+from paxos.engine._divergence.verdict import NodeHistory
 from paxos.engine.events import ServiceInput
 from paxos.engine.log_service import LogService
 from paxos.engine.rpc import Offer
@@ -81,7 +81,7 @@ class MonitorDriver(MonitorWorld):
     def feed(self, input: ServiceInput) -> None:
         self._world.feed(input)
 
-    def save_history(self, history: History) -> None:
+    def save_history(self, history: NodeHistory) -> None:
         if history != self._saved_history:
             self._saved_history = history
             self._write_history()
@@ -111,7 +111,7 @@ class MonitorDriver(MonitorWorld):
         log.warning("%s", text)
 
     def _write_history(self) -> None:
-        def write(history: History) -> StorageError | None:
+        def write(history: NodeHistory) -> StorageError | None:
             try:
                 self._verdict_file.write(history)
             except StorageError as error:  # a node must be able to run on a full disk

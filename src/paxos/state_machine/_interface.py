@@ -42,7 +42,7 @@ _BOUNDS: Final = (
 )
 
 
-class Kind(Enum):
+class MemberKind(Enum):
     """The kinds of members of a class."""
 
     COMMAND = 0
@@ -63,7 +63,7 @@ class Aspect(Enum):
 class Part(NamedTuple):
     """One fact about a member, or about a type inside it."""
 
-    kind: Kind
+    kind: MemberKind
     member: str
     aspect: Aspect
     path: str
@@ -87,16 +87,18 @@ def interface_of(machine: StateMachine) -> Interface:
     own = own_machine(machine)
     parts: list[Part] = []
     for method in commands_of(machine):
-        parts += _member(Kind.COMMAND, method.name, method.since, method.arguments)
+        parts += _member(MemberKind.COMMAND, method.name, method.since, method.arguments)
     for name, shape in attributes_in(machine).items():
-        parts += _member(Kind.ATTRIBUTE, name, shape.since, shape.codec.annotation)
+        parts += _member(MemberKind.ATTRIBUTE, name, shape.since, shape.codec.annotation)
     for effect in effect_attributes(type(own)):
         jobs = None if effect.jobs is None else effect.jobs.codec.annotation
-        parts += _member(Kind.EFFECT, effect.name, effect.since, jobs)
+        parts += _member(MemberKind.EFFECT, effect.name, effect.since, jobs)
     if isinstance(own, DiskStateMachine):
         for version, script in enumerate(getattr(own, "migrations", ()), start=1):
             name = f"migration {version}"
-            parts.append(Part(Kind.MIGRATION, name, Aspect.ENCODING, name, version, _hash(script)))
+            parts.append(
+                Part(MemberKind.MIGRATION, name, Aspect.ENCODING, name, version, _hash(script))
+            )
     return tuple(parts)
 
 
@@ -118,7 +120,7 @@ def _by_key(interface: Interface, version: int) -> dict[object, Part]:
     }
 
 
-def _member(kind: Kind, name: str, since: int, annotation: object) -> Iterator[Part]:
+def _member(kind: MemberKind, name: str, since: int, annotation: object) -> Iterator[Part]:
     yield from _parts_at(Part(kind, name, Aspect.ENCODING, name, since), type_info(annotation))
     for path, checksum in meanings_in(name, annotation).items():
         yield Part(kind, name, Aspect.MEANING, path, since, checksum)

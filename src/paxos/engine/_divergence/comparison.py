@@ -16,7 +16,7 @@ from paxos.codec.decision import UNREADABLE, MalformedError, Name, Number
 from paxos.codec.decoders import msgpack_decoder
 from paxos.engine._divergence.findings import Difference, Divergence, unique
 from paxos.engine._divergence.record import Sample
-from paxos.engine._divergence.verdict import MAX_RUNS, RESULTS, Span, Verdict, earliest_of
+from paxos.engine._divergence.verdict import MAX_RUNS, RESULTS, QuorumVerdict, Span, earliest_of
 from paxos.engine._extensions import OfferKind
 from paxos.engine.rpc import Offer
 from paxos.quorum import Quorums
@@ -73,7 +73,7 @@ class DigestReport(Struct, frozen=True):
     agrees_with: tuple[Name, ...]
     first_run: FirstRun | None
     wants_reply: bool = False
-    verdict: Verdict | UnsetType = UNSET
+    verdict: QuorumVerdict | UnsetType = UNSET
     first_runs: Annotated[tuple[Span, ...], Meta(max_length=MAX_RUNS)] | UnsetType = UNSET
     """The slots that its database ran when they were new. If set, it answers `WANT_COPY`."""
 
@@ -385,7 +385,7 @@ class Comparison:
         """Whether enough members have reported for `missed_below` to be known."""
         return quorums.has_phase1([own_id, *self._peers])
 
-    def verdict(self, own_id: str, quorums: Quorums) -> Verdict | None:
+    def verdict(self, own_id: str, quorums: Quorums) -> QuorumVerdict | None:
         """Return the verdict of a quorum that agrees on something else, and so can serve alone."""
         others = [name for name, peer in self._peers.items() if peer.difference() is not None]
         for side in self._agreeing_quorums(others, quorums):
@@ -393,10 +393,12 @@ class Comparison:
             if parts:
                 equal = [name for name, peer in self._peers.items() if peer.agrees()]
                 own_side = [own_id, *filter(quorums.is_member, equal)]
-                return Verdict(tuple(sorted(own_side)), tuple(side), parts)
+                return QuorumVerdict(tuple(sorted(own_side)), tuple(side), parts)
         return None
 
-    def unresolved(self, verdict: Verdict, own_id: str, quorums: Quorums) -> Verdict | None:
+    def unresolved(
+        self, verdict: QuorumVerdict, own_id: str, quorums: Quorums
+    ) -> QuorumVerdict | None:
         """Drop the parts of a verdict that were acknowledged, or that a quorum has since shared."""
         resolved: list[str] = []
         for part, span in verdict.parts.items():
@@ -405,7 +407,9 @@ class Comparison:
                 resolved.append(part)
         return verdict.without(resolved)
 
-    def extended_to_state(self, verdict: Verdict, all_parts: Collection[str]) -> Verdict:
+    def extended_to_state(
+        self, verdict: QuorumVerdict, all_parts: Collection[str]
+    ) -> QuorumVerdict:
         """Add to a verdict on results whether the state differs, as any one of its quorum shows.
 
         Large states are seldom compared, and the member that will need a snapshot is away by then.
@@ -425,7 +429,7 @@ class Comparison:
                     parts.setdefault(part, Span(slots[0], slots[-1]))
         return replace(verdict, parts=parts)
 
-    def doubts(self, part: str, own_verdict: Verdict | None) -> set[int]:
+    def doubts(self, part: str, own_verdict: QuorumVerdict | None) -> set[int]:
         """Return the slots in which a peer has differed, if this part was not compared since.
 
         A stored verdict counts, because a restart may have undone its cause.
@@ -440,7 +444,7 @@ class Comparison:
             doubts.update(slot for slot in slots if not peer.is_equal_after(part, slot))
         return doubts
 
-    def distrusted(self, own_verdict: Verdict) -> tuple[str, ...]:
+    def distrusted(self, own_verdict: QuorumVerdict) -> tuple[str, ...]:
         """Return the nodes that may still share this node's state, or that distrust their own."""
         node_ids = set(own_verdict.own_side)
         for node_id, peer in self._peers.items():
@@ -451,7 +455,7 @@ class Comparison:
                 node_ids.discard(node_id)
         return tuple(sorted(node_ids))
 
-    def has_split(self, verdict: Verdict, quorums: Quorums) -> bool:
+    def has_split(self, verdict: QuorumVerdict, quorums: Quorums) -> bool:
         """Whether the nodes behind a verdict are known to differ, so that no quorum agrees."""
 
         def differ(one_id: str, other_id: str) -> bool:

@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol
 from msgspec.structs import replace
 
 from paxos.engine._divergence.observer import Observer
-from paxos.engine._divergence.verdict import History, Run, Verdict
+from paxos.engine._divergence.verdict import NodeHistory, QuorumVerdict, Run
 from paxos.engine.events import Outvoted, ReplaceState, ServiceInput
 from paxos.engine.log_service import LogService
 from paxos.quorum import Quorums
@@ -33,7 +33,7 @@ class ContainmentWorld(Protocol):
     def feed(self, input: ServiceInput) -> None:
         """Pass an input to the service."""
 
-    def save_history(self, history: History) -> None:
+    def save_history(self, history: NodeHistory) -> None:
         """Write the history to disk, unless it is there already."""
 
     def keep_database(self, done: Callable[[bool], None]) -> None:
@@ -66,7 +66,7 @@ class Containment:
         world: ContainmentWorld,
         service: LogService[Any],
         observer: Observer,
-        history: History,
+        history: NodeHistory,
         *,
         stops_serving: bool,
     ) -> None:
@@ -91,7 +91,7 @@ class Containment:
         """What the service and the world were told last."""
 
     @property
-    def verdict(self) -> Verdict | None:
+    def verdict(self) -> QuorumVerdict | None:
         """The verdict in force. A stored one has no effect while no quorum agrees."""
         return None if self._has_split else self.history.verdict
 
@@ -141,7 +141,7 @@ class Containment:
 
     def start_over(self) -> None:
         """Forget the past, because a peer's snapshot has replaced the state. Then call `update`."""
-        self.history = History()
+        self.history = NodeHistory()
         self._run = None
         self.begin_run()
         self._world.save_history(self.history)

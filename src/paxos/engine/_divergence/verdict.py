@@ -23,7 +23,7 @@ class Span(NamedTuple):
     last: Number
 
 
-class Verdict(Struct, frozen=True, omit_defaults=True):
+class QuorumVerdict(Struct, frozen=True, omit_defaults=True):
     """A quorum has agreed on other results, or on another state, than this node."""
 
     own_side: tuple[Name, ...]
@@ -69,7 +69,7 @@ class Verdict(Struct, frozen=True, omit_defaults=True):
         attributes = unique([*present.difference.attributes, *self.attributes])
         return replace(present, difference=replace(present.difference, attributes=attributes))
 
-    def merge(self, earlier: "Verdict | None") -> "Verdict":
+    def merge(self, earlier: "QuorumVerdict | None") -> "QuorumVerdict":
         """Add what an earlier verdict knew."""
         if earlier is None:
             return self
@@ -78,7 +78,7 @@ class Verdict(Struct, frozen=True, omit_defaults=True):
             parts[name] = earliest_of([span, parts.get(name, span)])
         return replace(self, parts=parts, was_state_equal=earlier.was_state_equal)
 
-    def without(self, resolved: Container[str]) -> "Verdict | None":
+    def without(self, resolved: Container[str]) -> "QuorumVerdict | None":
         """Return the verdict on the other parts, if there are any."""
         parts = {name: span for name, span in self.parts.items() if name not in resolved}
         return replace(self, parts=parts) if parts else None
@@ -92,13 +92,13 @@ class Run(Struct, frozen=True):
     """It was running before this slot and all later ones were chosen."""
 
 
-class History(Struct, frozen=True):
+class NodeHistory(Struct, frozen=True):
     """A node's verdict, and the latest runs that have built its database."""
 
-    verdict: Verdict | None = None
+    verdict: QuorumVerdict | None = None
     runs: tuple[Run, ...] = ()
 
-    def with_run(self, run: Run) -> "History":
+    def with_run(self, run: Run) -> "NodeHistory":
         """Add or update the present run. Runs that have left no entry are dropped."""
         earlier = [each for each in self.runs if each.start < run.start]
         return replace(self, runs=(*earlier, run)[-MAX_RUNS:])

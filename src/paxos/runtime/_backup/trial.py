@@ -13,7 +13,7 @@ from paxos.errors import FaultError
 from paxos.runtime._backup.create import read_directory
 from paxos.runtime._backup.recorded import record_of
 from paxos.runtime._backup.survivor import Survivor
-from paxos.runtime._backup.trial_run import DATABASE_COPY, Job, Report, run_job
+from paxos.runtime._backup.trial_run import DATABASE_COPY, Job, JobReport, run_job
 from paxos.runtime._backup.trial_verdict import Evidence, Pair, Trial, judge
 from paxos.runtime._data_dir.results import RESULTS_FILE, read_results
 from paxos.runtime._data_dir.running import RUNNING_FILE, unfinished_call
@@ -21,7 +21,7 @@ from paxos.state_machine._tracing import RunningCall
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Make
 
-Release: TypeAlias = Callable[[Job], Report]
+Release: TypeAlias = Callable[[Job], JobReport]
 """Does a job with one class. Raises `FaultError` if that dies or hangs."""
 
 
@@ -75,7 +75,7 @@ def _gather(survivor: Survivor, job: Job, new: Release, old: Release | None) -> 
 
 def _run_old(
     old: Release, job: Job, stuck: RunningCall | None, survivor: Survivor
-) -> tuple[Job, RunningCall | None, Report]:
+) -> tuple[Job, RunningCall | None, JobReport]:
     """Return the job that the old class can do, the logged call that it cannot, and its report."""
     try:
         return job, stuck, _run(old, job)
@@ -92,6 +92,6 @@ def _avoiding(job: Job, stuck: RunningCall, survivor: Survivor) -> Job:
     return replace(job, rehearses=False, below=stuck.slot if stuck.slot < survivor.end else None)
 
 
-def _run(release: Release, job: Job) -> Report:
+def _run(release: Release, job: Job) -> JobReport:
     Path(job.copy, RUNNING_FILE).unlink(missing_ok=True)
     return release(job)

@@ -100,7 +100,7 @@ class Activation(Struct):
     stages: Stages | None = None
 
 
-class Report(Struct):
+class JobReport(Struct):
     """What a class is, and what it has done."""
 
     version: int
@@ -129,7 +129,7 @@ class Report(Struct):
     activation: Activation = field(default_factory=Activation)
 
 
-def run_job(make: Make[StateMachine], job: Job) -> Report:
+def run_job(make: Make[StateMachine], job: Job) -> JobReport:
     """Do a job in this process. After an error, the copy names any unfinished call."""
     copy = Path(job.copy)
 
@@ -161,7 +161,7 @@ class _Runner:
         calls = (call for entry in survivor.entries() for call in calls_in(entry).values())
         self._calls = select_calls(calls, job.omitted)
 
-    def try_active_version(self) -> tuple[Report, bool]:
+    def try_active_version(self) -> tuple[JobReport, bool]:
         """Return the report, and whether the class has a version that is not active."""
         replica = self._new_replica()
         check = check_replay(replica, self._survivor)
@@ -174,7 +174,7 @@ class _Runner:
         names = [method.name for method in methods if not _is_built_in(method.function)]
         is_untyped = not commands_of(machine) and not _is_built_in(type(own).apply)
         empty = self._empty_like(replica)
-        report = Report(
+        report = JobReport(
             version=version,
             commands=[UNTYPED] if is_untyped else names,
             signatures={method.name: signature_of(method.arguments, version) for method in methods},

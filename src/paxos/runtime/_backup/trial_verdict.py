@@ -7,24 +7,24 @@ from typing import NamedTuple
 from paxos.engine._divergence.findings import Difference, unique
 from paxos.engine._divergence.record import RunRecord
 from paxos.runtime._backup.rehearsal import UNTYPED, Ending, Rehearsal, Run
-from paxos.runtime._backup.trial_run import Report, Stages
+from paxos.runtime._backup.trial_run import JobReport, Stages
 from paxos.state_machine._checksums import OWN, Checksums, differing_names
 from paxos.state_machine._command_code import ANY_COMMAND, Fingerprints
-from paxos.state_machine._interface import Aspect, Edits, Kind, Part, edits_between
+from paxos.state_machine._interface import Aspect, Edits, MemberKind, Part, edits_between
 from paxos.state_machine._tracing import RunningCall
 
 
 class Pair(NamedTuple):
     """The reports of both classes for one job."""
 
-    old: Report
-    new: Report
+    old: JobReport
+    new: JobReport
 
 
 class Evidence(NamedTuple):
     """All that a trial has found out."""
 
-    new: Report
+    new: JobReport
     pair: Pair | None
     """None without the old class. It ends before the slot of `stuck`."""
 
@@ -126,7 +126,7 @@ def _problems_of_state(edits: Edits) -> Iterator[str]:
     for path in _unversioned_state(edits):
         yield f"old nodes do not have {path}: mark it with `Since`"
     for part in edits.changed:
-        if part.kind is Kind.MIGRATION:
+        if part.kind is MemberKind.MIGRATION:
             yield f"{part.member} was edited after it ran: restore its text, and append a new one"
         elif part.aspect is Aspect.MEANING:
             yield f"stored data would be misread, because {part.path} has changed: restore it"
@@ -213,7 +213,9 @@ def _unversioned_commands(evidence: Evidence, edits: Edits) -> list[str]:
             name for name in comparable if new.signatures.get(name) != code.signatures.get(name)
         ]
     added = [part for part in edits.added if part.aspect is not Aspect.CHOICE]
-    parts = [part for part in (*added, *edits.removed, *edits.changed) if part.kind is Kind.COMMAND]
+    parts = [
+        part for part in (*added, *edits.removed, *edits.changed) if part.kind is MemberKind.COMMAND
+    ]
     edited = {part.member for part in parts if part.aspect is not Aspect.MEANING}
     return [name for name in new.commands if name in edited]
 
@@ -226,12 +228,16 @@ def _removed_members(evidence: Evidence, edits: Edits) -> list[str]:
         active = [name for name in code.signatures if code.versions.get(name, 1) <= new.version]
         return [name for name in active if name not in new.signatures]
     whole = [part for part in edits.removed if part.path == part.member]
-    return list(unique(part.member for part in whole if part.kind in {Kind.COMMAND, Kind.EFFECT}))
+    return list(
+        unique(
+            part.member for part in whole if part.kind in {MemberKind.COMMAND, MemberKind.EFFECT}
+        )
+    )
 
 
 def _stored_types(parts: Iterable[Part]) -> list[Part]:
     encodings = [part for part in parts if part.aspect is Aspect.ENCODING]
-    return [part for part in encodings if part.kind in {Kind.ATTRIBUTE, Kind.EFFECT}]
+    return [part for part in encodings if part.kind in {MemberKind.ATTRIBUTE, MemberKind.EFFECT}]
 
 
 def _retyped(edits: Edits) -> set[str]:
@@ -314,7 +320,7 @@ def _not_in_record(evidence: Evidence) -> list[str]:
     covered: Checksums = {}
     if sample is not None and slots[-1] < sample.applied_below <= new.applied_below:
         covered = sample.checksums
-    has_effects = any(part.kind is Kind.EFFECT for part in new.interface)
+    has_effects = any(part.kind is MemberKind.EFFECT for part in new.interface)
     affected = [key for key in new.state if has_effects or key.component == OWN]
     return [key.name for key in affected if key not in covered]
 
@@ -359,7 +365,7 @@ def _all_runs(stages: Stages) -> list[Run]:
     return stages.empty.runs + stages.present.runs
 
 
-def _broken_by_activation(report: Report) -> Iterator[tuple[Run, bool]]:
+def _broken_by_activation(report: JobReport) -> Iterator[tuple[Run, bool]]:
     """Yield a call of each command that stops working, and whether that is certain.
 
     A repeated call may violate a new constraint, such as a unique index, that a new one would not.

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from paxos.durable import Disk, FullError
 from paxos.engine._divergence.rewrites import Refusing
-from paxos.engine._divergence.verdict import History
+from paxos.engine._divergence.verdict import NodeHistory
 from paxos.engine._peers.affiliation import Affiliation
 from paxos.engine._storage_upkeep import is_partial
 from paxos.engine.identity import is_only_origin
@@ -70,7 +70,7 @@ class Recovered:
     checked_replay: CheckedReplay
     crash_watch: CrashWatch | None
     verdict_file: VerdictFile
-    history: History
+    history: NodeHistory
 
     def commit(self) -> None:
         """Before a clean stop, commit the machine's own storage, so that no command runs again."""
