@@ -42,6 +42,7 @@ COMMANDS = {
     "members": "--cluster {root}/log.toml",
     "activate": "1 --cluster {root}/log.toml",
     "call": "count --with {root}/own.py:KeyValues --cluster {root}/log.toml",
+    "timers": "--cluster {root}/log.toml",
     "transfer": "A --cluster {root}/log.toml",
     "objects": "--cluster {root}/log.toml",
     "locks": "--cluster {root}/log.toml",
