@@ -182,6 +182,8 @@ class LogService(Generic[M]):
         unix_time: The wall clock that a leader records for `Timers.now`.
         aligned_snapshots: Whether a snapshot starts exactly at its slot, even within a batch of
             entries, so that all nodes can compare it.
+        run_query: Runs a query on the replica, so that a world can limit its duration.
+        seeds_new_nodes: Whether an empty node gets a snapshot, even if the log is complete.
     """
 
     _now = -NEVER
@@ -224,8 +226,8 @@ class LogService(Generic[M]):
         idle_pace: bool = False,
         unix_time: Clock = stopped_clock,
         aligned_snapshots: bool = False,
-        _run_query: Callable[[Query], Outcome] | None = None,
-        _seeds_new_nodes: bool = False,
+        run_query: Callable[[Query], Outcome] | None = None,
+        seeds_new_nodes: bool = False,
     ) -> None:
         self._machine = machine
         self._store = store
@@ -233,7 +235,7 @@ class LogService(Generic[M]):
         self._max_waiting = max_pending
         self._may_redirect = may_redirect
         self._out = Outputs()
-        self._requests = PendingRequests(replica, self._out, clock, _run_query)
+        self._requests = PendingRequests(replica, self._out, clock, run_query)
         self.quota = Quota(self._requests, object_bytes, machine, self.is_connected)
         batch_size = machine.node.log.slots.limits.batch
         self._admission = Admission(
@@ -253,7 +255,7 @@ class LogService(Generic[M]):
         self._catch_up = CatchUp(
             self._requests, self._out, store, every=snapshot_entries, piece_bytes=piece_bytes
         )
-        self._catch_up.seeds_new_nodes = _seeds_new_nodes
+        self._catch_up.seeds_new_nodes = seeds_new_nodes
         self._snapshot = self._catch_up.taking
         self._connected: dict[str, int] = {}
         """The connected peers, each with the highest command version that it supports."""

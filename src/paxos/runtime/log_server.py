@@ -246,8 +246,8 @@ class LogServer(Embedding[M_co]):
             idle_pace=True,
             unix_time=self._time_to_record,
             aligned_snapshots=True,
-            _run_query=SlowQueries(replica, cluster.timing.window, disk).run,
-            _seeds_new_nodes=True,
+            run_query=SlowQueries(replica, cluster.timing.window, disk).run,
+            seeds_new_nodes=True,
         )
 
     def _start_checks(self, found: Recovered, queries: PeerQueries) -> None:
