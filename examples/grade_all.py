@@ -11,7 +11,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-MAX_SECONDS = 300
+MAX_SECONDS = 600
 
 
 def stages_passed(file: Path, options: list[str]) -> int:
@@ -25,7 +25,10 @@ def stages_passed(file: Path, options: list[str]) -> int:
                 command, input=b"", stdout=output, env=environment, timeout=MAX_SECONDS, check=False
             )
         return int(json.loads(report.read_bytes()).get("passed", 0))
-    except (subprocess.TimeoutExpired, ValueError):
+    except subprocess.TimeoutExpired:
+        print(f"{file.name} ran out of time: grade it alone, or raise MAX_SECONDS", file=sys.stderr)
+        return 0
+    except ValueError:
         return 0
 
 

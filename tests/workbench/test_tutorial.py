@@ -64,3 +64,13 @@ def test_the_lecturers_loop_prints_a_score_for_each_file(tmp_path):
     command = [sys.executable, ROOT / script, *arguments.split()]
     output = subprocess.check_output(command, cwd=tmp_path, text=True)
     assert output.split() == ["broken.py", "0", "holes.py", "1"]
+
+
+def test_the_lecturers_loop_warns_about_a_file_that_runs_out_of_time(tmp_path):
+    (tmp_path / "slow.py").write_text("while True: pass")
+    source = (ROOT / "examples/grade_all.py").read_text()
+    impatient = re.sub(r"MAX_SECONDS = \d+", "MAX_SECONDS = 0", source)
+    command = [sys.executable, "-c", impatient, tmp_path]
+    done = subprocess.run(command, capture_output=True, text=True, check=True)
+    assert done.stdout == "slow.py 0\n"
+    assert "slow.py ran out of time" in done.stderr
