@@ -139,7 +139,7 @@ def test_the_lab_opens_lessons():
     with lab() as address:
         assert "lab.js" in request(address, "GET")
         assert "<svg" in page_of(address, "#lesson-3")
-        assert "A hole in the log" in page_of(address, "#lesson-22")
+        assert "A hole in the log" in page_of(address, "#lesson-14")
 
 
 def test_a_second_lab_does_not_share_the_port():
