@@ -64,7 +64,7 @@ class StorageUpkeep:
 
         self._replace_at = -NEVER if self.has_copy else NEVER
         self._retry_at = -NEVER
-        self._is_journal_long = False
+        self._needs_sync = False
 
     @property
     def receipts(self) -> Receipts:
@@ -81,7 +81,7 @@ class StorageUpkeep:
     def commit_if_due(self) -> None:
         """Keep the open transaction small, so that no commit takes long."""
         receipts = self.receipts
-        self._is_journal_long = receipts.early_commits >= MAX_EARLY_COMMITS
+        self._needs_sync = receipts.has_migrated or receipts.early_commits >= MAX_EARLY_COMMITS
         if receipts.is_commit_due:
             receipts.commit()
 
@@ -116,13 +116,14 @@ class StorageUpkeep:
 
     @property
     def is_snapshot_due(self) -> bool:
-        """Whether a partial snapshot must replace the whole one, or recycle the journal."""
-        return self._requests.now >= self._replace_at or self._is_journal_long
+        """Whether a partial snapshot must replace the whole one, or sync the storage."""
+        return self._requests.now >= self._replace_at or self._needs_sync
 
     def record_start(self) -> None:
         """Record that a snapshot has started. If it fails, the next one follows the schedule."""
         self._replace_at = NEVER
         self.receipts.early_commits = 0
+        self.receipts.has_migrated = False
 
     def record_snapshot(self, commands: int, *, is_whole: bool) -> None:
         """Record that this node's snapshot of this many commands has been installed."""

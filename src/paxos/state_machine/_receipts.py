@@ -79,6 +79,12 @@ class Receipts:
         self.early_commits = 0
         """How often `commit_early` has committed. The caller resets this."""
 
+        self.has_migrated = False
+        """Whether a migration has committed earlier commands. The caller syncs, and resets this.
+
+        A replay of it would commit them too, before their state could be checked.
+        """
+
         self.failed_migration: dict[int, str] = {}
         """Why the latest failed migration has failed, by the number of its request."""
 
@@ -100,7 +106,7 @@ class Receipts:
         """Open the storage, and migrate it to the active version."""
         self._open()
         while self._version < version:
-            self.commit()
+            self._commit_before_migration()
             self.storage.migrate(self._version + 1)
             self._version += 1
             self.commit()
@@ -110,7 +116,7 @@ class Receipts:
         if self.applied < self._stored:
             self._replay(scripts)
             return
-        self.commit()
+        self._commit_before_migration()
         try:
             self.apply(scripts, run)
         except CommandError:
@@ -118,6 +124,10 @@ class Receipts:
             raise
         self._version = version
         self.commit()
+
+    def _commit_before_migration(self) -> None:
+        self.commit()
+        self.has_migrated = self.applied > 0
 
     def why_not_migrate(self, version: int, *, has_time_limit: bool) -> str:
         """Try the migrations up to a version without keeping them, and return their error or "".

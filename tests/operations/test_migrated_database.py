@@ -1,0 +1,49 @@
+"""A replayed migration commits the commands before it, so a power cut must not undo one."""
+
+import asyncio
+
+import pytest
+
+from operations.swarm.bad_deploys import VERDICT_SECONDS
+from operations.swarm.features import ACTIONS, Action
+from operations.swarm.operator import COMPARISON_SECONDS
+from operations.swarm.run import run_seed
+from operations.swarm.sqlite_syncs import CAN_OBSERVE
+from paxos.runtime import RefusedError
+from paxos.runtime._data_dir.results import RESULTS_FILE
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(not CAN_OBSERVE, reason="this Python hides the symbols of SQLite"),
+]
+
+
+@pytest.mark.parametrize(
+    "tags", ["", "objects", "objects earlier_objects", "objects unique_marks"], ids=repr
+)
+def test_an_edit_after_a_power_cut_does_not_change_the_rows_before_a_migration(monkeypatch, tags):
+    async def procedure(operator):
+        (node,) = operator.members
+        await operator.deploy(operator.release | {"v2", *tags.split()})
+        for _ in range(2):
+            await operator.clients.order("basic")
+            await operator.clients.call(operator.clients.shop.mark.call(0))
+        async with operator.admin() as client:
+            try:
+                await client.activate_version(2)
+            except RefusedError:
+                assert "unique_marks" in tags
+        await asyncio.sleep(COMPARISON_SECONDS)
+        operator.site.disks.sync_path(node.path / RESULTS_FILE)
+        operator.site.cut_power(node)
+        node.release |= {"other_price"}
+        node.may_refuse = True
+        async with operator.expecting_alarms():
+            operator.start(node)
+            await operator.happens(lambda: node.refusal or node.is_ready, VERDICT_SECONDS)
+            node.may_refuse = False
+            await operator.deploy(operator.release)
+
+    monkeypatch.setitem(ACTIONS, "procedure", Action(procedure, needs="", weight=1))
+    switches = frozenset({"sqlite", "one_node", "procedure", *tags.split()})
+    assert run_seed(0, switches, actions=1)["procedure"]
