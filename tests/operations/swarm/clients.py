@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count
+from math import inf
 from random import Random
 from typing import NamedTuple
 
@@ -38,6 +39,7 @@ class Clients:
         self.shop = shop_of(release)
         self.ledger = Ledger(self.shop)
         self.orders = {}
+        self.bug_hit_at = -inf
         self.connection = None
         self._site = site
         self._rng = rng
@@ -106,6 +108,8 @@ class Clients:
     def _record_error(self, number, plan, text):
         is_expected = plan in ERRORS and ERRORS[plan] in text
         assert is_expected, f"wrong answer: a {plan} order fails with: {text}"
+        if plan == "unknown":
+            self.bug_hit_at = self._site.now()
         if plan == "rejected" and "atomic" not in self._release:
             self.ledger.positions[number] = int(text.split()[-1])
         else:

@@ -18,6 +18,9 @@ from paxos.runtime._backup.repair import repair
 ALARM = "diverged|outvot"
 """Matches the errors that nodes log about a difference."""
 
+RECORD_SECONDS = 0.5
+"""A node has recorded its results this long after it has applied them, even on a slow disk."""
+
 COMPARISON_SECONDS = 3.5
 """After writes pause, nodes sample and compare their states within this time."""
 
@@ -151,11 +154,26 @@ class Operator:
             nodes = self.shuffled(self.members)
             self.release = release
         for node in nodes:
-            await self.end(node)
-            node.release = release
-            self.start(node)
-            await self.until_ready([node])
+            await self._restart_with(node, release, self.way_to_end())
             await self.clients.work(self.rng.randint(0, 1))
+
+    async def _restart_with(self, node, release, way):
+        old_release = node.release
+        await self.end(node, way=way)
+        # With neither a record nor a peer, an old bug looks like an edit that would lose a row.
+        is_unrecorded = (
+            way != "stops" and self.site.now() < self.clients.bug_hit_at + RECORD_SECONDS
+        )
+        node.may_refuse = is_unrecorded and "sqlite" in release and len(self.members) == 1
+        node.release = release
+        self.start(node)
+        await self.until(lambda: node.is_ready or node.refusal, f"{node} is ready")
+        self.site.check()
+        node.may_refuse = False
+        if node.refusal:
+            assert "may have succeeded" in node.refusal, f"needless refusal: {node.refusal}"
+            await self._restart_with(node, old_release, "stops")
+            await self._restart_with(node, release, "stops")
 
     @asynccontextmanager
     async def disturbed(self, nodes):
