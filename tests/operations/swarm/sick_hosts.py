@@ -11,7 +11,6 @@ from unittest.mock import patch
 from operations.swarm.backups import take_backup, take_snapshots
 from operations.swarm.features import action
 from operations.swarm.site import AMPLE_BYTES
-from paxos.runtime import ClusterFullError
 from paxos.testing.virtual_network import Listener, current_host
 
 WRITE_SECONDS = 30
@@ -137,7 +136,8 @@ async def run_short_of_space(operator):
     await operator.end(*absent)
     await asyncio.sleep(NOTICE_SECONDS)
     error = await operator.clients.try_order("basic", timeout=WRITE_SECONDS)
-    assert isinstance(error, ClusterFullError), f"missed refusal: a full quorum gives {error!r}"
+    # If an earlier attempt got no answer, the refusal comes as an `UnknownOutcomeError`.
+    assert "the cluster is full" in str(error), f"missed refusal: a full quorum gives {error!r}"
     await operator.clients.read()
     short.free_bytes = AMPLE_BYTES
     await asyncio.sleep(NOTICE_SECONDS)
