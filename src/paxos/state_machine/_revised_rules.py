@@ -14,6 +14,7 @@ from paxos.state_machine._checksums import own_machine
 from paxos.state_machine._heap_checks import journal_of, objects_version_of
 from paxos.state_machine._incidents import Incidents
 from paxos.state_machine._typed.inactive import InactiveParts
+from paxos.state_machine._typed.known_code import package_of
 from paxos.state_machine._typed.undo import Changes
 from paxos.state_machine._typed.versions import parts_of
 from paxos.state_machine.application import StateMachine
@@ -30,6 +31,8 @@ def has_revised_rules(machine: StateMachine) -> bool:
 
 def would_miss_rules(peer_version: int, machine: StateMachine, origin: Origin | None) -> bool:
     """Whether a peer lacks the rules of this log, which has no activation that would stop it."""
+    if package_of(type(own_machine(machine))) == "paxos":  # the rules change no built-in command
+        return False
     supported, _ = parts_of(peer_version)
     active, _ = parts_of(machine.active_version)
     is_only_in_origin = active < REVISED_RULES <= objects_version_of(machine, origin)
