@@ -71,7 +71,7 @@ def test_an_unknown_outcome_that_is_reported_as_not_applied_is_found(monkeypatch
 
 
 def test_a_cluster_without_a_limit_is_found(monkeypatch):
-    monkeypatch.setattr(Quota, "refuses", lambda *_: False)
+    monkeypatch.setattr(Quota, "denial", lambda *_: None)
     with pytest.raises(AssertionError, match="never gets full"):
         perform("fill", with_objects(KeyValues))
 

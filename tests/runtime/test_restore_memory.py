@@ -100,7 +100,7 @@ thread.start()
 thread.join()
 before = in_use()
 values = allocate()
-print(in_use() - before, flush=True)
+os.write(1, b"%d" % (in_use() - before))  # `print` would only queue it
 os._exit(0)
 """
 
