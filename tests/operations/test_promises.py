@@ -2,6 +2,7 @@
 
 import pytest
 
+from operations.hosts import simulated
 from operations.sequences import run_procedure
 from operations.test_procedures import found
 from paxos.engine._quota import Quota
@@ -72,6 +73,8 @@ def test_an_unknown_outcome_that_is_reported_as_not_applied_is_found(monkeypatch
 
 def test_a_cluster_without_a_limit_is_found(monkeypatch):
     monkeypatch.setattr(Quota, "denial", lambda *_: None)
+    # Without the limit, one burst can exceed the tiny segments of these tests.
+    monkeypatch.setitem(simulated.__wrapped__.__kwdefaults__, "segment_bytes", 1 << 20)
     with pytest.raises(AssertionError, match="never gets full"):
         perform("fill", with_objects(KeyValues))
 
