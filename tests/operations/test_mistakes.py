@@ -246,9 +246,15 @@ def test_paxos_members_tells_clusters_apart_whose_ids_come_from_their_name():
 
 
 def test_a_node_whose_queries_are_blocked_need_not_notice_that_it_is_misplaced():
-    performed = run_sequence(15200101)
-    assert performed["add_without_wipe"]
-    assert performed[AMBIGUOUS]
+    async def procedure(operator):
+        ours = await found(operator, "bootstrap", A=1, B=2, C=3)
+        theirs = await found(operator, "bootstrap", D=4)
+        (misplaced,) = theirs.members
+        with patch.object(operator, "_is_ambiguous", lambda *nodes: misplaced in nodes):
+            assert await operator.add_without_wipe(ours)
+            assert await operator._write(theirs, misplaced)
+
+    run_procedure(procedure)
 
 
 def test_the_sequences_notice_a_misplaced_node_that_serves_clients(monkeypatch):

@@ -15,6 +15,7 @@ import pytest
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import Request, decode_request
 from paxos.state_machine.snapshots import decode_description
+from sqlite.test_migrations import STORED_REQUEST
 from state_machine.history import ENTRIES, REQUESTS, written
 from state_machine.machines import Inventory
 
@@ -29,7 +30,8 @@ def test_encoding_matches_the_fixture(name: str) -> None:
 
 
 def test_the_fixture_covers_every_type() -> None:
-    assert {type(each) for each in REQUESTS.values()} == set(get_args(Request))
+    requests = [*REQUESTS.values(), decode_request(STORED_REQUEST)]
+    assert {type(each) for each in requests} == set(get_args(Request))
     assert written().keys() == FROZEN.keys()
 
 
