@@ -184,10 +184,13 @@ class Journal:
 
     def undo_after(self, steps: int, records: int, max_reordered: float) -> None:
         """Undo all but this many steps and records. Reorder dicts of up to `max_reordered` keys."""
+        # A step may not fit if the code has also bypassed the container's methods. A command does
+        # that on all nodes alike, but a query would leave this replica different.
+        is_command = self.version != NEWEST
+        tolerated = (KeyError, ValueError) if is_command else ()
         try:
             for undo, *arguments in reversed(self.undo[steps:]):
-                # If the command has also bypassed the container's methods, a step may not fit.
-                with suppress(KeyError, ValueError):
+                with suppress(*tolerated):
                     undo(*arguments)
             for shape, record, before, attributes in reversed(self.records[records:]):
                 shape.restore(record, before, attributes)
