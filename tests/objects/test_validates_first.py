@@ -171,7 +171,11 @@ def test_a_short_run_has_the_same_results_and_states_as_with_undo():
 @pytest.mark.parametrize("version", range(2, Objects.version + 1))
 @pytest.mark.parametrize("seed", LONG_SEEDS)
 def test_every_declared_method_has_the_same_results_and_states_as_with_undo(seed, version):
-    assert compare(Objects, seed, version, 1000) >= declared(version)
+    untried = declared(version)
+    for run in range(4):  # one random run may have no successful call of some method
+        if untried:
+            untried -= compare(Objects, seed + 1000 * run, version, 1000)
+    assert not untried
 
 
 @pytest.mark.long
