@@ -65,11 +65,22 @@ def main(arguments: Sequence[str] | None = None, *, network: MessageNetwork | No
         parser.print_help(sys.stderr)
         parser.exit(MISUSED)
     if options.command == "node":
-        from paxos.cli.logs import node_output  # noqa: PLC0415 - keeps startup fast
-
-        with node_output(options.log_format) as error_output:
-            return _run(options, error_output)
+        return _run_node(options)
     return _run(options, Output(stderr=True))
+
+
+def _run_node(options: argparse.Namespace) -> int:
+    """Like `_run`, with output that never blocks."""
+    # The node installs its own handlers late, and PID 1 in a container ignores any signal that has
+    # no handler. So this must precede the slow import.
+    signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(OK))
+    try:
+        from paxos.cli.logs import node_output  # noqa: PLC0415 - keeps startup fast
+    except KeyboardInterrupt:
+        Output(stderr=True).print("paxos: interrupted")
+        return UNKNOWN
+    with node_output(options.log_format) as error_output:
+        return _run(options, error_output)
 
 
 def _run(options: argparse.Namespace, error_output: Output) -> int:
@@ -107,10 +118,6 @@ def _prepare_standard_streams() -> None:
 
 def _dispatch(options: argparse.Namespace, out: Output) -> Answer:
     """Import and run the command. Convert library errors and Ctrl-C to an exit code."""
-    if options.command == "node":
-        # The node installs its own handlers late, and PID 1 in a container ignores any signal that
-        # has no handler.
-        signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(OK))
     module_name, _, function_name = options.function.partition(":")
     function: Callable[[argparse.Namespace, Output], Answer]
     try:
