@@ -1,11 +1,12 @@
 """Write docs/internals/evidence.md: each claim, the command that checks it, and its result.
 
     python tools/evidence.py            run all chapters (hours on two cores), and write the page
-    python tools/evidence.py rules      run one chapter, and write the page if all are complete
-    python tools/evidence.py render     run nothing, and write the page from the complete chapters
+    python tools/evidence.py rules      run one chapter, and write its section
+    python tools/evidence.py render     run nothing, and write the sections of the complete chapters
 
 Each result is saved in .evidence/ at once, so an interrupted chapter continues where it stopped.
 A chapter's results are discarded when any file that its commands have loaded changes.
+Its section stays on the page, with the commit that it ran on, until it is measured again.
 """
 
 from __future__ import annotations
@@ -112,7 +113,7 @@ ROLLBACKS = tuple(
     for copies, writes, restarts in ((1, 2, 2), (1, 3, 1), (2, 2, 1))
 )
 
-FIRST_SEED = 15_000_000
+FIRST_SEED = 16_000_000
 """Add a million for each release: the bugs that earlier seeds find have already been fixed."""
 
 SIMULATIONS = (
@@ -316,17 +317,17 @@ FEATURES = """\
 
 "Yes" means that the checker runs the library's code for that feature, with simulated time, networks
 and syncs. A *stand-in* imitates that code, or the host's fault. What no checker runs has only
-ordinary tests. "Load" is `tests/load`. The table describes the present checkers, and the results
-below name their commit."""
+ordinary tests. "Load" is `tests/load`."""
 
-INTRODUCTION = """\
+INTRODUCTION = f"""\
 # Evidence
 
-This page records the proofs, model checking and simulations of Plain Paxos {release}. `make verify`
-repeats them and rewrites the page. [Model checking](model-checking.md) explains how to read the
-results. The seconds are only a guide, because the host may have run other work at the same time.
+This page records the proofs, model checking and simulations of Plain Paxos. Each section names the
+commit that it ran on. `make verify` repeats them and rewrites the page.
+[Model checking](model-checking.md) explains how to read the results. The seconds are only a guide,
+because the host may have run other work at the same time.
 
-{features}
+{FEATURES}
 
 | Method | What it covers |
 | --- | --- |
@@ -623,26 +624,27 @@ CHAPTERS = {
 # The page.
 
 
-def render(records: Mapping[str, Record], commit: str) -> str:
-    """Render the page. If all chapters ran on the same host, it is named only once."""
-    hosts = {record.host for record in records.values()}
-    parts = [INTRODUCTION.format(release=paxos.__version__, features=FEATURES)]
-    parts.append(f"Every file that these commands loaded matches commit `{commit[:8]}`.")
-    if len(hosts) == 1:
-        parts.append(_provenance(*hosts))
+def render(records: Mapping[str, Record], commit: str, previous_page: str = "") -> str:
+    """Render the page. A chapter without a record keeps its section of the previous page."""
+    previous = _sections_of(previous_page)
+    parts = [INTRODUCTION]
     for name, chapter in CHAPTERS.items():
         parts.append(f"## {chapter.title}")
-        if name not in records:
-            parts.append("Not measured with this release.")
-            continue
-        parts.append(chapter.render(records[name].results))
-        if len(hosts) > 1:
-            parts.append(_provenance(records[name].host))
+        if record := records.get(name):
+            parts.append(chapter.render(record.results))
+            parts.append(f"Measured with {paxos.__version__} (`{commit[:8]}`) on {record.host}.")
+        else:
+            parts.append(previous.get(chapter.title, "Not measured."))
     return "\n\n".join(parts) + "\n"
 
 
-def _provenance(host: str) -> str:
-    return f"Measured on {host}."
+def _sections_of(page: str) -> dict[str, str]:
+    """Return the text of each section by its title."""
+    sections: dict[str, str] = {}
+    for section in page.split("\n## ")[1:]:
+        title, _, text = section.partition("\n")
+        sections[title] = text.strip()
+    return sections
 
 
 def _complete_records(cache: Cache) -> dict[str, Record]:
@@ -660,23 +662,20 @@ def main(arguments: Sequence[str]) -> int:
             raise SystemExit(f"{name!r} is not one of {', '.join(CHAPTERS)}, render")
     cache = Cache(ROOT)
     cache.current_commit()  # report uncommitted changes now, not hours later
-    failed: list[str] = []
     for name in arguments or CHAPTERS:
         if name != "render":
-            failed += cache.measure(name, CHAPTERS[name].commands, CHAPTERS[name].run)
+            cache.measure(name, CHAPTERS[name].commands, CHAPTERS[name].run)
 
     records = _complete_records(cache)
     missing = [name for name in CHAPTERS if name not in records]
     if missing:
         print(f"not measured in full with this code: {', '.join(missing)}")
-    if "render" in arguments and not records:
-        raise SystemExit("there are no results to render: run `make verify`")
-    if "render" in arguments or not missing:
-        PAGE.write_text(render(records, cache.current_commit()))
-        print(f"wrote {PAGE}")
-        failed = []
-        for record in records.values():
-            failed += [name for name, result in record.results.items() if not result["ok"]]
+    PAGE.write_text(render(records, cache.current_commit(), PAGE.read_text()))
+    print(f"wrote {PAGE}")
+
+    failed: list[str] = []
+    for record in records.values():
+        failed += [command for command, result in record.results.items() if not result["ok"]]
     for command in failed:
         print(f"FAILED: {command}")
     return 1 if failed else 0

@@ -45,10 +45,8 @@ class Cache:
             )
         return self._git("rev-parse", "HEAD").strip()
 
-    def measure(
-        self, name: str, commands: Sequence[str], run: Callable[[str], Result]
-    ) -> list[str]:
-        """Run the commands that have no good result yet, and return those that fail.
+    def measure(self, name: str, commands: Sequence[str], run: Callable[[str], Result]) -> None:
+        """Run the commands that have no good result yet.
 
         `run` must do its work in Python subprocesses, because only their files are traced.
         """
@@ -67,7 +65,6 @@ class Cache:
             if not self._is_current(record.hashes):
                 raise SystemExit(f"the code has changed during `{command}`: run {name} again")
             self._save(name, record)
-        return [command for command in commands if not record.results[command]["ok"]]
 
     def complete_record(self, name: str, commands: Sequence[str]) -> Record | None:
         """Return the results of exactly these commands, if all are valid."""

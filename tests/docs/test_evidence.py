@@ -1,4 +1,4 @@
-"""The evidence accounts for every rule, and its tool keeps only results of the current code."""
+"""The evidence accounts for every rule, and each result names the code that it ran on."""
 
 import py_compile
 import re
@@ -33,7 +33,7 @@ class Experiment:
             self.ran.append(command)
             return {"ok": check(command)}
 
-        return self.cache.measure("chapter", commands, run)
+        self.cache.measure("chapter", commands, run)
 
     def edit(self, name):
         (self.root / name).write_text("# edited")
@@ -79,7 +79,7 @@ class TestCache:
     def test_an_unfinished_chapter_continues(self, experiment):
         experiment.measure("a")
         assert not experiment.is_complete()
-        assert experiment.measure() == []
+        experiment.measure()
         assert experiment.ran == ["a", "b"]
 
     @pytest.mark.parametrize("name", ["module.py", "data"])
@@ -96,8 +96,9 @@ class TestCache:
         assert experiment.is_complete()
 
     def test_a_failed_command_is_reported_and_run_again(self, experiment):
-        assert experiment.measure(check=lambda command: command != "a") == ["a"]
-        assert experiment.measure() == []
+        experiment.measure(check=lambda command: command != "a")
+        assert not experiment.cache.complete_record("chapter", "ab").results["a"]["ok"]
+        experiment.measure()
         assert experiment.ran == ["a", "b", "a"]
 
     def test_a_result_is_dropped_if_the_code_changed_meanwhile(self, experiment):
@@ -109,9 +110,15 @@ class TestCache:
 def test_the_page_marks_each_chapter_that_has_no_record():
     record = Record("2 cores", {}, {"copies=1": {"ok": True, "states": 7}})
     page = evidence.render({"rollbacks": record}, commit="a" * 40)
-    assert "commit `aaaaaaaa`" in page
+    assert "(`aaaaaaaa`) on 2 cores" in page
     assert "| `copies=1` | 7 | exhausted |" in page
     assert page.count("Not measured") == len(evidence.CHAPTERS) - 1
+
+
+def test_a_chapter_without_a_record_keeps_its_results_and_their_commit():
+    record = Record("2 cores", {}, {"copies=1": {"ok": True, "states": 7}})
+    page = evidence.render({"rollbacks": record}, commit="a" * 40)
+    assert evidence.render({}, commit="b" * 40, previous_page=page) == page
 
 
 @pytest.mark.long
