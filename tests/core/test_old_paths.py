@@ -5,6 +5,7 @@ import sys
 from importlib import import_module
 from pathlib import Path
 from pkgutil import resolve_name
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import asdict, replace
@@ -12,10 +13,23 @@ from msgspec.structs import asdict, replace
 from paxos import Heartbeat, Heartbeats, Identity, MisuseError, Node, ProposalID, Quorums, Timing
 from paxos._legacy.exports import EXPORTS
 from paxos._legacy.paths import MOVED
-from paxos.engine.rollback_detection import PeerDisks
-from paxos.log import Change, Configuration, Configurations, Lease, Limits, LogState, Member
+from paxos.engine.last_reports import ASK_FOR_REPORT
+from paxos.engine.rollback_detection import PeerDisks, is_report
+from paxos.engine.rpc import Piece
+from paxos.log import (
+    Change,
+    Commands,
+    Configuration,
+    Configurations,
+    Lease,
+    Limits,
+    LogState,
+    Member,
+)
 from paxos.log.log import Log
 from paxos.proof.verify import HistoryError
+from paxos.state_machine.replica import Replica, fired_timers, observer_of, set_observer
+from support.ledger import Ledger
 
 LEADING = Heartbeats.begin("A", Quorums.majority("A"), Timing(), now=0.0).challenge(1.0).heartbeats
 LEADER = replace(LEADING, ballot=ProposalID(1, "A")).lead(2.0).heartbeats.leader
@@ -150,3 +164,18 @@ def test_a_history_error_accepts_its_old_keyword():
 @pytest.mark.parametrize("name", Path(__file__).with_name("modules-0.3.0.txt").read_text().split())
 def test_every_module_of_release_0_3_0_can_still_be_imported(name: str) -> None:
     assert import_module(name).__name__.startswith("paxos")
+
+
+def test_a_replica_can_be_observed_as_in_release_0_8_0():
+    replica = Replica(Ledger)
+    seen = []
+    observer = SimpleNamespace(on_entry=lambda slot, *_: seen.append((slot, fired_timers(replica))))
+    set_observer(replica, observer)
+    replica.apply(0, Commands((b"anything",)))
+    assert observer_of(replica) is observer
+    assert seen == [(0, [])]
+
+
+def test_a_report_is_told_from_a_snapshot_as_in_release_0_8_0():
+    assert is_report(ASK_FOR_REPORT)
+    assert not is_report(Piece(7, 0, b""))

@@ -1,11 +1,13 @@
 """Everything that a release exported still exists, with its methods, attributes and parameters."""
 
+import ast
 from importlib import import_module
 
 import pytest
 
 from core.released_api import members_of, read_list
 from paxos.log import Lease
+from releases import LATEST, source_of
 
 RELEASED = read_list()
 
@@ -49,6 +51,33 @@ def test_no_released_member_is_missing(module_name: str) -> None:
             lost = released - members_of(getattr(module, name), foreign=True)
             missing += [f"{name}: {member}" for member in lost if not is_excused(name, member)]
     assert sorted(missing) == []
+
+
+def names_defined_in(source: str) -> set[str]:
+    names = set[str]()
+    for statement in ast.parse(source).body:
+        match statement:
+            case ast.ClassDef(name) | ast.FunctionDef(name) | ast.AsyncFunctionDef(name):
+                names.add(name)
+            case ast.Assign([ast.Name(name)]) | ast.AnnAssign(ast.Name(name)):
+                names.add(name)
+            case _:
+                pass
+    return {name for name in names if not name.startswith("_")}
+
+
+@pytest.mark.long
+@pytest.mark.no_cover
+def test_each_name_without_an_underscore_in_the_latest_release_can_be_imported() -> None:
+    source = source_of(LATEST)
+    missing: list[str] = []
+    for file in source.glob("paxos/**/*.py"):
+        path = ".".join(file.relative_to(source).with_suffix("").parts).removesuffix(".__init__")
+        if "._" not in path:
+            module = import_module(path)
+            names = names_defined_in(file.read_text())
+            missing += [f"{path}.{name}" for name in names if not hasattr(module, name)]
+    assert sorted(missing) == [], "add them to _legacy/exports.py"
 
 
 def test_members_include_methods_attributes_parameters_and_old_names() -> None:

@@ -20,6 +20,7 @@ EXPORTS: Final = {
         "OperationTable": "Caller",
         "RETRY_DELAY": "paxos.engine._client.dialer:RETRY_DELAY",
     },
+    "paxos.engine._peers.last_reports": {"ASK_FOR_REPORT": "paxos._legacy.engine:ASK_FOR_REPORT"},
     "paxos.engine.events": {
         "Outbox": "Outputs",
         "AnyJob": "AnyTask",
@@ -27,6 +28,7 @@ EXPORTS: Final = {
     },
     "paxos.engine.identity": {"lost_disk": "paxos.codec.compatibility:lost_disk"},
     "paxos.engine.log_service": {
+        "NOTHING": "paxos.service:NO_EFFECTS",
         "read_numbers": "paxos.engine.requests:read_numbers",
         "Service": "LogService",
         "ServiceFrontEnd": "LogService",
@@ -34,6 +36,7 @@ EXPORTS: Final = {
     "paxos.engine.rollback_detection": {
         "ACCUSATION": "paxos.codec.compatibility:STALE_DIRECTORY_TEXT",
         "NOTE_INTERVAL": "SAVE_INTERVAL",
+        "is_report": "paxos._legacy.engine:is_report",
     },
     "paxos.log.log": {
         "confirm_removal": "Log._confirm_removal",
@@ -137,7 +140,11 @@ EXPORTS: Final = {
         "ENDLESS": "paxos.state_machine.executor:ENDLESS",
         "MAX_MISTAKES": "paxos.state_machine.executor:MAX_MISTAKES",
         "QUERY_LIMITS": "paxos.state_machine.executor:QUERY_LIMITS",
+        "ReplicaObserver": "paxos.state_machine.executor:ReplicaObserver",
         "SLOW": "paxos.state_machine.executor:SLOW",
+        "fired_timers": "paxos._legacy.replica:fired_timers",
+        "observer_of": "paxos._legacy.replica:observer_of",
+        "set_observer": "paxos._legacy.replica:set_observer",
     },
     "paxos.store.disk_tasks": {
         "Job": "DiskTask",

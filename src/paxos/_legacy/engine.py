@@ -1,0 +1,14 @@
+"""Names that modules of the engine had in 0.8.0."""
+
+from typing import Final
+
+from paxos.codec.decision import MAX_NUMBER
+from paxos.engine._extensions import PieceKind
+from paxos.engine.rpc import Piece
+
+ASK_FOR_REPORT: Final = PieceKind.ASK_FOR_REPORT.wrap()
+
+
+def is_report(piece: Piece) -> bool:
+    """Whether this message is not part of a snapshot."""
+    return piece.chosen_below in {0, MAX_NUMBER}
