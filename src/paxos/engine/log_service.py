@@ -129,7 +129,6 @@ from paxos.state_machine.sessions import (
     REQUEST_OVERHEAD,
     ActivateVersion,
     Origin,
-    Outcome,
     encode_request,
 )
 from paxos.state_machine.snapshots import CHUNK_BYTES
@@ -158,6 +157,8 @@ M = TypeVar("M", bound=StateMachine)
 class Controls(NamedTuple):
     """What the library's own server needs from a service, but other worlds do not."""
 
+    requests: PendingRequests
+    catch_up: CatchUp
     schedule: SnapshotSchedule
     may_activate: Callable[[int], bool]
     set_diverged: Callable[[bool], None]
@@ -190,8 +191,6 @@ class LogService(Generic[M]):
         unix_time: The wall clock that a leader records for `Timers.now`.
         aligned_snapshots: Whether a snapshot starts exactly at its slot, even within a batch of
             entries, so that all nodes can compare it.
-        run_query: Runs a query on the replica, so that a world can limit its duration.
-        seeds_new_nodes: Whether an empty node gets a snapshot, even if the log is complete.
     """
 
     _now = -NEVER
@@ -234,8 +233,6 @@ class LogService(Generic[M]):
         idle_pace: bool = False,
         unix_time: Clock = stopped_clock,
         aligned_snapshots: bool = False,
-        run_query: Callable[[Query], Outcome] | None = None,
-        seeds_new_nodes: bool = False,
     ) -> None:
         self._machine = machine
         self._store = store
@@ -243,7 +240,7 @@ class LogService(Generic[M]):
         self._max_waiting = max_pending
         self._may_redirect = may_redirect
         self._out = Outputs()
-        self._requests = PendingRequests(replica, self._out, clock, run_query)
+        self._requests = PendingRequests(replica, self._out, clock)
         self.quota = Quota(self._requests, object_bytes, machine, self.is_connected)
         batch_size = machine.node.log.slots.limits.batch
         self._admission = Admission(
@@ -263,7 +260,6 @@ class LogService(Generic[M]):
         self._catch_up = CatchUp(
             self._requests, self._out, store, every=snapshot_entries, piece_bytes=piece_bytes
         )
-        self._catch_up.seeds_new_nodes = seeds_new_nodes
         self._snapshot = self._catch_up.taking
         self._connected: dict[str, int] = {}
         """The connected peers, each with the highest command version that it supports."""
@@ -300,7 +296,9 @@ class LogService(Generic[M]):
         return schedule
 
     def _controls(self) -> Controls:
-        return Controls(self._schedule, self._may_activate, self._set_diverged)
+        return Controls(
+            self._requests, self._catch_up, self._schedule, self._may_activate, self._set_diverged
+        )
 
     # Properties for the driver.
 

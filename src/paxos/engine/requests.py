@@ -120,14 +120,8 @@ class _WaitingQuery(NamedTuple):
 class PendingRequests:
     """Applies entries to the replica in order, and replies to the waiting clients."""
 
-    def __init__(
-        self,
-        replica: Replica[Any],
-        out: Outputs,
-        clock: Clock = stopped_clock,
-        run_query: Callable[[Query], Outcome] | None = None,
-    ) -> None:
-        """`clock` measures how long commands and queries run. `run_query` may limit that."""
+    def __init__(self, replica: Replica[Any], out: Outputs, clock: Clock = stopped_clock) -> None:
+        """`clock` measures how long commands and queries run."""
         self.replica = replica
         self._executor = executor_of(replica)
         self._incidents = incidents_of(replica.machine)
@@ -140,7 +134,9 @@ class PendingRequests:
         self.after_entry: Callable[[], None] | None = None
         """Called between two entries."""
 
-        self._run_query = run_query or self._query_replica
+        self.run_query: Callable[[Query], Outcome] = self._query_replica
+        """A server replaces this to limit the duration of a query."""
+
         self._entry_budget = TimeBudget(clock)
         self._query_budget = TimeBudget(clock)
         self.polls = LongPolls(self._answer_to, out, lambda: self.replica.machine, clock)
@@ -387,7 +383,7 @@ class PendingRequests:
         stopped the node, a retrying client would stop one node after another.
         """
         try:
-            return Answered(query.number, self._run_query(query))
+            return Answered(query.number, self.run_query(query))
         except MachineError as error:
             self._out.notes.append(Note(f"caught an exception in a query: {error}", error))
             return Declined(query.number, str(error)[:1000])

@@ -41,7 +41,7 @@ from paxos.engine.client_gate import ClientGate, local_answer
 from paxos.engine.events import Called, HostFailed, LinkEvent, StepDown
 from paxos.engine.identity import NodeInfo, cluster_id_of, new_origin
 from paxos.engine.link import SendQueue
-from paxos.engine.log_service import LogService
+from paxos.engine.log_service import LogService, controls_of
 from paxos.engine.rollback_detection import PeerDisks
 from paxos.engine.rpc import LogStatus
 from paxos.engine.stats import NODE_METRICS, Stats
@@ -232,7 +232,7 @@ class LogServer(Embedding[M_co]):
         replica = found.replica
         now = asyncio.get_running_loop().time()
         node = self._recover_node(now)
-        return LogService(
+        service = LogService(
             LogMachine[bytes](node, now),
             replica,
             self._store,
@@ -248,9 +248,11 @@ class LogServer(Embedding[M_co]):
             idle_pace=True,
             unix_time=self._time_to_record,
             aligned_snapshots=True,
-            run_query=SlowQueries(replica, cluster.timing.window, disk).run,
-            seeds_new_nodes=True,
         )
+        controls = controls_of(service)
+        controls.requests.run_query = SlowQueries(replica, cluster.timing.window, disk).run
+        controls.catch_up.seeds_new_nodes = True
+        return service
 
     def _start_checks(self, found: Recovered, queries: PeerQueries) -> None:
         """Start checking this node's identity, replica and files."""
