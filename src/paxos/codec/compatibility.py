@@ -33,11 +33,15 @@ A release sends and understands each row from the one that introduced it.
 | `rpc.CLUSTER_FULL_PREFIX` | 0.7.0 | as the leader, it has no quota | `engine._capacity.quota` |
 | an `Affiliation` | 0.7.0 | it is asked for its status | `engine._peers.cluster_guard` |
 | `DetailedOutcome` | 0.8.0 | the client raises a plain `CommandError` | `state_machine.sessions` |
-| `OfferKind.CLOCK` | after 0.8.0 | its wall clock is not compared | `engine._wall_clocks` |
 | `COMPARES_DIGESTS` | 0.8.0 | it gets no reports of digests | `engine._divergence.monitor` |
 | a `Headroom`, after `COMPARES_DIGESTS` | 0.8.0 | it counts as having room | `engine._capacity` |
 | `DIVERGENCE_QUERY` | 0.8.0 | it is not asked | `cli.status` |
 | `AskToAcknowledge` | 0.8.0 | `paxos acknowledge` fails | `cli._divergence` |
+| `OfferKind.CLOCK` | 0.9.0 | its wall clock is not compared | `engine._wall_clocks` |
+| `OfferKind.UNREACHABLE` | 0.9.0 | as the leader, it gets no report | `runtime._reachability` |
+| `OfferKind.WANT_COPY` | 0.9.0 | it is not asked for a copy | `engine._divergence.containment` |
+| `OfferKind.DATABASE` | 0.9.0 | it is not asked | `engine._database_checks` |
+| `Migrate` | 0.9.0 | the leader logs a plain activation | `engine._database_checks` |
 """
 
 import re

@@ -38,7 +38,7 @@ class LogPeers(PeerWorld):
         self._clocks = clocks
         self.gate = new_gate(self)
         self.current_peers: set[str] = set()
-        """The connected peers whose release is later than 0.8.0, as their clock reports show."""
+        """The connected peers whose release is 0.9.0 or later, as their clock reports show."""
 
         self.on_unreachable: Callable[[str, Offer], None] = lambda _sender, _report: None
         self._own_address = own_address
