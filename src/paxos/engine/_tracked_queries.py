@@ -128,6 +128,8 @@ class TrackedQueries:
         machine = self._machine()
         if isinstance(machine, Composite):
             machine = machine.own
+        elif hasattr(machine, "for_log_of"):  # a user's wrapper around one
+            machine = getattr(machine, "own", None)
         if not isinstance(machine, TypedStateMachine):
             return None
         cls = type(machine)

@@ -11,7 +11,12 @@ from typing import Final, TypeVar
 from paxos.state_machine._composite import own_machine
 from paxos.state_machine._typed.undo import Changes, Journal
 from paxos.state_machine._typed.versions import parts_of
-from paxos.state_machine.application import MachineError, StateMachine
+from paxos.state_machine.application import (
+    MachineError,
+    StateMachine,
+    TypedStateMachine,
+    changes_of,
+)
 from paxos.state_machine.sessions import Origin
 
 M = TypeVar("M", bound=StateMachine)
@@ -39,7 +44,7 @@ def objects_version_of(machine: StateMachine, origin: Origin | None) -> int:
 
 def is_disputed(machine: StateMachine, origin: Origin | None) -> bool:
     """Whether the command that has just failed may have had another effect. Ask only once."""
-    journal = journal_of(machine)
+    journal = _heap_journal_of(machine)
     if journal is None or not journal.has_restored_heap:
         return False
     journal.has_restored_heap = False
@@ -49,7 +54,7 @@ def is_disputed(machine: StateMachine, origin: Origin | None) -> bool:
 def without_heap_checks(make: Callable[[], M]) -> M:
     """Create a machine that checks heaps only once its log activates `CHECKS_HEAPS`."""
     machine = make()
-    journal = journal_of(machine)
+    journal = _heap_journal_of(machine)
     if journal is not None:
         journal.checks_heaps = False
     return machine
@@ -57,5 +62,14 @@ def without_heap_checks(make: Callable[[], M]) -> M:
 
 def journal_of(machine: StateMachine) -> Journal | None:
     """Return the journal of the user's machine, if that is typed."""
-    changes = getattr(own_machine(machine), Changes.KEY, None)
-    return changes.journal if isinstance(changes, Changes) else None
+    own = own_machine(machine)
+    return changes_of(own).journal if isinstance(own, TypedStateMachine) else None
+
+
+def _heap_journal_of(machine: StateMachine) -> Journal | None:
+    """Like `journal_of`, but also look through a user's wrapper that forwards attributes."""
+    for candidate in (machine, getattr(machine, "own", None)):
+        changes = getattr(candidate, Changes.KEY, None)
+        if isinstance(changes, Changes):
+            return changes.journal
+    return None

@@ -5,6 +5,7 @@ the result of a user's command must begin at the same place in the log on all no
 
 A log follows these rules once it has activated that version, or recorded it in its origin. A log
 that only ever ran without objects has no version on which its nodes could agree, so it never does.
+Neither does a machine inside a user's wrapper, which the replica cannot reach.
 An instance outside of a replica, as in a unit test, always does.
 """
 
@@ -14,10 +15,9 @@ from paxos.state_machine._composite import own_machine
 from paxos.state_machine._heap_checks import journal_of, objects_version_of
 from paxos.state_machine._incidents import Incidents
 from paxos.state_machine._typed.inactive import InactiveParts
-from paxos.state_machine._typed.undo import Changes
 from paxos.state_machine._typed.versions import parts_of
 from paxos.state_machine._watching.known_code import package_of
-from paxos.state_machine.application import StateMachine
+from paxos.state_machine.application import StateMachine, TypedStateMachine, changes_of
 from paxos.state_machine.sessions import Origin
 
 REVISED_RULES: Final = 7
@@ -52,9 +52,9 @@ def follow_log(
 ) -> None:
     """Give a replica's machine the rules of its log. Call this whenever they may have changed."""
     own = own_machine(machine)
-    changes = getattr(own, Changes.KEY, None)
-    if not isinstance(changes, Changes):
+    if not isinstance(own, TypedStateMachine):
         return
+    changes = changes_of(own)
     journal = changes.journal
     journal.has_revised_rules = objects_version_of(machine, origin) >= REVISED_RULES
     journal.incidents = incidents or Incidents()

@@ -26,7 +26,7 @@ from paxos.state_machine._incidents import Incidents
 from paxos.state_machine._logged_calls import name_of_call, why_slow
 from paxos.state_machine._revised_rules import follow_log, has_revised_rules
 from paxos.state_machine._tracing import RunningCall, Tracer
-from paxos.state_machine._typed.running_rules import runs_commands
+from paxos.state_machine._typed.running_rules import hosts_machines, runs_commands
 from paxos.state_machine._typed.versions import (
     BOOTSTRAP,
     OBJECTS_MARK,
@@ -115,6 +115,7 @@ class OutdatedError(FaultError):
 class Executor(Generic[M]):
     """A machine with its client sessions. It runs the requests of one entry at a time."""
 
+    @hosts_machines
     def __init__(
         self, make: Callable[[], M], limits: SessionLimits, clock: Callable[[], float] | None
     ) -> None:
@@ -180,6 +181,7 @@ class Executor(Generic[M]):
         if self._failure is not None:
             raise self._failure
 
+    @hosts_machines
     @runs_commands
     def run_entry(
         self, slot: int, commands: tuple[bytes, ...], must_pause: Callable[[], bool] | None = None
@@ -279,6 +281,7 @@ class Executor(Generic[M]):
             outcomes[index] = Outcome(outcome.session, outcome.sequence, Verdict.ANSWERED, answer)
         return cached, outcomes
 
+    @hosts_machines
     def query(self, query: bytes, next_slot: int) -> Outcome:
         """Run a query. Raises `MachineError` if it fails with anything but a `CommandError`."""
         clock = self._clock
@@ -300,6 +303,7 @@ class Executor(Generic[M]):
             _reject_answer(answer)
         return answer
 
+    @hosts_machines
     def stream(self, checksummer: Checksummer | None = None) -> Iterator[bytes]:
         """Return the chunks of the current state. Raises `MachineError` if that fails."""
         try:

@@ -25,6 +25,7 @@ from paxos.runtime._capacity.allocator import release_free_memory
 from paxos.runtime._driver.disk_thread import is_off_the_loop, on_the_loop
 from paxos.state_machine._composite import own_machine
 from paxos.state_machine._disk.machine import DiskStateMachine
+from paxos.state_machine._typed.running_rules import hosts_machines
 from paxos.state_machine.application import StateMachine, TypedStateMachine
 from paxos.state_machine.errors import MachineError, causes_of, is_from_signal, words
 from paxos.state_machine.executor import stream_of
@@ -46,10 +47,16 @@ def made_on_the_loop(make: Make[M]) -> Make[M]:
     return partial(_make_machine, make)
 
 
+@hosts_machines
+def _make_for_replica(make: Make[M]) -> M:
+    """Stand in for the replica, which is not on the event loop's stack."""
+    return make()
+
+
 def _make_machine(make: Make[M]) -> M:
     """Create a machine on the event loop, or else here. Django's ORM refuses to run on a loop."""
     try:
-        return on_the_loop(make)
+        return on_the_loop(partial(_make_for_replica, make))
     except Exception as error:
         if not is_off_the_loop() or isinstance(error, MachineError) or is_from_signal(error):
             raise

@@ -10,6 +10,7 @@ from paxos.errors import MisuseError
 from paxos.state_machine._disk.receipts import Receipts
 from paxos.state_machine._disk.storage import Place, Storage
 from paxos.state_machine._effects import effects_of
+from paxos.state_machine._typed.running_rules import is_in_replica
 from paxos.state_machine._typed.undo import Changes, State
 from paxos.state_machine.application import StateMachine, TypedStateMachine
 
@@ -78,6 +79,8 @@ class DiskStateMachine(TypedStateMachine):
         state = vars(machine)
         state[Changes.KEY].accept({})
         changes = _StoredChanges(cls._attributes)
+        # `follow_log` decides later, unless a user's wrapper hides this machine from it.
+        changes.journal.has_revised_rules = not is_in_replica()
         state[Changes.KEY] = changes
         changes.new_storage = cls._new_storage
         changes.receipts = Receipts(cls._new_storage(None), effects_of(machine).recorded)

@@ -1,16 +1,18 @@
-"""Tells code that has no journal whether the running command has the revised rules.
+"""Tells code that a replica cannot reach whether it runs under the revised rules.
 
 It searches the stack, so that other commands pay nothing. `_revised_rules` explains the rules.
 """
 
 from collections.abc import Callable
 from inspect import currentframe
+from traceback import walk_stack
 from types import CodeType
 from typing import Final, TypeVar
 
 F = TypeVar("F", bound=Callable[..., object])
 
 _RUNNERS: Final[list[CodeType]] = []
+_HOSTS: Final[list[CodeType]] = []
 
 
 def runs_commands(method: F) -> F:
@@ -21,9 +23,18 @@ def runs_commands(method: F) -> F:
 
 def is_under_earlier_rules() -> bool:
     """Whether the caller is part of a command whose log lacks the revised rules."""
-    frame = currentframe()
-    while frame is not None:
+    for frame, _ in walk_stack(currentframe()):
         if frame.f_code in _RUNNERS and not frame.f_locals["self"].has_revised_rules:
             return True
-        frame = frame.f_back
     return False
+
+
+def hosts_machines(function: F) -> F:
+    """Mark a function in which the user's code may create a machine for a replica."""
+    _HOSTS.append(function.__code__)
+    return function
+
+
+def is_in_replica() -> bool:
+    """Whether a machine that the caller creates belongs to a replica."""
+    return any(frame.f_code in _HOSTS for frame, _ in walk_stack(currentframe()))

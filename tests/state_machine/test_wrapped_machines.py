@@ -1,0 +1,155 @@
+"""A machine inside a user's wrapper behaves as in 0.8.0, which also passes these tests."""
+
+from dataclasses import asdict, dataclass
+from functools import cached_property, partial
+from heapq import heappush
+
+import pytest
+
+from paxos.engine._tracked_queries import TrackedQueries
+from paxos.log.entries import Commands
+from paxos.objects import with_objects
+from paxos.runtime import serve_log
+from paxos.sqlite import SQLiteStateMachine
+from paxos.state_machine import CommandError, StateMachine, TypedStateMachine, command, query
+from paxos.state_machine._heap_checks import DisputedCommandError, without_heap_checks
+from paxos.state_machine.replica import Replica
+from paxos.state_machine.sessions import ClientRequest, OpenSession, encode_request
+from runtime.event_loop import in_event_loop
+from runtime.log_loopback import log_loopback
+
+
+@dataclass
+class Shelf:
+    counts: dict[str, int]
+
+
+class Stock(TypedStateMachine):
+    counts: dict[str, int]
+    heap: list[int]
+
+    @command
+    def add(self, name: str) -> None:
+        self.counts[name] = 1
+
+    @command
+    def use_revised_rules(self) -> None:
+        asdict(Shelf(self.counts))
+
+    @command
+    def push_text(self) -> None:
+        heappush(self.heap, "text")
+
+    @query
+    def count(self, name: str) -> int:
+        return self.counts.get(name, 0)
+
+
+class Table(SQLiteStateMachine):
+    @command
+    def use_revised_rules(self) -> None:
+        self.db.execute("select datetime('now')").fetchall()
+
+
+class Wrapper(StateMachine):
+    def __init__(self, make):
+        self.make = make
+        self.inner = make()
+
+    def apply(self, command):
+        return self.inner.apply(command)
+
+    def query(self, query):
+        return self.inner.query(query)
+
+    def snapshot(self):
+        return self.inner.snapshot()
+
+    def restore(self, chunks):
+        self.inner = self.make()
+        self.inner.restore(chunks)
+
+
+class Proxy(Wrapper):
+    def __getattr__(self, name):
+        return getattr(self.inner, name)
+
+
+class LazyTable(Wrapper):
+    def __init__(self):
+        self.make = Table
+
+    @cached_property
+    def inner(self):
+        return self.make()
+
+
+def run(replica, call):
+    opening = Commands((encode_request(OpenSession(replica.applied_below)),))
+    (opened,) = replica.apply(replica.applied_below, opening)
+    request = ClientRequest(opened.session, 1, 1, call.payload)
+    (outcome,) = replica.apply(replica.applied_below, Commands((encode_request(request),)))
+    outcome.value()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("wrapper", [Wrapper, Proxy])
+@pytest.mark.parametrize("cls", [Stock, Table])
+@pytest.mark.parametrize("has_objects", [False, True])
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_it_keeps_the_earlier_rules(wrapper, cls, has_objects, is_restored):
+    replica = Replica(partial(wrapper, with_objects(cls) if has_objects else cls))
+    if is_restored:
+        snapshot = replica.snapshot()
+        chunks = list(snapshot)
+        replica.restore(snapshot.description, chunks)
+    for _ in range(2):  # the undo of the first call replaces the machine
+        with pytest.raises(CommandError, match=r"failed with (TypeError|MisuseError)$"):
+            run(replica, cls.use_revised_rules.call())
+
+
+@pytest.mark.parametrize("first_use", ["command", "query", "snapshot"])
+def test_the_rules_do_not_depend_on_when_it_is_created(first_use):
+    replica = Replica(LazyTable)
+    if first_use == "query":
+        replica.query(b"")
+    elif first_use == "snapshot":
+        list(replica.snapshot())
+    with pytest.raises(CommandError, match="failed with MisuseError"):
+        run(replica, Table.use_revised_rules.call())
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_node_gives_its_database_no_local_clock(tmp_path):
+    with log_loopback(tmp_path, "A") as loopback:
+        server = serve_log(loopback.cluster, loopback.data_dir("A"), partial(Wrapper, Table))
+        async with server, loopback.client("A") as client:
+            with pytest.raises(CommandError, match="failed with MisuseError"):
+                await client.call(Table.use_revised_rules.call())
+
+
+def test_a_watched_query_is_tracked():
+    replica = Replica(partial(Proxy, with_objects(Stock)))
+    tracked = TrackedQueries(lambda: replica.machine)
+    payload = Stock.count.call("tea").payload
+    _, topics = tracked.run(payload, partial(replica.machine.query, payload))
+    tracked.take_touched()
+    run(replica, Stock.add.call("milk"))
+    assert not set(topics) & set(tracked.take_touched())
+    run(replica, Stock.add.call("tea"))
+    assert set(topics) & set(tracked.take_touched())
+
+
+@pytest.mark.parametrize("make", [Stock, with_objects(Stock)])
+def test_an_invalid_heap_is_reported_as_disputed(make):
+    replica = Replica(partial(Proxy, make))
+    with pytest.raises(CommandError):
+        run(replica, Stock.push_text.call())
+    assert [type(mistake) for mistake in replica.mistakes] == [DisputedCommandError]
+
+
+def test_a_backup_can_skip_the_heap_checks():
+    replica = Replica(partial(without_heap_checks, partial(Proxy, with_objects(Stock))))
+    run(replica, Stock.push_text.call())
+    assert replica.machine.own.heap == ["text"]
