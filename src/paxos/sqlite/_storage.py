@@ -53,6 +53,9 @@ LOCK_TIMEOUT: Final = 1.0
 SYNC_DESCRIPTORS: Final = 4
 """A sync opens the database, its WAL and its directory. One more is a margin."""
 
+MIGRATION_DESCRIPTORS: Final = 4
+"""A migration reopens the database and its WAL, and may need temporary files."""
+
 _OWN_SCHEMA: Final = (
     "create table _paxos(id integer primary key, format, owner, commands)",
     "create table _paxos_migrations(version integer primary key, checksum)",
@@ -289,13 +292,16 @@ class SQLiteStorage(ScriptedStorage):
     def why_unfit(self, version: int) -> str:
         definitions = [*CREATE_COUNTERS]
         try:
+            first, scripts = self._pending(version)
+            if scripts and lacks_descriptors(MIGRATION_DESCRIPTORS):  # it would stop the node
+                return "too few file descriptors are free: look for a leak, or raise `ulimit -n`"
             if self._is_open:
                 everything = self._guard.schema.definitions
                 definitions += [sql for _, name, _, sql in everything if name != "sqlite_sequence"]
             if self._fit == (version, definitions):  # a slow trial must not depose each leader
                 return ""
             with closing(self._new_scratch()) as guard:
-                reason = try_without_rows(guard, definitions, *self._pending(version))
+                reason = try_without_rows(guard, definitions, first, scripts)
         except MachineError as error:
             return str(error)
         self._fit = None if reason else (version, definitions)
