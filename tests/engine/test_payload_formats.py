@@ -6,6 +6,7 @@ Released nodes and clients send each literal in this file. Add new ones, and nev
 import pytest
 from msgspec import msgpack
 
+from engine.test_catch_up import LaggingNode
 from engine.test_link import BALLOT, PROPOSAL, paced, put
 from engine.test_poll_timeouts import SHORT, Node
 from paxos.codec.compatibility import cluster_named_in
@@ -95,6 +96,14 @@ def test_the_last_exchange_of_a_stopping_node_keeps_its_format():
     peer.receive("A", request)
     (answer,) = peer.after_report_to("A", 7)
     assert wire.part_body(answer) == REPORT_ANSWER
+
+
+def test_the_request_for_a_copy_of_the_state_keeps_its_format():
+    node = LaggingNode()
+    node.learn(below=3)
+    node.catch_up.replace_state("A", node.now)
+    ((_, request),) = node.take_parts()
+    assert wire.part_body(request) == b"\x01\x94\xa5offer\x00\x04\xc4\x08\0\0\0\0\0\0\0\3"
 
 
 def test_a_new_node_reads_the_name_of_the_cluster_from_a_refusal():

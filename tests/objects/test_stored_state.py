@@ -1,6 +1,6 @@
 """Data from earlier versions of objects: results, snapshots, data directories and backups.
 
-Release 0.4.0 has version 3, 0.5.0 has version 4, 0.6.0 and 0.7.0 have version 5, and 0.8.0 has 6.
+Release 0.4.0 has version 3, 0.5.0 has 4, 0.6.0 and 0.7.0 have 5, 0.8.0 has 6, and 0.9.0 has 7.
 """
 
 from __future__ import annotations
@@ -37,12 +37,16 @@ CLUSTER_IDS = {
     "0.5.0": "12ec60f0f11a2d90",
     "0.6.0": "1be25ece851d817e",
     "0.7.0": "2d3a06edb3f6d381",
+    "0.8.0": "02f5a774c679186f",
+    "0.9.0": "07114fa4c3b68524",
 }
 LAST_FENCING_TOKENS = {
     "0.4.0": 58927275104342,
     "0.5.0": 58932226273330,
     "0.6.0": 58932226181708,
     "0.7.0": 58939869244149,
+    "0.8.0": 58943981415063,
+    "0.9.0": 58943981525672,
 }
 
 

@@ -5,6 +5,7 @@ import tarfile
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
 from msgspec import msgpack
 
 from paxos.engine._database_checks import _Answer, _Conversions, _messages, _Question
@@ -13,11 +14,12 @@ from paxos.engine.rpc import Offer
 from paxos.objects import join, with_objects
 from paxos.runtime import restore
 from paxos.runtime._backup.trial import try_deploy
+from paxos.runtime._data_dir.earlier_database import files_to_keep, keep_database
 from paxos.state_machine._checksums import Key, checksums_of
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import log_loopback
 from sqlite.released_log import effects
-from sqlite.shop import Orders, runs
+from sqlite.shop import Orders, PricedOrders, runs
 
 FIXTURES = Path(__file__).parent / "fixtures"
 
@@ -31,9 +33,12 @@ SNAPSHOT = [
 ]
 
 
-def unpack_node(directory):
-    """It has a partial snapshot with a timer and a job, and then an acknowledgment and an order."""
-    with tarfile.open(FIXTURES / "node-0.8.0.tar.xz") as packed:
+def unpack_node(directory, release="0.8.0"):
+    """Each has a partial snapshot with a timer and a job, and a later order.
+
+    That of 0.8.0 also has an acknowledgment, and that of 0.9.0 a migration and a failed timer.
+    """
+    with tarfile.open(FIXTURES / f"node-{release}.tar.xz") as packed:
         packed.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         packed.extractall(directory)  # noqa: S202 - our own fixture
     return directory / "A"
@@ -70,13 +75,46 @@ def test_a_data_directory_replays_with_the_results_in_its_record(tmp_path):
 
 
 @in_event_loop
-async def test_a_backup_is_restored(tmp_path):
+async def test_a_migrated_data_directory_opens_with_its_timers(tmp_path):
+    data_dir = unpack_node(tmp_path / "stored", "0.9.0")
+    with log_loopback(tmp_path, "A") as log:
+        async with join(log.cluster, "A", data_dir=data_dir, machine=PricedOrders) as cluster:
+            assert await cluster.ask(PricedOrders.total.call()) == 10
+            machine = cluster.server.machine
+            assert machine.timer_counts().pending == 1
+            assert [timer.call for timer in machine.objects.list_failed(None)] == ["place('bug')"]
+
+
+def test_a_migrated_data_directory_replays_with_the_results_in_its_record(tmp_path):
+    trial = try_deploy(unpack_node(tmp_path, "0.9.0"), with_objects(PricedOrders))
+    assert trial.has_record
+    assert trial.entries > 0
+    assert trial.difference is None
+
+
+def test_the_request_to_keep_a_database_keeps_its_format(tmp_path):
+    directory = tmp_path / "database"
+    directory.mkdir()
+    names = ["state-1.sqlite", "state-1.sqlite-wal"]
+    for name in names:
+        (directory / name).touch()
+    assert keep_database(tmp_path)
+    assert (directory / "keep").read_bytes().rstrip(b"\0") == (FIXTURES / "keep-1").read_bytes()
+    assert files_to_keep(directory) == names
+
+
+@pytest.mark.parametrize(
+    ("backup", "items"),
+    [("backup-1", ["tea", "refused"]), ("backup-0.9.0", ["a"]), ("imported-0.9.0", ["tea"])],
+)
+@in_event_loop
+async def test_a_backup_is_restored(tmp_path, backup, items):
     data_dir = tmp_path / "restored"
     with log_loopback(tmp_path, "A") as log:
         renamed = replace(log.cluster, name="shop-2")
-        restore(FIXTURES / "backup-1", renamed, "A", data_dir)
+        restore(FIXTURES / backup, renamed, "A", data_dir)
         async with join(renamed, "A", data_dir=data_dir, machine=Orders) as cluster:
-            assert await cluster.ask(Orders.items.call()) == ["tea", "refused"]
+            assert await cluster.ask(Orders.items.call()) == items
 
 
 def test_refused_commands_and_a_cascading_migration_keep_their_effects():

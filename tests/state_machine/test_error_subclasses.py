@@ -6,6 +6,7 @@ import sys
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
+from pathlib import Path
 from uuid import UUID
 
 import pytest
@@ -127,16 +128,15 @@ def test_a_retry_raises_the_closest_class_with_the_same_message(case):
     assert str(caught.value) == str(make())
 
 
-@pytest.mark.parametrize(
-    "error",
-    [
-        *map(ClosedError, [b"x", bytearray(1), Decimal("1.50"), UUID(int=1), timedelta(1)]),
-        *map(ClosedError, [date(2030, 1, 1), time(9), datetime(2030, 1, 1, tzinfo=UTC)]),
-        *map(ClosedError, [[], (1, 1.0, None), {True}, frozenset("a"), {(1, 2): [Decimal(1)]}]),
-        TakenError([Seat(1)]),
-    ],
-    ids=repr,
-)
+WITH_ATTRIBUTES = [
+    *map(ClosedError, [b"x", bytearray(1), Decimal("1.50"), UUID(int=1), timedelta(1)]),
+    *map(ClosedError, [date(2030, 1, 1), time(9), datetime(2030, 1, 1, tzinfo=UTC)]),
+    *map(ClosedError, [[], (1, 1.0, None), {True}, frozenset("a"), {(1, 2): [Decimal(1)]}]),
+    TakenError([Seat(1)]),
+]
+
+
+@pytest.mark.parametrize("error", WITH_ATTRIBUTES, ids=repr)
 def test_an_attribute_keeps_its_type_and_value(error):
     details = describe_error(error, CommandError, str(error))
     assert repr(rebuild_error(details, CommandError, str(error))) == repr(error)
@@ -237,6 +237,14 @@ def test_a_reply_with_details_keeps_its_format(monkeypatch):
     assert vars(caught.value) == {"item": "tea", "left": 2}
     reply = Answered(1, apply(after_buying("own init"), buy("own init")))
     assert protocol.encode(reply)[protocol.FRAME.size :] == REPLY_OF_0_8_0
+
+
+def test_attributes_that_are_not_scalars_keep_their_format(monkeypatch):
+    for cls in ClosedError, TakenError, ShopError:
+        monkeypatch.setattr(cls, "__module__", "shop")
+    fixture = Path(__file__).parent / "fixtures" / "error-details-0.9.0.hex"
+    written = [describe_error(error, CommandError, str(error)).hex() for error in WITH_ATTRIBUTES]
+    assert written == fixture.read_text().split()
 
 
 OLDER_CLIENT = """
