@@ -21,7 +21,7 @@ from typing import Any
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))  # share modules with the scripts
+sys.path.append(str(Path(__file__).parent))  # for the scripts; last, as tests has a `releases` too
 
 import commits
 from commit_load import VALUE

@@ -11,7 +11,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))  # share modules with the scripts
+sys.path.append(str(Path(__file__).parent))  # for the scripts; last, as tests has a `releases` too
 
 import overload
 from fleet import Offer, Outcome, Repeat, Result, Settings, start_fleet

@@ -10,7 +10,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
+sys.path.append(str(Path(__file__).parent))  # for the scripts; last, as tests has a `releases` too
 
 import report
 
