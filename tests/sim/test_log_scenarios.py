@@ -33,6 +33,14 @@ def test_a_recorded_run_with_shared_objects_can_be_played(release: str) -> None:
     assert played.broken == []
 
 
+@pytest.mark.long
+def test_a_recorded_run_on_small_disks_can_be_played() -> None:
+    """It has `behavior=3`, whose nodes compact their logs."""
+    played = play(RECORDED.with_name("recorded-by-0.9.0.scenario").read_text())
+    assert " answers " in played.text
+    assert played.broken == []
+
+
 @pytest.mark.parametrize(
     "line",
     [
