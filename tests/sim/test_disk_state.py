@@ -212,3 +212,28 @@ def test_only_a_file_has_content(path: Path) -> None:
 
 def test_the_contents_of_a_file_can_be_replaced() -> None:
     assert disk_with(SimulatedFile()).with_content(PATH, b"abc").content(PATH) == b"abc"
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_indexed_entries_match_a_plain_dict_in_contents_and_order(seed: int) -> None:
+    random = Random(seed)
+    paths = [Path("/", name) for name in "abcd"]
+    state = DiskState()
+    model = dict(state.names)
+    for _ in range(100):
+        if random.random() < 0.6:
+            path = random.choice(paths)
+            target = random.choice((None, DIRECTORY))
+            state = state.point(path, target)
+            model[path] = model.get(path, settled(None)).write(target)
+        else:
+            fails = random.random() < 0.3
+            state = state.sync_names(Path("/"), fails=fails)
+            model = {path: cell.sync(fails=fails) for path, cell in model.items()}
+        if random.random() < 0.1:
+            state = DiskState(names=tuple(state.names))  # drops the index
+        state.point(random.choice(paths), DIRECTORY)  # must not affect the shared index
+        visible = [path for path in paths if path in model and model[path].cached is not None]
+        assert state.names == tuple(model.items())
+        assert state.names_in(Path("/")) == tuple(path.name for path in visible)
+        assert [path for path in paths if state.lookup(path) is not None] == visible

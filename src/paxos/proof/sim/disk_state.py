@@ -18,7 +18,7 @@ Nothing here is random, unless a `random.Random` is passed in.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from itertools import cycle, product
 from math import prod
 from pathlib import Path
@@ -232,11 +232,62 @@ DIRECTORY = -1
 Names: TypeAlias = tuple[tuple[Path, Cell[int | None]], ...]
 
 
+class _IndexedNames(Names):
+    """Directory entries with an index by the text of their paths, which is fast to hash.
+
+    A deleted entry keeps its position, because the result of a power cut depends on the order. A
+    long run deletes thousands of files, and the index lets calls skip them.
+    """
+
+    @cached_property
+    def positions(self) -> dict[str, int]:
+        """The position of each entry."""
+        return {str(path): position for position, (path, _) in enumerate(self)}
+
+    @cached_property
+    def in_use(self) -> frozenset[int]:
+        """The positions of the entries that are visible or dirty."""
+        return frozenset(position for position, (_, cell) in enumerate(self) if _is_in_use(cell))
+
+    def cell_of(self, path: Path) -> Cell[int | None]:
+        """Return the cell of an entry, which has no target if the path was never used."""
+        position = self.positions.get(str(path))
+        if position is None:
+            return settled(None)
+        _, cell = self[position]
+        return cell
+
+    def with_cell(self, path: Path, cell: Cell[int | None]) -> _IndexedNames:
+        """Replace or append an entry, and derive the new index from this one."""
+        positions = self.positions
+        if str(path) not in positions:
+            positions = positions | {str(path): len(self)}
+        position = positions[str(path)]
+        entries = list(self)
+        entries[position : position + 1] = [(path, cell)]
+        names = _IndexedNames(entries)
+        names.positions = positions
+        names.in_use = self.in_use | {position} if _is_in_use(cell) else self.in_use - {position}
+        return names
+
+    def entries_in_use(self) -> Names:
+        """Return the entries that are visible or dirty, in any order."""
+        return tuple([self[position] for position in self.in_use])
+
+
+def _is_in_use(entry: Cell[int | None]) -> bool:
+    return entry.cached is not None or entry.dirty
+
+
+def _indexed(names: Names) -> _IndexedNames:
+    return names if isinstance(names, _IndexedNames) else _IndexedNames(names)
+
+
 def _reachable(names: Iterable[tuple[Path, Cell[int | None]]]) -> Names:
     """Drop the entries that have no target, or whose parent directory is missing."""
     named = [(path, cell) for path, cell in names if cell.cached is not None]
     there = {path for path, _ in named}
-    return tuple((path, cell) for path, cell in named if there.issuperset(_parents(path)))
+    return _IndexedNames((path, cell) for path, cell in named if there.issuperset(_parents(path)))
 
 
 @lru_cache(maxsize=1024)
@@ -263,27 +314,23 @@ class DiskState(NamedTuple):
 
     def lookup(self, path: Path) -> int | None:
         """Return the target of a directory entry, or None if there is none."""
-        text = str(_without_drive(path))  # paths cache their text, which is faster to compare
-        for name, cell in self.names:
-            if str(name) == text:
-                return cell.cached
-        return None
+        return _indexed(self.names).cell_of(_without_drive(path)).cached
 
     def point(self, path: Path, target: int | None) -> DiskState:
         """Change the target of a directory entry without syncing."""
         path = _without_drive(path)
-        names = dict(self.names)
-        names[path] = names.get(path, settled(None)).write(target)
-        return self._replace(names=tuple(names.items()))
+        names = _indexed(self.names)
+        cell = names.cell_of(path).write(target)
+        return DiskState(self.files, names.with_cell(path, cell))
 
     def sync_names(self, directory: Path, *, fails: bool = False) -> DiskState:
         """Sync the entries of one directory."""
         directory = _without_drive(directory)
-        names = tuple(
-            (path, cell.sync(fails=fails) if cell.dirty and path.parent == directory else cell)
-            for path, cell in self.names
-        )
-        return self._replace(names=names)
+        names = _indexed(self.names)
+        for path, cell in names.entries_in_use():
+            if cell.dirty and path.parent == directory:
+                names = names.with_cell(path, cell.sync(fails=fails))
+        return DiskState(self.files, names)
 
     @property
     def is_settled(self) -> bool:
@@ -299,7 +346,8 @@ class DiskState(NamedTuple):
     def names_in(self, directory: Path) -> tuple[str, ...]:
         """Return the visible names in a directory, sorted."""
         directory = _without_drive(directory)
-        there = (path for path, cell in self.names if cell.cached is not None)
+        entries = _indexed(self.names).entries_in_use()
+        there = (path for path, cell in entries if cell.cached is not None)
         return tuple(sorted(path.name for path in there if directory in _parents(path)[:1]))
 
     def content(self, path: Path) -> bytes:
@@ -308,7 +356,9 @@ class DiskState(NamedTuple):
 
     def with_file(self, number: int, file: SimulatedFile) -> DiskState:
         """Replace the file with this number, or append a new file."""
-        return DiskState((*self.files[:number], file, *self.files[number + 1 :]), self.names)
+        files = list(self.files)
+        files[number : number + 1] = [file]
+        return DiskState(tuple(files), self.names)
 
     def with_content(self, path: Path, content: bytes) -> DiskState:
         """Replace the contents of an existing file, and sync it."""

@@ -152,7 +152,8 @@ class Timeline:
 
     def take_arrival(self, recipient: str) -> AnyEnvelope | None:
         """Remove the next message in flight to this node. Return it unless its link is cut."""
-        coming = [e for e in self._queue if e[2] == self.arrive and e[3][0].recipient == recipient]
+        arrive = self.arrive  # bound once, because the queue may be long
+        coming = [e for e in self._queue if e[2] == arrive and e[3][0].recipient == recipient]
         if not coming:
             return None
         self._queue.remove(min(coming))
