@@ -3,6 +3,7 @@
 import pytest
 
 from paxos.errors import MisuseError
+from paxos.objects.machine import Objects
 from paxos.proof.scenario.header import parse_opening
 from paxos.proof.sim.log._behavior import BEHAVIORS, CURRENT_BEHAVIOR, OVERRIDES
 
@@ -17,6 +18,10 @@ def test_a_plain_first_line_has_none_of_the_later_features():
 
 def test_the_current_row_has_every_feature():
     assert all(features(f"behavior={CURRENT_BEHAVIOR}"))
+
+
+def test_the_current_behavior_has_the_newest_version_of_the_objects():
+    assert BEHAVIORS[CURRENT_BEHAVIOR].objects == Objects.version
 
 
 @pytest.mark.parametrize("row", BEHAVIORS)

@@ -44,7 +44,7 @@ BEHAVIORS = {
         aligned_snapshots=True,
     ),
 }
-BEHAVIORS[3] = BEHAVIORS[2]._replace(headroom=True)
+BEHAVIORS[3] = BEHAVIORS[2]._replace(objects=7, headroom=True)
 
 CURRENT_BEHAVIOR = max(BEHAVIORS)
 """The row that has no stand-ins."""
