@@ -43,19 +43,19 @@ class Disks:
 
     def sync(self, handle):
         """Take the place of `os.fsync`."""
-        self.sync_path(f"/dev/fd/{handle}")
+        self.before_sync()
+        known = self._inodes.get(os.fstat(handle).st_ino)
+        self._make_durable(known or self._inode(f"/dev/fd/{handle}"))
 
     def sync_path(self, path):
         """Make a file durable, or the entries of a directory."""
         self.before_sync()
-        inode = self._inode(path)
-        inode.synced = self._contents(inode)
+        self._make_durable(self._inode(path))
 
     def flush(self, path):
         """Make a directory durable with all that it holds, as `sync` does."""
-        for entry in (path, *path.rglob("*")):
-            inode = self._inode(entry)
-            inode.synced = self._contents(inode)
+        for inode in self._walk(self._inode(path)):
+            self._make_durable(inode)
 
     def copy(self, source, target):
         """Copy a directory as a kill leaves it: what was not synced can still be lost."""
@@ -72,9 +72,9 @@ class Disks:
 
     def forget(self, path):
         """Release the handles of a directory that is no longer used, and of all deleted files."""
-        unused = {entry.stat().st_ino for entry in (path, *path.rglob("*"))}
+        unused = set(self._walk(self._inode(path)))
         for number, inode in list(self._inodes.items()):
-            if number in unused or not os.fstat(inode.handle).st_nlink:
+            if inode in unused or not os.fstat(inode.handle).st_nlink:
                 self._release(number)
 
     def close(self):
@@ -101,6 +101,16 @@ class Disks:
         if isinstance(inode.synced, bytes):
             return inode.current()
         return {name: self._inode(name, inode.handle) for name in os.listdir(inode.handle)}  # noqa: PTH208 - a handle
+
+    def _make_durable(self, inode):
+        inode.synced = self._contents(inode)
+
+    def _walk(self, inode):
+        """Yield an inode, and all that are below it now."""
+        yield inode
+        if isinstance(inode.synced, dict):
+            for child in self._contents(inode).values():
+                yield from self._walk(child)
 
     def _copy(self, inode, target):
         contents = self._contents(inode)

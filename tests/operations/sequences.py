@@ -13,7 +13,8 @@ The checks:
 The disks are slow, and lose unsynced data in a power cut: see `disks.py`.
 
 To run the seeds from 0 to 1999: `cd tests && python -m operations.sequences 0 2000`.
-Append `--message-network` to run them on a faulty `MessageNetwork`.
+Append `--message-network` to run them on a faulty `MessageNetwork`. A sweep uses all cores, unless
+`--workers` limits it.
 """
 
 import asyncio
@@ -34,6 +35,7 @@ from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
 from operations.hosts import OBJECT_BYTES, TIMEOUT, LogsByName, MessageSite, Site, simulated
+from operations.loop import run_site
 from operations.promises import (
     FILLER,
     Denials,
@@ -52,6 +54,7 @@ from paxos.log.entries import Member
 from paxos.objects.combined import MARK, with_objects
 from paxos.objects.machine import Objects
 from paxos.proof.rules.breakage import UNBROKEN
+from paxos.proof.sim.campaign import local_workers
 from paxos.runtime import (
     LogClient,
     RefusedError,
@@ -68,7 +71,6 @@ from paxos.runtime._bootstrap.first_start import inspect_bootstrap
 from paxos.runtime.errors import ClusterFullError
 from paxos.state_machine.key_values import KeyValues
 from paxos.state_machine.sessions import SessionLimits
-from paxos.testing import run_in_virtual_time
 from paxos.testing.virtual_network import on
 
 ACTIONS_PER_SEQUENCE = 16
@@ -941,30 +943,37 @@ def run_on_message_network(seed):
 def run_procedure(procedure, seed=0, breakage=UNBROKEN, new_operator=Operator):
     """Call an async function with the operator of a new site."""
     with TemporaryDirectory() as root, simulated(seed, breakage):
-        return run_in_virtual_time(_run(procedure, seed, Path(root), new_operator))
+        return run_site(_run(procedure, seed, Path(root), new_operator))
 
 
-def run_seeds(run, first, end):
-    """Call `run` with each seed, and print the failures. Return their seeds, and the actions."""
+def _try_seed(run, seed):
+    """Return the actions of a seed. If it fails, print why, and return None."""
     logging.disable()
-    performed = Counter()
-    failures = []
-    for seed in range(first, end):
-        try:
-            performed += run(seed)
-        except Exception as error:  # noqa: BLE001 - a sweep reports all failures
-            failures.append(seed)
-            lines = traceback.format_exception_only(error)
-            print(f"FAILED {seed}:", *lines, file=sys.stderr, flush=True)
+    try:
+        return run(seed)
+    except Exception as error:  # noqa: BLE001 - a sweep reports all failures
+        report = "".join(traceback.format_exception_only(error))
+        print(f"FAILED {seed}: {report}", file=sys.stderr, flush=True)
+        return None
+    finally:
+        gc.collect()  # a whole site has become garbage
+        gc.freeze()  # or each collection would visit what all earlier seeds have cached
+
+
+def run_seeds(run, seeds, workers):
+    """Call `run` with each seed, in worker processes. Return the failed seeds, and the actions."""
+    with local_workers(workers) as (executor, _):
+        results = list(executor.map(partial(_try_seed, run), seeds))
+    failures = [seed for seed, actions in zip(seeds, results, strict=True) if actions is None]
+    performed = sum(filter(None, results), Counter())
     return failures, performed
 
 
 def sweep(run, arguments):
     """Run the seeds that a command line selects, print a summary, and return the exit code."""
-    gc.freeze()  # the collector would spend a twentieth of the time, mostly on the modules
-    gc.set_threshold(20_000)
-    failures, performed = run_seeds(run, arguments.first, arguments.end)
-    runs = arguments.end - arguments.first
+    seeds = range(arguments.first, arguments.end)
+    failures, performed = run_seeds(run, seeds, arguments.workers)
+    runs = len(seeds)
     if arguments.json:
         print(json.dumps({"runs": runs, "failures": failures, "performed": performed}))
     else:
@@ -980,8 +989,14 @@ def sweep_parser():
     return parser
 
 
-def main():
+def parallel_sweep_parser():
     parser = sweep_parser()
+    parser.add_argument("--workers", type=int, help="how many processes (default: one per core)")
+    return parser
+
+
+def main():
+    parser = parallel_sweep_parser()
     parser.add_argument("--message-network", action="store_true", help="use it instead of TCP")
     arguments = parser.parse_args()
     return sweep(run_on_message_network if arguments.message_network else run_sequence, arguments)

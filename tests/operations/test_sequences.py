@@ -4,7 +4,13 @@ from collections import Counter
 
 import pytest
 
-from operations.sequences import WEIGHTS, run_on_message_network, run_procedure, run_sequence
+from operations.sequences import (
+    WEIGHTS,
+    run_on_message_network,
+    run_procedure,
+    run_seeds,
+    run_sequence,
+)
 from paxos.proof.rules.mutants import LOG_MUTANTS
 from paxos.runtime import create_store
 
@@ -76,3 +82,9 @@ def test_the_operator_sets_a_reinitialized_member_to_join_if_a_removed_node_neve
 def test_the_sequences_find_the_mutant(rule, violation):
     with pytest.raises(AssertionError, match=violation):
         run_all(range(40), LOG_MUTANTS[rule])
+
+
+def test_a_sweep_reports_the_failures_and_actions_of_all_workers(capfd):
+    actions_by_seed = {seed: Counter(add=seed) for seed in (0, 2, 4)}
+    assert run_seeds(actions_by_seed.__getitem__, range(5), workers=2) == ([1, 3], {"add": 6})
+    assert "FAILED 3: KeyError" in capfd.readouterr().err

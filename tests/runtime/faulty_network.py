@@ -67,7 +67,8 @@ class FaultyBroker:
 
     def _happens(self, fault):
         happens = self._rng.random() < getattr(self.faults, fault)
-        self.counts[fault] += happens
+        if happens:
+            self.counts[fault] += 1
         return happens
 
     def _send(self, sender, host, recipient, data):

@@ -138,7 +138,7 @@ class VirtualNetwork:
 
     def is_cut(self, one: str, other: str) -> bool:
         """Return whether the link between these two hosts is cut."""
-        if one == other:
+        if not self.cuts or one == other:
             return False
         is_isolated = frozenset({one}) in self.cuts or frozenset({other}) in self.cuts
         return is_isolated or frozenset({one, other}) in self.cuts
