@@ -14,10 +14,12 @@ _seen = {_LOG}
 def _record(event: str, arguments: tuple[object, ...]) -> None:
     if event != "open" or not isinstance(arguments[0], str | Path):
         return
-    path = str(Path(arguments[0]).absolute())
+    path = str(arguments[0])
+    if not os.path.isabs(path):  # noqa: PTH117 - pathlib is too slow for each `open` of a sweep
+        path = os.path.join(os.getcwd(), path)  # noqa: PTH109, PTH118 - as above
     if path not in _seen:
         _seen.add(path)
-        with Path(_LOG).open("ab") as log:
+        with open(_LOG, "ab", buffering=0) as log:  # noqa: PTH123 - as above
             log.write(os.fsencode(path) + b"\n")
 
 
