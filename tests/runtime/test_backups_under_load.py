@@ -53,9 +53,12 @@ async def test_a_copied_directory_is_backed_up_and_restored_or_refused_with_the_
     place: Path, again: int
 ) -> None:
     """One client adds the names in turn. So a copy is whole if no name is a round ahead."""
-    file, copy, refused = place / "backup", place / "copy", list[str]()
+    copy = place / "copy"
+    backups: list[Path] = []
+    refused: list[str] = []
 
     def create_backup(number: int) -> None:
+        file = place / f"backup-{number}"
         directory = busy.data_dir("ABC"[number % 3])
         if number % 2:  # somebody has copied it by hand
             with suppress(shutil.Error):  # a file is gone
@@ -66,11 +69,7 @@ async def test_a_copied_directory_is_backed_up_and_restored_or_refused_with_the_
         except BackupError as error:
             refused.append(str(error))
         else:
-            found = [counts_in(file).get(name, 0) for name in NAMES]
-            assert found == sorted(found, reverse=True)
-            assert found[0] <= found[-1] + 1
-            found_alone(busy, file)
-            shutil.rmtree(place / "new")
+            backups.append(file)
         shutil.rmtree(copy, ignore_errors=True)
 
     with log_loopback(place, "ABC") as made:
@@ -85,5 +84,12 @@ async def test_a_copied_directory_is_backed_up_and_restored_or_refused_with_the_
             for number in range(again, again + COPIES):
                 await asyncio.to_thread(create_backup, number)
             loading.cancel()
+        for file in backups:  # only now, because the load would compete with these checks
+            counts = counts_in(file)
+            found = [counts.get(name, 0) for name in NAMES]
+            assert found == sorted(found, reverse=True)
+            assert found[0] <= found[-1] + 1
+            found_alone(busy, file)
+            shutil.rmtree(place / "new")
     assert all("damaged at byte" in reason for reason in refused), refused
     assert len(refused) < COPIES / 2, refused
