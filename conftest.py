@@ -50,6 +50,11 @@ SLOW_FILES = {
 """Each has few tests, but takes a minute or more."""
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    """Register the marker that the fixture `small_segments` reads."""
+    config.addinivalue_line("markers", "small_segments: a long test that writes little to its logs")
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Give parallel workers the slow and the large files first, so that they finish together."""
@@ -109,7 +114,8 @@ def tmp_path(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Path]:
 def small_segments(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Let new logs reserve 2 MB of disk, not 32: writing those costs more than most tests.
 
-    Long tests keep the true size.
+    Long tests keep the true size, unless they have the marker `small_segments`.
     """
-    if request.node.get_closest_marker("long") is None:
+    markers = {marker.name for marker in request.node.iter_markers()}
+    if "small_segments" in markers or "long" not in markers:
         monkeypatch.setitem(unwrap(create_log_store).__kwdefaults__, "segment_bytes", 1 << 20)

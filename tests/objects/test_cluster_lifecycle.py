@@ -194,6 +194,7 @@ def sweep():
 
 
 @pytest.mark.parametrize(("creator", "program", "operation"), list(sweep()))
+@pytest.mark.small_segments
 @in_event_loop
 async def test_data_survives_and_no_identifier_repeats(creator, program, operation, tmp_path):
     first, backup = CREATORS[creator], tmp_path / "shop.backup"

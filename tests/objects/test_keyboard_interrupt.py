@@ -68,6 +68,7 @@ def at_every_line(program: Callable[[Interrupt], None]) -> Iterator[Interrupt]:
             was_raised = True
         assert was_raised == bool(interrupt.place), interrupt.place
         yield interrupt
+        gc.collect(0)  # or `all_tasks` would visit the finished tasks of all earlier runs
         if not was_raised:
             assert line > 20
             print(f"{line} lines")  # noqa: T201 - the size of the sweep
@@ -166,6 +167,7 @@ def test_an_interrupted_task_leaves_nothing_behind(kind: str, node: tuple[Cluste
         check_nothing_is_left(joined, kind, run)
 
 
+@pytest.mark.small_segments
 @pytest.mark.parametrize("how", ["connect", "join"])
 @pytest.mark.parametrize("api", [blocking, objects], ids=["blocking", "asyncio"])
 def test_a_cluster_is_closed_by_the_time_the_process_exits(
