@@ -31,6 +31,7 @@ from paxos.messages import Envelope
 from paxos.proof.rules.mutants import log_node_without
 from paxos.proof.sim import disk_state
 from paxos.runtime import Address, Cluster, LogServer, log_server, serve_log
+from paxos.runtime._backup import scratch
 from paxos.runtime._bootstrap import first_start, from_backup
 from paxos.runtime._capacity import process_memory
 from paxos.runtime._data_dir import create, recover
@@ -39,6 +40,7 @@ from paxos.runtime._data_dir.inspect import inspect_log
 from paxos.runtime._net import message_network
 from paxos.runtime._net.settings import on_network
 from paxos.runtime.address import NodeName
+from paxos.sqlite import _files as sqlite_files
 from paxos.state_machine.key_values import KeyValues
 from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
 from paxos.store import create_log_store
@@ -74,11 +76,14 @@ class SmallCluster(Cluster):
 def simulated(seed, breakage, *, segment_bytes=32 << 10, kept_entries=2):
     """Seed all random sources, simulate the disks, and substitute the classes of a mutant."""
     rng = random.Random(f"{seed} system")
+    names = random.Random(f"{seed} names")  # a power cut visits files in the order of their names
     disks = Disks()
     small_store = partial(create_log_store, segment_bytes=segment_bytes, manifest_bytes=4096)
     recover_node = LogServer._recover_node
     replacements = [
         (secrets, "token_hex", lambda size: rng.randbytes(size).hex()),
+        (scratch, "token_hex", lambda size: names.randbytes(size).hex()),
+        (sqlite_files, "token_hex", lambda size: names.randbytes(size).hex()),
         (secrets, "randbits", rng.getrandbits),
         (random, "SystemRandom", lambda: rng),
         (message_network, "SystemRandom", lambda: rng),
