@@ -5,6 +5,7 @@ that ends with `#: a !b` exists, with its indented block, if the release has the
 each release is ordinary source code, and an edit changes it as a programmer would.
 """
 
+import asyncio
 import linecache
 import re
 import sys
@@ -15,6 +16,7 @@ from functools import cache
 from math import inf
 from pathlib import Path
 from types import ModuleType
+from typing import NamedTuple
 
 from operations.swarm.older_library import with_older_imports
 
@@ -30,6 +32,9 @@ class Environment:
     surcharge: int = 0
     """A local setting that a command reads. It is 0 unless the host is misconfigured."""
 
+    first_runs: dict = field(default_factory=dict)
+    """When any node first got to each `record_run`. All processes share it."""
+
     orders_run: set = field(default_factory=set)
 
 
@@ -41,6 +46,30 @@ def surcharge(number):
     environment = ENVIRONMENT.get(Environment())
     environment.orders_run.add(number)
     return environment.surcharge
+
+
+def record_run(kind, number):
+    if environment := ENVIRONMENT.get(None):
+        environment.first_runs.setdefault((kind, number), asyncio.get_running_loop().time())
+
+
+class Setting(NamedTuple):
+    """Sets the timer of a key, or cancels it."""
+
+    number: int
+    key: int
+    delay: float | None
+
+
+def run_statements(database, statements):
+    """Return the rows of each statement, or the kind of its error."""
+    results = []
+    for statement in statements:
+        try:
+            results.append(str(database.execute(statement).fetchall()))
+        except Exception as error:  # noqa: BLE001 - a careless application
+            results.append(type(error).__name__)
+    return results
 
 
 def compute(seconds):

@@ -90,6 +90,7 @@ async def back_up_running_node(operator):
 def _without_promises(backup):
     """A minority may lack acknowledged commands, but never half of one."""
     ledger = replace(backup.ledger, positions={}, finished_jobs=set(), has_all_finished_jobs=False)
+    ledger.tables = None
     return backup._replace(ledger=ledger)
 
 

@@ -1,16 +1,13 @@
 """Calls that must fail by themselves. No node may exit, and no write may be lost."""
 
 import asyncio
-from argparse import Namespace
 
-from operations.hosts import TIMEOUT
 from operations.swarm.clients import error_of
 from operations.swarm.deploys import upgrade
 from operations.swarm.faults import restart
 from operations.swarm.features import action
 from operations.swarm.operator import COMPARISON_SECONDS
-from paxos.cli import _timers
-from paxos.cli.output import Output
+from operations.swarm.timers import paxos_timers
 from paxos.state_machine import CommandError
 
 YEAR = 365 * 86_400
@@ -22,6 +19,12 @@ REFUSED_SQL = (
     ("create virtual table search using fts5(text)", "cannot be copied"),
 )
 """Each statement, with a part of the reason that its caller gets."""
+
+FAILING_MIGRATIONS = (
+    ("failing_migration", "CHECK"),
+    ("orphans", "would fail"),
+    ("random_status", "random()"),
+)
 
 
 @action("objects !v2_active")
@@ -73,6 +76,18 @@ async def migrate_over_duplicate(operator):
         await upgrade(operator)
 
 
+@action("sqlite objects !earlier_objects !v2", weight=3)
+async def run_failing_migration(operator):
+    """Its last statement fails, which undoes the others. The corrected script then succeeds."""
+    edit, cause = operator.rng.choice(FAILING_MIGRATIONS)
+    await operator.clients.order("basic")
+    await operator.deploy(operator.release | {"v2", edit})
+    assert not await _activate(operator, cause), f"missed refusal: {edit} is activated"
+    await operator.clients.order()
+    await operator.deploy(operator.release - {edit})
+    await upgrade(operator)
+
+
 @action("sqlite objects peers !earlier_objects !v2")
 async def deploy_two_scripts(operator):
     odd = operator.rng.choice(operator.members)
@@ -98,30 +113,6 @@ async def use_largest_id(operator):
     clients = operator.clients
     error = await error_of(clients.call(clients.shop.import_events.call([LARGEST_ID, None])))
     assert isinstance(error, CommandError), f"wrong answer: the largest ID gives {error!r}"
-
-
-async def _paxos_timers(operator, *, retry=False, reset_clock=False):
-    options = Namespace(
-        key=[], timeout=TIMEOUT, retry=retry, discard=False, reset_clock=reset_clock
-    )
-    await _timers._run(operator.settings(), options, Output(quiet=True))
-
-
-@action("timers !earlier_objects")
-async def fail_timer(operator):
-    """A timer hits a bug. After the cause is gone, the operator runs it again."""
-    clients = operator.clients
-    number = next(clients.numbers)
-    # Each later replay of this timer reports it again.
-    operator.site.expected_errors.append(rf"failed timer.*\b{number}\b")
-    await clients.call(clients.shop.audit_soon.call(number))
-    await operator.until_logged(rf"failed timer.*\b{number}\b")
-    await restart(operator)
-    await clients.call(clients.shop.mark.call(number))
-    await _paxos_timers(operator, retry=True)
-    await operator.check_replicas()
-    events = [(event.kind, event.number) for event in operator.members[0].state.events]
-    assert events.count(("audited", number)) == 1, "wrong replica: a retried timer has not run once"
 
 
 @action("timers peers")
@@ -156,7 +147,7 @@ async def set_all_clocks_ahead(operator):
         await operator.until_logged("paxos timers --reset-clock")
         if operator.chance(0.5):
             await restart(operator)
-        await operator.insist(lambda: _paxos_timers(operator, reset_clock=True))
+        await operator.insist(lambda: paxos_timers(operator, reset_clock=True))
         operator.clients.ledger.clock_resets += 1
         await operator.clients.order("basic")
         await operator.check_replicas()

@@ -45,6 +45,8 @@ EDITS = (
     Edit("rejects_all"),
     Edit("early_status v2", "sqlite !v2_active", weight=4),
     Edit("other_price", is_only_in_state=True),
+    Edit("other_constant", is_only_in_state=True),
+    Edit("other_helper", is_only_in_state=True),
     Edit("other_job", "jobs"),
     Edit("other_timer", "timers", lambda order: _succeeds(order) and order.delay is not None),
 )
@@ -104,7 +106,7 @@ async def _go_back(operator, nodes):
     operator.start(*nodes)
 
 
-@action(weight=5)
+@action(weight=7)
 async def edit_history(operator):
     """Restart one node or all with an edit, make no new calls, and go back."""
     edit = _draw_edit(operator)

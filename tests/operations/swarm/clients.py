@@ -25,6 +25,8 @@ A quoted one returns its price, a rejected one raises `CommandError`, and an unk
 
 ERRORS = {"rejected": "kept at", "unknown": "KeyError"}
 
+ENDINGS = ("returns", "returns", "returns", "rejects", "crashes")
+
 DISTANT = 86_400
 DELAYS = (None, None, None, 0, 0.7, DISTANT)
 PADDING = bytes(1200)
@@ -58,9 +60,11 @@ class Clients:
 
     async def connect(self, settings):
         await self.close()
+        self.connection = await self._exits.enter_async_context(self.another(settings))
+
+    def another(self, settings):
         new_client = connect if self._release & NEEDS_OBJECTS else LogClient
-        client = new_client(settings, rng=Random(self._rng.random()))
-        self.connection = await self._exits.enter_async_context(client)
+        return new_client(settings, rng=Random(self._rng.random()))
 
     async def close(self):
         await self._exits.aclose()
@@ -88,15 +92,15 @@ class Clients:
             tasks.create_task(place())
             yield
 
-    async def order(self, plan=None):
-        error = await self.try_order(plan, timeout=TIMEOUT)
+    async def order(self, plan=None, delays=DELAYS):
+        error = await self.try_order(plan, delays, timeout=TIMEOUT)
         assert error is None, f"unavailable: {error!r}"
 
-    async def try_order(self, plan=None, *, timeout):
+    async def try_order(self, plan=None, delays=DELAYS, *, timeout):
         """Place an order. If it gets no answer, return the error."""
         number = next(self.numbers)
         plan = plan or self._rng.choices(list(PLANS), list(PLANS.values()))[0]
-        delay = self._rng.choice(DELAYS) if "timers" in self._release else None
+        delay = self._rng.choice(delays) if "timers" in self._release else None
         self.orders[number] = Order(plan, delay)
         if delay == DISTANT:
             self.ledger.distant_timers.add(number)
@@ -132,11 +136,18 @@ class Clients:
     async def call(self, call):
         return await self.connection.call(call, timeout=TIMEOUT)
 
+    async def call_with_ending(self, call, ending):
+        """Make a call that ends in one of the `ENDINGS`. Return whether its changes are kept."""
+        error = await error_of(self.call(call))
+        expected = {"returns": "None", "rejects": "rejects", "crashes": "KeyError"}[ending]
+        assert expected in str(error), f"wrong answer: a call that {ending} gives {error!r}"
+        return ending == "returns" or (ending == "rejects" and "atomic" not in self._release)
+
     async def ask(self, query):
         return await self.connection.ask(query, timeout=TIMEOUT)
 
     async def read(self):
-        length = max(self.ledger.positions.values(), default=0)
+        length = self.ledger.length
         events = await self.ask(self.shop.journal.call())
         assert len(events) >= length, "wrong answer: a read lacks an acknowledged order"
 

@@ -64,11 +64,12 @@ async def ask_slow_query(operator):
     """A slow query is answered, and an endless one is refused. Each blocks one node, once."""
     seconds = operator.rng.choice([3, 6, ENDLESS])
     query = operator.clients.shop.forecast.call(seconds)
-    async with Stalls(operator.site.network).enabled() as stalls, operator.admin() as client:
-        with (
-            _computing_in_virtual_time(operator.site, stalls) as blocked,
-            operator.expecting("it was interrupted"),
-        ):
+    stalls = Stalls(operator.site.network)
+    with (
+        _computing_in_virtual_time(operator.site, stalls) as blocked,
+        operator.expecting("it was interrupted"),
+    ):
+        async with stalls.enabled(), operator.admin() as client:
             asking = error_of(client.ask(query, timeout=ENDLESS))
             error, _ = await asyncio.gather(asking, _write_soon(operator))
     assert len(blocked) == 1, f"outage: one query has blocked {blocked}"

@@ -26,6 +26,17 @@ async def restart(operator):
         operator.start(*nodes)
 
 
+async def disturb(operator):
+    """Restart some members or change the leader, without placing orders."""
+    if "peers" in operator.situation and operator.chance(0.4):
+        await operator.make_leader(await operator.follower())
+    else:
+        nodes = some_members(operator)
+        await operator.end(*nodes)
+        operator.start(*nodes)
+    await operator.check_replicas()
+
+
 @action("power_cuts", weight=3)
 async def crash_before_sync(operator):
     """Crash nodes in the middle of their disk work, and perhaps again during their recovery."""

@@ -13,7 +13,11 @@ from unittest.mock import patch
 FEATURES = {
     # The application: see `shop.template`.
     "sqlite": 0.55,
-    "timers": 0.4,
+    "timers": 0.5,
+    "alarms": 0.7,
+    "tables": 0.6,
+    "stock": 0.7,
+    "unmarked": 0.25,
     "jobs": 0.6,
     "v2": 0.15,
     "objects": 0.4,
@@ -32,6 +36,7 @@ FEATURES = {
     "host_names": 0.25,
     "frequent_snapshots": 0.5,
     "short_log": 0.6,
+    "small_segments": 0.5,
     # The hosts.
     "slow_disks": 0.4,
     "clock_skew": 0.3,
@@ -50,11 +55,13 @@ FEATURES = {
     "small_chunks": 0.3,
     "small_steps": 0.3,
     "small_headroom": 0.25,
+    "small_ticks": 0.3,
 }
 """The share of the seeds that have each feature."""
 
 CONFLICTS = {
     "earlier_objects": {"idioms"},
+    "small_ticks": {"older_peers"},
     "older_peers": {"idioms", "atomic", "starts_at_newest", "message_network"},
 }
 """A feature is off in a seed that has any of these."""
@@ -93,6 +100,10 @@ THRESHOLDS = {
 ALWAYS = {"state_machine.executor.SLOW": 3600.0}
 """Limits in real time, with which a run would depend on the load of the host."""
 
+SMALL_SEGMENT_BYTES = 8 << 10
+ENTRY_BYTES = 6 << 10
+"""An entry must fit into a segment."""
+
 SHARE_OF_ACTIONS = 0.5
 
 
@@ -128,12 +139,17 @@ def without_conflicts(switches):
     return switches - {feature for feature, others in CONFLICTS.items() if switches & others}
 
 
-@contextmanager
 def thresholds_of(switches, package="paxos"):
-    """Change the constants of these features, also where they are imported or are a default."""
+    """Change the constants of these features."""
     values = dict(ALWAYS)
     for feature in sorted(switches & THRESHOLDS.keys()):
         values |= THRESHOLDS[feature]
+    return constants(values, package)
+
+
+@contextmanager
+def constants(values, package="paxos"):
+    """Change constants, also where they are imported or are a default."""
     with ExitStack() as stack:
         for constant, value in values.items():
             name, original, modules, functions = _uses_of(package, constant)

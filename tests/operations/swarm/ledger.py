@@ -30,14 +30,39 @@ class State(NamedTuple):
     timers: list | None
     """Both are None if the class has none. Each timer is the payload of its call."""
 
+    alarms: set
+    """The keys of the pending timers in that attribute."""
+
+    tables: list
+
 
 def state_of(machine):
     """Read a replica, without committing or sampling it."""
     shop = getattr(machine, "own", machine)
     events = [Event(*event) for event in shop.journal()]
     jobs = _jobs_in(machine.objects) if hasattr(shop, "mail") else None
-    timers = sorted(machine.objects.calls.values()) if hasattr(shop, "timers") else None
-    return State(events, jobs, timers)
+    tables = tables_in(shop.db) if hasattr(shop, "run_batch") else []
+    if not hasattr(shop, "timers"):
+        return State(events, jobs, None, set(), tables)
+    calls = machine.objects.calls.items()
+    timers = sorted(call for (_, attribute, _), call in calls if attribute != "alarms")
+    alarms = {msgpack.decode(key) for (_, attribute, key), _ in calls if attribute == "alarms"}
+    return State(events, jobs, timers, alarms, tables)
+
+
+def tables_in(database):
+    """Return the definitions and the contents of the tables of `sql.py`."""
+    select = "select name, sql from sqlite_master where name glob 'x_*' order by name"
+    definitions = database.execute(select).fetchall()
+    if not definitions:
+        return []
+    selects = [
+        "select * from x_parts order by id",
+        "select rowid, * from x_uses order by rowid",
+        "select tag, typeof(value), hex(value) from x_tags order by tag",
+        "select seq from sqlite_sequence where name = 'x_parts'",
+    ]
+    return [definitions, *(database.execute(select).fetchall() for select in selects)]
 
 
 def _jobs_in(objects):
@@ -71,10 +96,26 @@ class Ledger:
 
     clock_resets: int = 0
 
+    batches: list = field(default_factory=list)
+    tables: list | None = field(default_factory=list)
+    """The SQL that was kept, and its result in plain `sqlite3`. None if some may have been lost."""
+
+    @property
+    def length(self):
+        """The journal is at least this long."""
+        return max(self.positions.values(), default=0)
+
+    def due_timers_in(self, state):
+        distant = self._payloads(self.distant_timers)
+        return [timer for timer in state.timers or () if timer not in distant] + list(state.alarms)
+
     def problem_in(self, state):
         """Return how a replica that has caught up contradicts what was acknowledged, or ""."""
         problems = [*self._of_jobs(state), *self._of_orders(state.events), *self._of_timers(state)]
         problems += self._of_times(state.events)
+        problems += self._of_alarms(state)
+        if self.tables not in (None, state.tables):
+            problems.append("the tables differ from those of plain sqlite3")
         return "; ".join(problems[:3])
 
     def _of_orders(self, events):
@@ -115,6 +156,20 @@ class Ledger:
         if timers != self._payloads(pending):
             yield "the timers do not match the orders"
 
+    def _of_alarms(self, state):
+        pending = {}
+        for kind, number, key, *_ in state.events:
+            if kind in {"armed", "disarmed"} and number in self.denied:
+                yield f"setting {number} exists, but has failed"
+            if kind == "armed":
+                pending[key] = number
+            elif kind == "disarmed":
+                pending.pop(key, None)
+            elif kind == "rang" and pending.pop(key, None) != number and not self.revived_timers:
+                yield f"alarm {number} has rung, but was not pending"
+        if pending.keys() != state.alarms and not self.revived_timers:
+            yield "the alarms do not match their settings"
+
     def _payloads(self, timers):
         return sorted(self.shop.remind.call(number).payload for number in timers)
 
@@ -128,7 +183,7 @@ class Ledger:
     def _of_jobs(self, state):
         if state.jobs is None:
             return
-        signs = {"order": 1, "fired": -1}
+        signs = {"order": 1, "armed": 1, "audited": 1, "fired": -1}
         queued = [signs[it.kind] * it.number for it in state.events if it.kind in signs]
         taken = queued[: len(queued) - len(state.jobs)]
         if again := self.finished_jobs.intersection(state.jobs):

@@ -9,17 +9,21 @@ from unittest.mock import patch
 from zlib import adler32
 
 from operations.swarm import sqlite_syncs
+from paxos.engine._capacity import footprint
+from paxos.engine._capacity.footprint import Footprint
 from paxos.engine._capacity.quota import Quota
 from paxos.engine._client.liveness import Liveness
 from paxos.engine._host_health import HostHealth
 from paxos.engine._storage_upkeep import StorageUpkeep
+from paxos.objects._machine import timers
 from paxos.objects.machine import Objects
+from paxos.runtime._backup import trial_verdict
 from paxos.runtime._backup.create import Rescue
 from paxos.runtime._class_monitor import ClassMonitor
 from paxos.runtime._net import dial
 from paxos.runtime._net.outbound import Link
 from paxos.runtime._slow_queries import SlowQueries
-from paxos.sqlite import _files, _guard, _lint, _storage
+from paxos.sqlite import _files, _guard, _lint, _rows, _storage
 from paxos.sqlite._guard import Guard
 from paxos.state_machine import _checksums, _revised_rules
 from paxos.state_machine._disk.receipts import Receipts
@@ -109,6 +113,42 @@ def skips_commands():
         real_commit(storage, progress, receipts)
 
     return patch.object(_storage.SQLiteStorage, "commit", commit)
+
+
+@mutant("sqlite tables one_node back_up_cluster", "cannot be restored")
+def copies_wrong_counters():
+    return patch.object(_rows, "_CLEAR_COUNTERS", "select 1")
+
+
+# Timers and deploys.
+
+
+@mutant("set_alarms timers alarms one_node", "early")
+def counts_time_before_timer():
+    return patch.object(timers, "waited_for", lambda *_: inf)
+
+
+@mutant("try_unsafe_changes tries_deploys one_node", "missed alarm")
+def approves_unversioned_commands():
+    return patch.object(trial_verdict, "_unversioned_commands", lambda *_: [])
+
+
+# Capacity.
+
+
+@mutant("fill_class stock one_node", "missed refusal")
+def forgets_buffers():
+    return patch.object(footprint, "MAX_BUFFER_BYTES", 0)
+
+
+@mutant("fill_class stock one_node", "needless refusal|unavailable")
+def never_recounts():
+    return _without(Footprint, "claim_recount")
+
+
+@mutant("overwrite_on_small_disk stock small_segments one_node", "fills the disk")
+def never_compacts_early():
+    return _without(Footprint, "claim_compaction")
 
 
 # Older peers.

@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 from operations.swarm import backups, deploys, faults
 from operations.swarm.clients import error_of
-from operations.swarm.features import thresholds_of
+from operations.swarm.features import ENTRY_BYTES, thresholds_of
 from operations.swarm.older_library import PACKAGE, older
 from operations.swarm.site import EARLIER_OBJECTS
 from paxos.runtime._net import dial
@@ -32,6 +32,7 @@ def older_library_simulated(switches, *, segment_bytes, kept_entries):
             "collisions_of": lambda _: (),
             "warnings_of": lambda _: (),
         },
+        "cluster_file": {"MAX_ENTRY_BYTES": ENTRY_BYTES},
         "_net.dial": {"look_up": dial.look_up},
         "_process_memory": {"_read": lambda _: ""},
     }

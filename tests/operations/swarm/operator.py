@@ -40,6 +40,9 @@ class Operator:
         self.backup = None
         """The latest backup, until it is restored."""
 
+        self.past = set()
+        """Tags for what earlier actions have left behind."""
+
         self.performed = Counter()
         self.steps = []
         """The actions in progress, from the outermost. They remain after a failure."""
@@ -50,8 +53,8 @@ class Operator:
 
     @property
     def situation(self):
-        """The tags of the release, "peers" if a member can be spared, and "v2_active"."""
-        tags = set(self.release)
+        """The tags of the release and the past, "peers" if one can be spared, and "v2_active"."""
+        tags = self.past.union(self.release)
         if tags & NEEDS_OBJECTS:
             tags.add("objects")
         if len(self.members) >= 3:
@@ -271,6 +274,31 @@ class Operator:
             assert not problem, f"wrong replica: {problem} on {node}"
             assert state == states[0], f"wrong replica: {node} differs from {nodes[0]}"
         await self.until_ready(nodes)
+
+    async def until_timers_fire(self):
+        node = self.members[0]
+
+        def have_fired():
+            return self.has_caught_up(node) and not self.clients.ledger.due_timers_in(node.state)
+
+        await self.until(have_fired, "the timers fire")
+
+    async def until_saved(self):
+        """Make sure that not even the backup of a minority ends in the middle of this action."""
+        await self.check_replicas()
+        await self.clients.order("basic")
+        await asyncio.sleep(RECORD_SECONDS)
+
+    async def check_time(self):
+        """Check that an order sees the present time, in whole seconds, of some member's clock."""
+        offsets = [node.clock_offset for node in self.site.nodes]
+        earliest = self.site.unix_time() + min(offsets) - 2
+        await self.clients.order("basic")
+        latest = self.site.unix_time() + max(offsets) + 1
+        await self.check_replicas()
+        if self.clients.shop.has_clock():
+            at = self.members[0].state.events[self.clients.ledger.length - 1].at
+            assert earliest <= at <= latest, f"wrong answer: the time is off by {at - latest:.1f} s"
 
     @contextmanager
     def expecting(self, pattern):

@@ -5,35 +5,53 @@ import gc
 import logging
 import tempfile
 from contextlib import ExitStack, contextmanager, nullcontext
+from functools import lru_cache
 from pathlib import Path
 from random import Random
 from unittest.mock import patch
+
+from msgspec import inspect
 
 from operations.hosts import simulated
 from operations.swarm import (  # noqa: F401 - they register their actions
     backups,
     bad_calls,
     bad_deploys,
+    capacity,
     costly_calls,
+    deploy_checks,
     deploys,
     faults,
+    readers,
     sick_hosts,
     threads,
+    timers,
     wrong_replicas,
 )
 from operations.swarm.app import shop_of
-from operations.swarm.clients import DISTANT
-from operations.swarm.features import switches_of, thresholds_of, without_conflicts
+from operations.swarm.features import (
+    ENTRY_BYTES,
+    SMALL_SEGMENT_BYTES,
+    switches_of,
+    thresholds_of,
+    without_conflicts,
+)
+from operations.swarm.kernel import reporting_resources
 from operations.swarm.older_peers import older_library_simulated, upgrade_library
 from operations.swarm.operator import COMPARISON_SECONDS, Operator
 from operations.swarm.site import ShopMessageSite, ShopSite
+from operations.swarm.sql import run_random_sql
 from operations.swarm.sqlite_syncs import observed_syncs
+from paxos.objects._machine.state import ObjectState
 from paxos.proof.rules.breakage import UNBROKEN
 from paxos.runtime._data_dir import recover
 from paxos.testing import run_in_virtual_time
 
 ACTIONS_PER_SEED = (1, 1, 2, 2, 3)
 MAX_SECONDS = 1000
+
+_type_info = lru_cache(maxsize=512)(inspect.type_info)
+"""Each start of a node describes the same types several times."""
 
 
 class SwarmError(AssertionError):
@@ -47,8 +65,10 @@ def run_seed(seed, switches=None, actions=None):
     switches = without_conflicts(switches)
     shop_of(switches)  # it imports modules that have thresholds
     sizes = {"segment_bytes": 128 << 10, "kept_entries": 1000}
+    if switches & {"short_log", "small_segments"}:
+        sizes["segment_bytes"] = SMALL_SEGMENT_BYTES
     if "short_log" in switches:
-        sizes = {"segment_bytes": 8 << 10, "kept_entries": 1}
+        sizes["kept_entries"] = 1
     with (
         _without_collections(),
         older_library_simulated(switches, **sizes) if "older_peers" in switches else nullcontext(),
@@ -56,9 +76,12 @@ def run_seed(seed, switches=None, actions=None):
         simulated(seed, UNBROKEN, **sizes),
         observed_syncs(),
         thresholds_of(switches),
+        patch("paxos.runtime.cluster_file.MAX_ENTRY_BYTES", ENTRY_BYTES),
+        patch.object(ObjectState, "max_removed", 2) if "small_ticks" in switches else nullcontext(),
         patch.object(asyncio, "to_thread", threads.to_thread),
         patch.object(asyncio, "run_coroutine_threadsafe", threads.run_coroutine_threadsafe),
         patch.object(recover, "collisions_of", lambda _: ()),  # it is slow, and only warns
+        patch.object(inspect, "type_info", _type_info),
     ):
         return run_in_virtual_time(_run(seed, switches, actions, Path(root)))
 
@@ -70,7 +93,7 @@ async def _run(seed, switches, actions, root):
         async with asyncio.TaskGroup() as tasks, asyncio.timeout(MAX_SECONDS):
             site = new_site(root, rng, tasks, switches)
             operator = Operator(site, rng, switches)
-            with _logging_to(site.on_log), site.resolving_names(), site.measuring_room():
+            with _logging_to(site.on_log), site.resolving_names(), reporting_resources(site):
                 try:
                     await _operate(operator, actions or rng.choice(ACTIONS_PER_SEED))
                 finally:
@@ -100,25 +123,26 @@ async def _operate(operator, actions):
     if "older_peers" in operator.switches:
         with operator.step("upgrade_library"):
             await upgrade_library(operator)
+    await _use_tables(operator)
     for _ in range(actions):
         await operator.clients.work(operator.rng.randint(0, 3))
         await operator.act()
+    await _use_tables(operator)
     with operator.step("finish"):
-        await operator.clients.order()
+        await operator.check_time()
         await asyncio.sleep(COMPARISON_SECONDS)
         await operator.check_replicas()
-        await operator.until(lambda: not _has_due_timers(operator), "the timers fire")
+        await operator.until_timers_fire()
         assert not operator.has_alarm(), "false alarm: a node has findings"
     if operator.backup is not None:
         with operator.step("restore"):
             await backups.restore(operator, size=1)
 
 
-def _has_due_timers(operator):
-    clients = operator.clients
-    pending = operator.members[0].state.timers
-    due = [number for number, it in clients.orders.items() if it.delay not in {None, DISTANT}]
-    return any(clients.shop.remind.call(number).payload in pending for number in due)
+async def _use_tables(operator):
+    if operator.release >= {"sqlite", "tables"}:
+        with operator.step("run_random_sql"):
+            await run_random_sql(operator)
 
 
 async def _shut_down(operator):

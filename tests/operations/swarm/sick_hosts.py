@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 from operations.swarm.backups import take_backup, take_snapshots
 from operations.swarm.features import action
-from operations.swarm.site import AMPLE_BYTES
+from operations.swarm.kernel import Resources
 from operations.swarm.stalls import Stalls
 from paxos.runtime._net import dial
 from paxos.testing.virtual_network import Listener, current_host
@@ -144,13 +144,14 @@ async def delete_files(operator):
     operator.start(node)
 
 
-@action("peers small_headroom", weight=3)
+@action("peers small_headroom !unmarked", weight=3)
 async def run_short_of_space(operator):
     """One full disk refuses no order, unless the quorum needs that member."""
+    operator.past.add("was_filled")
     await operator.clients.order("basic")
     await take_snapshots(operator)  # so that the size of the state is measured
     short, *spare = operator.shuffled(operator.members)
-    short.free_bytes = 0
+    short.resources = Resources(disk_bytes=0)
     await asyncio.sleep(NOTICE_SECONDS)
     await write_with_new_client(operator)
     absent = spare[: (len(operator.members) - 1) // 2]
@@ -160,7 +161,7 @@ async def run_short_of_space(operator):
     # If an earlier attempt got no answer, the refusal comes as an `UnknownOutcomeError`.
     assert "the cluster is full" in str(error), f"missed refusal: a full quorum gives {error!r}"
     await operator.clients.read()
-    short.free_bytes = AMPLE_BYTES
+    short.resources = Resources()
     await asyncio.sleep(NOTICE_SECONDS)
     await write_with_new_client(operator)
     operator.start(*absent)

@@ -14,13 +14,13 @@ from unittest.mock import patch
 
 from operations.hosts import LogsByName, MessageSite, Node, Site
 from operations.swarm.app import ENVIRONMENT, Environment, shop_of
+from operations.swarm.kernel import Resources
 from operations.swarm.ledger import state_of
 from operations.swarm.older_library import older, older_settings
 from paxos import PaxosError, Timing
 from paxos.log.reads import Lease
 from paxos.objects import ticking, with_objects
 from paxos.runtime import serve_log
-from paxos.runtime._capacity import headroom_driver
 from paxos.runtime._net import dial
 from paxos.state_machine._typed.versions import version_of
 from paxos.testing.virtual_network import HOST, current_host
@@ -28,8 +28,6 @@ from paxos.testing.virtual_network import HOST, current_host
 HEARTBEAT = 0.4
 ELECTION_TIMEOUT = 1.0
 """Both are long, because heartbeats would otherwise be most of a seed's work."""
-
-AMPLE_BYTES = 1 << 40
 
 NEEDS_OBJECTS = frozenset({"objects", "timers", "jobs", "idioms"})
 
@@ -58,7 +56,7 @@ class ShopNode(Node):
 
     environment: Environment = field(default_factory=Environment)
     clock_offset: float = 0.0
-    free_bytes: int = AMPLE_BYTES
+    resources: Resources = field(default_factory=Resources)
     messages: list = field(default_factory=list)
     """What its latest process has logged."""
 
@@ -116,6 +114,8 @@ class ShopSite(Site):
         super().__init__(root, rng, tasks, LogsOfAnyRelease())
         self.history = []
         self.expected_errors = []
+        self.first_runs = {}
+        self.object_bytes = 1 << 30
         self._switches = switches
         self._timing = Timing(HEARTBEAT, ELECTION_TIMEOUT, seed=rng.getrandbits(32))
         self._snapshot_entries = 10_000
@@ -141,7 +141,7 @@ class ShopSite(Site):
         return replace(
             super().settings(cluster_name, nodes, joining),
             value_bytes=2048,
-            object_bytes=1 << 30,
+            object_bytes=self.object_bytes,
             stop_serving_if_diverged="stop_serving" in self._switches,
             lease=Lease(0.5, 0.01) if "read_lease" in self._switches else None,
         )
@@ -169,21 +169,6 @@ class ShopSite(Site):
         ):
             yield
 
-    def measuring_room(self):
-        """Let each node measure its `free_bytes`, and nothing of the real host."""
-
-        def free_space_of(_path):
-            node = self.current_node()
-            return node and node.free_bytes
-
-        return patch.multiple(
-            headroom_driver,
-            free_space_of=free_space_of,
-            free_pages=lambda _: None,
-            free_addresses=lambda _: None,
-            resident_bytes=lambda _: 0,
-        )
-
     def current_node(self):
         """Return the node whose process is running this code, or None."""
         host = current_host()
@@ -206,7 +191,7 @@ class ShopSite(Site):
         """Leave this slow check to the sequences."""
 
     def start(self, node, settings):
-        node.environment = Environment(node.environment.surcharge)
+        node.environment = Environment(node.environment.surcharge, self.first_runs)
         node.messages = []
         super().start(node, settings)
 

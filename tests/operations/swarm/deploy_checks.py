@@ -1,0 +1,114 @@
+"""Changes of a class that `try-deploy`, a start or an activation must catch."""
+
+from typing import NamedTuple
+
+from operations.swarm.app import holds
+from operations.swarm.backups import take_snapshots
+from operations.swarm.clients import DISTANT, error_of
+from operations.swarm.deploys import upgrade
+from operations.swarm.features import action
+from operations.swarm.operator import COMPARISON_SECONDS
+from operations.swarm.site import machine_of
+from paxos import PaxosError
+from paxos.runtime._backup.trial import try_deploy
+
+
+class Change(NamedTuple):
+    tags: str
+    needs: str
+    reason: str
+    """A part of what `try-deploy` must say."""
+
+    is_certain: bool = True
+    """If false, a doubt is enough."""
+
+
+CHANGES = (
+    Change("unversioned_command", "!unversioned_command", "mark new commands with `since`"),
+    Change("unversioned_parameter", "", "new parameters with `Since`"),
+    Change("retyped_parameter", "", "could diverge on calls of unused"),
+    Change("unversioned_attribute", "!sqlite", "mark it with `Since`"),
+    Change("unversioned_outbox", "jobs", "mark it with `Since`"),
+    Change("renumbered_enum", "", "would be misread"),
+    Change("edited_unused", "", "no successful call was compared", is_certain=False),
+    Change("removed_unused", "", "unused was removed", is_certain=False),
+    Change("removed_reminder", "timers", ""),
+    Change("other_reminder", "timers", "", is_certain=False),
+    Change("other_delay", "timers", "", is_certain=False),
+    Change("other_constant", "", "", is_certain=False),
+    Change("other_helper", "", "", is_certain=False),
+    Change("edited_migration", "sqlite", "was edited after it ran"),
+    Change("failing_migration v2", "sqlite !v2", "migration 2"),
+    Change("broken_by_activation v2", "!v2 !short_log", "once version 2 is", is_certain=False),
+)
+
+
+def _objections(operator, change, old):
+    new = machine_of(operator.release.union(change.tags.split()))
+    try:
+        trial = try_deploy(operator.rng.choice(operator.members).path, new, old)
+    except PaxosError as error:  # the class refuses the snapshot
+        return [str(error)]
+    operator.note(f"  try {change.tags}, with the old class: {bool(old)}: {trial}")
+    return trial.problems if change.is_certain else trial.problems + trial.doubts
+
+
+@action("tries_deploys", weight=11)
+async def try_unsafe_changes(operator):
+    for _ in range(2):  # with the second, each node saves that the first is chosen
+        await operator.clients.order("basic", delays=[DISTANT])
+    await operator.check_replicas()
+    await operator.pause(1, COMPARISON_SECONDS)
+    possible = [change for change in CHANGES if holds(change.needs, operator.situation)]
+    for change in operator.rng.sample(possible, 4):
+        old = operator.rng.choice([None, machine_of(operator.release)])
+        objections = _objections(operator, change, old)
+        is_caught = any(change.reason in objection for objection in objections)
+        assert is_caught, f"missed alarm: for {change.tags}, try-deploy says {objections}"
+
+
+async def _check_refused_start(operator, release, reason):
+    node = operator.rng.choice(operator.members)
+    await operator.check_replicas()
+    if operator.chance(0.3):
+        await take_snapshots(operator)
+    await operator.end(node, way="stops")
+    node.release = release
+    node.may_refuse = True
+    with operator.expecting(reason):
+        operator.start(node)
+        await operator.until(lambda: node.refusal, f"{node} refuses to start")
+    assert reason in node.refusal, f"no remedy: {node.refusal}"
+    node.release = operator.release
+    node.may_refuse = False
+    operator.start(node)
+
+
+@action("sqlite", weight=1.5)
+async def edit_migration(operator):
+    await _check_refused_start(operator, operator.release | {"edited_migration"}, "was edited")
+
+
+@action("!early_effects !early_status !unique_marks")
+async def roll_back_after_activation(operator):
+    if "v2_active" not in operator.situation:
+        await upgrade(operator)
+    await _check_refused_start(operator, operator.release - {"v2"}, "code")
+
+
+@action("peers !v2", weight=1.5)
+async def activate_too_early(operator):
+    """One member has the old code, perhaps again, and is running or down."""
+    last = operator.rng.choice(operator.members)
+    upgraded = operator.rng.choice([operator.members, operator.others(last)])
+    await operator.deploy(operator.release | {"v2"}, upgraded)
+    if last in upgraded:
+        await operator.deploy(operator.release, [last])
+    if operator.chance(0.5):
+        await operator.end(last)
+    await operator.clients.order()
+    async with operator.admin() as client:
+        error = await error_of(client.activate_version(2))
+    assert error is not None, "missed refusal: a member lacks the active version"
+    operator.release |= {"v2"}
+    await operator.deploy(operator.release, [last])
