@@ -12,6 +12,8 @@ from paxos.engine.rpc import Offer
 from paxos.log import Limits
 from paxos.log.entries import NO_CONFIGURATIONS, Commands
 from paxos.log.messages import AcceptIn, Decisions
+from paxos.objects._memory import usage_of
+from paxos.objects.machine import Objects
 from paxos.state_machine._composite import Usage
 from paxos.state_machine._disk.storage import Space
 from paxos.store.snapshot_info import SnapshotInfo
@@ -174,3 +176,26 @@ def test_the_format_of_a_report_with_an_estimate_is_fixed():
     message = Offer(0, 3, b"\x84" + fields % 3 + b"\xa8measured\x83" + fields % 2)
     assert decode_headroom(message) == Headroom(1, 3, {}, measured=Headroom(1, 2, {}))
     assert encode_headroom(decode_headroom(message)) == message
+
+
+@pytest.mark.parametrize("keys", [1, 20], ids=["overwrites", "new keys"])
+@pytest.mark.parametrize("before_snapshot", [0, 10, 20])
+def test_a_restart_counts_the_history_that_its_replay_adds(keys, before_snapshot):
+    puts = [
+        Objects.put.call("d", "dict", bytes([number % keys]), bytes([number]) * 20_000).payload
+        for number in range(20)
+    ]
+    earlier = Objects()
+    for put in puts[:before_snapshot]:
+        earlier.apply(put)
+    chunks = list(earlier.snapshot())
+    restarted = Objects()
+    restarted.restore(chunks)
+    replayed = puts[before_snapshot:]
+    for put in replayed:
+        restarted.apply(put)
+    snapshot = snapshot_of(sum(map(len, chunks)))
+    footprint = Footprint(has_marked_commands=False)
+    footprint.load(usage_of(restarted), snapshot, 0)
+    footprint.observe(usage_of(restarted), snapshot, sum(map(len, replayed)), is_taking=False)
+    assert footprint.stored == pytest.approx(sum(map(len, restarted.snapshot())), rel=0.02)

@@ -48,6 +48,7 @@ def usage_of(objects: Objects) -> Usage:
         data,
         history=changes + lapsed_keys,
         loaded=data - objects.sizes.total + objects.sizes.loaded,
+        history_growth=objects.change_bytes - objects.sizes.loaded_changes,
         objects=len(objects.objects),
         empty_objects=len(objects.objects) - len(objects.sizes.by_name),
     )

@@ -50,6 +50,7 @@ class Objects(Lifecycle, FailedCallStore, QueueAdminStore, TransactionStore, Top
         """Load the objects from a snapshot, and count their sizes."""
         super().restore(chunks)
         self.sizes.count(self.objects, self.leases.values())
+        self.sizes.loaded_changes = self.change_bytes
         for (_, _, key), call in self.calls.items():
             self.sizes.replace_call(key, None, call)
 

@@ -44,6 +44,9 @@ class Usage(Struct, frozen=True):
     cached: int = 0
     """The results that sessions keep for retries. A machine does not know them."""
 
+    history_growth: int = 0
+    """About how much of `history` was added since this state was restored from a snapshot."""
+
 
 @runtime_checkable
 class WithObjects(Protocol):

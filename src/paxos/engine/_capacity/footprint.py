@@ -91,7 +91,7 @@ class Footprint:
     def load(self, usage: Usage, snapshot: SnapshotInfo | None, log_bytes: int) -> None:
         """Start over with a machine that was restored from this snapshot, at that `log_bytes`."""
         self._snapshot = snapshot
-        history = 0 if snapshot is None else usage.history
+        history = 0 if snapshot is None else usage.history - usage.history_growth
         cached = min(usage.cached, self._snapshot_size)
         self._at_snapshot = _Mark(usage.loaded, history, log_bytes, cached)
         self._before_snapshot = self._at_snapshot

@@ -26,7 +26,8 @@ class Sizes:
     def __init__(self, journal: Journal) -> None:
         self.total = 0
         self.loaded = 0
-        """The total of the snapshot that the objects were restored from."""
+        self.loaded_changes = 0
+        """The total and the `change_bytes` of the snapshot that the objects were restored from."""
 
         self.by_name: dict[str, int] = {}
         self.large: dict[str, None] = {}
