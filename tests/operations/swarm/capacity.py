@@ -9,10 +9,11 @@ from functools import partial
 from typing import NamedTuple
 from unittest.mock import patch
 
+from operations.hosts import WINDOW
 from operations.swarm.backups import take_backup, take_snapshots
 from operations.swarm.clients import error_of
 from operations.swarm.faults import disturb, replace_member
-from operations.swarm.features import SMALL_SEGMENT_BYTES, action, constants
+from operations.swarm.features import ENTRY_BYTES, SMALL_SEGMENT_BYTES, action, constants
 from operations.swarm.kernel import MEMORY_LIMITS, Resources, used_bytes
 from paxos.runtime._capacity import headroom_driver
 
@@ -28,6 +29,9 @@ KEY_OVERHEAD = 400
 
 OTHER_BYTES = 20 * KIB
 """More than the journal, the sessions, the timers and the jobs of a seed take."""
+
+IN_FLIGHT_BYTES = WINDOW * ENTRY_BYTES
+"""What a node may have logged, but not applied, when it begins a snapshot."""
 
 SMALL_STATE = 96 * KIB
 SCALED_DOWN = {
@@ -109,11 +113,19 @@ class SharedStock:
         self._keys = []
 
     async def fill(self):
-        await asyncio.gather(*(self.add(VALUE) for _ in range(STOCK_KEYS)))
-        if self._operator.chance(0.5):
-            await take_snapshots(self._operator)
+        operator = self._operator
+        await self._add_half(then_snapshot=operator.chance(0.5))
+        # After a snapshot in the middle of a burst, a node's estimate may lack `IN_FLIGHT_BYTES`.
+        await self._add_half(then_snapshot="frequent_snapshots" in operator.switches)
         size = 2 * STOCK_KEYS * len(VALUE)  # each value is also in the history
         return Size(size, size + STOCK_KEYS * KEY_OVERHEAD + OTHER_BYTES)
+
+    async def _add_half(self, *, then_snapshot):
+        await asyncio.gather(*(self.add(VALUE) for _ in range(STOCK_KEYS // 2)))
+        await self._operator.check_replicas()
+        if then_snapshot:
+            await asyncio.sleep(URGENT_SECONDS)
+            await take_snapshots(self._operator)
 
     async def fill_history(self, size):
         await self.add(VALUE)
@@ -250,7 +262,7 @@ async def _vary_shortage(operator, stock, size):
 
 async def _grow_to_limit(operator, stock, size):
     """Write faster than the nodes measure."""
-    fitting = (size.high - size.low) // len(VALUE) + 1
+    fitting = (size.high - size.low + IN_FLIGHT_BYTES) // len(VALUE) + 1
     accepted = await _count_accepted(partial(stock.add, VALUE), fitting + 4)
     operator.note(f"  {accepted} writes are accepted, and at most {fitting} fit")
     assert accepted <= fitting, "missed refusal: a burst exceeds the headroom"

@@ -13,6 +13,7 @@ from unittest.mock import patch
 from msgspec import inspect
 
 from operations.hosts import simulated
+from operations.loop import run_site
 from operations.swarm import (  # noqa: F401 - they register their actions
     backups,
     bad_calls,
@@ -45,7 +46,6 @@ from operations.swarm.sqlite_syncs import observed_syncs
 from paxos.objects._machine.state import ObjectState
 from paxos.proof.rules.breakage import UNBROKEN
 from paxos.runtime._data_dir import recover
-from paxos.testing import run_in_virtual_time
 
 ACTIONS_PER_SEED = (1, 1, 2, 2, 3)
 MAX_SECONDS = 1000
@@ -83,7 +83,7 @@ def run_seed(seed, switches=None, actions=None):
         patch.object(recover, "collisions_of", lambda _: ()),  # it is slow, and only warns
         patch.object(inspect, "type_info", _type_info),
     ):
-        return run_in_virtual_time(_run(seed, switches, actions, Path(root)))
+        return run_site(_run(seed, switches, actions, Path(root)))
 
 
 async def _run(seed, switches, actions, root):
