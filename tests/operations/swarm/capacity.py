@@ -47,8 +47,8 @@ URGENT_SECONDS = 1
 
 RESUME_SECONDS = 70
 
-FILLABLE = "stock !was_filled !message_network !small_chunks"
-"""Leftovers would blur the sizes, and lost packets the times. Small chunks would only be slow."""
+FILLABLE = "stock !message_network !small_chunks"
+"""Lost packets would delay the reports, and small chunks would only be slow."""
 
 
 async def is_refused(write):
@@ -87,9 +87,8 @@ class ClassStock:
         await self._operator.check_replicas()
         await take_snapshots(self._operator)  # only they show that so small a call adds so much
         await _touch(self._clients)
-        if size := _database_bytes(self._operator):  # it differs a little between nodes
-            return Size(size - OTHER_BYTES, size + OTHER_BYTES)
-        return Size(STOCK_BYTES - KIB, STOCK_BYTES + OTHER_BYTES)
+        size = _database_bytes(self._operator) or STOCK_BYTES
+        return Size(size - OTHER_BYTES, size + OTHER_BYTES)
 
     async def add(self, value=b""):
         await self._clients.call(self._clients.shop.stock_up.call(value, 1))
@@ -275,22 +274,19 @@ async def _until_writable(operator, stock):
         await asyncio.sleep(2)
 
 
-@action(f"{FILLABLE} !unmarked", weight=10)
+@action(f"{FILLABLE} !unmarked", weight=10, is_last=True)
 async def fill_class(operator):
-    operator.past.add("was_filled")
     await _run_out_of_headroom(operator, ClassStock(operator))
 
 
-@action(f"{FILLABLE} objects !sqlite", weight=12)
+@action(f"{FILLABLE} objects !sqlite", weight=12, is_last=True)
 async def fill_objects(operator):
-    operator.past.add("was_filled")
     await _run_out_of_headroom(operator, SharedStock(operator))
 
 
-@action(f"{FILLABLE} objects", weight=4)
+@action(f"{FILLABLE} objects", weight=4, is_last=True)
 async def reach_quota(operator):
     """Fill the objects up to `object_bytes`, and then their reserve."""
-    operator.past.add("was_filled")
     limit = 64 * KIB
     stock = SharedStock(operator)
     operator.site.object_bytes = limit
@@ -313,7 +309,6 @@ async def reach_quota(operator):
     await _check_reserve(operator, limit)
     await stock.clear()
     assert not await is_refused(stock.add()), "needless refusal: the data was deleted"
-    await operator.until_saved()
 
 
 async def _check_reserve(operator, limit):
@@ -331,7 +326,6 @@ async def _check_reserve(operator, limit):
 @action(f"{FILLABLE} small_segments !sqlite", weight=12)
 async def overwrite_on_small_disk(operator):
     """Writes that add no data must not let the log fill the disk."""
-    operator.past.add("was_filled")
     clients = operator.clients
     node = operator.rng.choice(operator.members)
     await take_backup(operator, node)  # or the whole log would count as growth of the class

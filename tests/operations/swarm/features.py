@@ -111,19 +111,21 @@ class Action(NamedTuple):
     perform: Callable
     needs: str
     weight: float
+    is_last: bool
 
 
 ACTIONS = {}
 
 
-def action(needs="", weight=1):
+def action(needs="", weight=1, *, is_last=False):
     """Register an async function, which takes an `Operator`.
 
-    `needs` is a condition such as "sqlite !v2", on the tags in `Operator.situation`.
+    `needs` is a condition such as "sqlite !v2", on the tags in `Operator.situation`. An action
+    `is_last` if it enlarges the state so much that nodes compare it later than the others expect.
     """
 
     def register(perform):
-        ACTIONS[perform.__name__] = Action(perform, needs, weight)
+        ACTIONS[perform.__name__] = Action(perform, needs, weight, is_last)
         return perform
 
     return register

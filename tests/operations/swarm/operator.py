@@ -40,9 +40,6 @@ class Operator:
         self.backup = None
         """The latest backup, until it is restored."""
 
-        self.past = set()
-        """Tags for what earlier actions have left behind."""
-
         self.performed = Counter()
         self.steps = []
         """The actions in progress, from the outermost. They remain after a failure."""
@@ -53,8 +50,8 @@ class Operator:
 
     @property
     def situation(self):
-        """The tags of the release and the past, "peers" if one can be spared, and "v2_active"."""
-        tags = self.past.union(self.release)
+        """The tags of the release, "peers" if a member can be spared, and "v2_active"."""
+        tags = set(self.release)
         if tags & NEEDS_OBJECTS:
             tags.add("objects")
         if len(self.members) >= 3:
@@ -69,15 +66,17 @@ class Operator:
         return bool(self.switches & {"large_state", "huge_state"})
 
     async def act(self):
-        """Perform one of this seed's actions, and check all replicas."""
+        """Perform one of this seed's actions, and check all replicas. Return whether to go on."""
         situation = self.situation
         enabled = [ACTIONS[name] for name in sorted(self.switches.intersection(ACTIONS))]
         possible = [action for action in enabled if holds(action.needs, situation)]
-        if possible:
-            (action,) = self.rng.choices(possible, [action.weight for action in possible])
-            with self.step(action.perform.__name__):
-                await action.perform(self)
-                await self.check_replicas()
+        if not possible:
+            return True
+        (action,) = self.rng.choices(possible, [action.weight for action in possible])
+        with self.step(action.perform.__name__):
+            await action.perform(self)
+            await self.check_replicas()
+        return not action.is_last
 
     @contextmanager
     def step(self, name):

@@ -126,7 +126,8 @@ async def _operate(operator, actions):
     await _use_tables(operator)
     for _ in range(actions):
         await operator.clients.work(operator.rng.randint(0, 3))
-        await operator.act()
+        if not await operator.act():
+            break
     await _use_tables(operator)
     with operator.step("finish"):
         await operator.check_time()

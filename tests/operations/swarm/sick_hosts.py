@@ -147,7 +147,6 @@ async def delete_files(operator):
 @action("peers small_headroom !unmarked", weight=3)
 async def run_short_of_space(operator):
     """One full disk refuses no order, unless the quorum needs that member."""
-    operator.past.add("was_filled")
     await operator.clients.order("basic")
     await take_snapshots(operator)  # so that the size of the state is measured
     short, *spare = operator.shuffled(operator.members)
