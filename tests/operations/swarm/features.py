@@ -111,7 +111,7 @@ class Action(NamedTuple):
     perform: Callable
     needs: str
     weight: float
-    is_last: bool
+    is_last: bool = False
 
 
 ACTIONS = {}
