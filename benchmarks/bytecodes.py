@@ -192,14 +192,14 @@ async def running_cluster() -> AsyncGenerator[dict[str, Callable[[str], Awaitabl
 async def measure(clock: VirtualClock, operation: str, callers: int) -> dict[str, float]:
     """Return the bytecodes of one call by function, the costliest first."""
 
-    async def call(prefix: str, callers: int, rounds: int) -> None:
+    async def run_caller(prefix: str, callers: int, rounds: int) -> None:
         for number in range(rounds):
             await operations[operation](f"{prefix}-{number:04}")
             clock.now += ROUND_SECONDS / callers + CALL_SECONDS
 
     async def load(phase: str, callers: int, rounds: int) -> None:
         prefixes = [f"{phase}-{caller:04}" for caller in range(callers)]
-        await asyncio.gather(*(call(prefix, callers, rounds) for prefix in prefixes))
+        await asyncio.gather(*(run_caller(prefix, callers, rounds) for prefix in prefixes))
         await asyncio.sleep(DRAIN_SECONDS)
 
     rounds = max(12, 100 // callers)

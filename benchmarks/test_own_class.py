@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-sys.path.append(str(Path(__file__).parent))  # for the scripts; last, as tests has a `releases` too
+sys.path.append(str(Path(__file__).parent))  # last, so as not to shadow tests/releases.py
 
 pytestmark = pytest.mark.long
 

@@ -10,7 +10,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-sys.path.append(str(Path(__file__).parent))  # for the scripts; last, as tests has a `releases` too
+sys.path.append(str(Path(__file__).parent))  # last, so as not to shadow tests/releases.py
 
 import report
 

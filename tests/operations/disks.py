@@ -106,7 +106,7 @@ class Disks:
         inode.synced = self._contents(inode)
 
     def _walk(self, inode):
-        """Yield an inode, and all that are below it now."""
+        """Yield an inode, and its current descendants."""
         yield inode
         if isinstance(inode.synced, dict):
             for child in self._contents(inode).values():

@@ -34,9 +34,9 @@ SNAPSHOT = [
 
 
 def unpack_node(directory, release="0.8.0"):
-    """Each has a partial snapshot with a timer and a job, and a later order.
+    """Each fixture has a partial snapshot with a timer and a job, and a later order.
 
-    That of 0.8.0 also has an acknowledgment, and that of 0.9.0 a migration and a failed timer.
+    The 0.8.0 fixture also has an acknowledgment. The 0.9.0 one has a migration and a failed timer.
     """
     with tarfile.open(FIXTURES / f"node-{release}.tar.xz") as packed:
         packed.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4

@@ -33,7 +33,7 @@ class Environment:
     """A local setting that a command reads. It is 0 unless the host is misconfigured."""
 
     first_runs: dict = field(default_factory=dict)
-    """When any node first got to each `record_run`. All processes share it."""
+    """The time of the first `record_run` for each kind and number. All processes share it."""
 
     orders_run: set = field(default_factory=set)
 

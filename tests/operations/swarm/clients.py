@@ -63,6 +63,7 @@ class Clients:
         self.connection = await self._exits.enter_async_context(self.another(settings))
 
     def another(self, settings):
+        """Return a new client, which the caller opens and closes."""
         new_client = connect if self._release & NEEDS_OBJECTS else LogClient
         return new_client(settings, rng=Random(self._rng.random()))
 

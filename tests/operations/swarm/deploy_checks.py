@@ -55,7 +55,7 @@ def _objections(operator, change, old):
 
 @action("tries_deploys", weight=11)
 async def try_unsafe_changes(operator):
-    for _ in range(2):  # with the second, each node saves that the first is chosen
+    for _ in range(2):  # the second order makes each node record that the first is chosen
         await operator.clients.order("basic", delays=[DISTANT])
     await operator.check_replicas()
     await operator.pause(1, COMPARISON_SECONDS)
@@ -98,7 +98,7 @@ async def roll_back_after_activation(operator):
 
 @action("peers !v2", weight=1.5)
 async def activate_too_early(operator):
-    """One member has the old code, perhaps again, and is running or down."""
+    """One member was never upgraded, or was rolled back. It may also be down."""
     last = operator.rng.choice(operator.members)
     upgraded = operator.rng.choice([operator.members, operator.others(last)])
     await operator.deploy(operator.release | {"v2"}, upgraded)

@@ -120,8 +120,9 @@ ACTIONS = {}
 def action(needs="", weight=1, *, is_last=False):
     """Register an async function, which takes an `Operator`.
 
-    `needs` is a condition such as "sqlite !v2", on the tags in `Operator.situation`. An action
-    `is_last` if it enlarges the state so much that nodes compare it later than the others expect.
+    `needs` is a condition such as "sqlite !v2", on the tags in `Operator.situation`. No action
+    follows one with `is_last`. Set it if the action leaves a large state, which the nodes compare
+    less often than other actions expect.
     """
 
     def register(perform):

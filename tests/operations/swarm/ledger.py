@@ -31,7 +31,7 @@ class State(NamedTuple):
     """Both are None if the class has none. Each timer is the payload of its call."""
 
     alarms: set
-    """The keys of the pending timers in that attribute."""
+    """The keys of the pending timers in `Shop.alarms`."""
 
     tables: list
 
@@ -107,7 +107,8 @@ class Ledger:
 
     def due_timers_in(self, state):
         distant = self._payloads(self.distant_timers)
-        return [timer for timer in state.timers or () if timer not in distant] + list(state.alarms)
+        due = [timer for timer in state.timers or () if timer not in distant]
+        return [*due, *state.alarms]
 
     def problem_in(self, state):
         """Return how a replica that has caught up contradicts what was acknowledged, or ""."""

@@ -289,7 +289,7 @@ class Operator:
         await asyncio.sleep(RECORD_SECONDS)
 
     async def check_time(self):
-        """Check that an order sees the present time, in whole seconds, of some member's clock."""
+        """Check that an order's timestamp is within the range of the hosts' clocks."""
         offsets = [node.clock_offset for node in self.site.nodes]
         earliest = self.site.unix_time() + min(offsets) - 2
         await self.clients.order("basic")

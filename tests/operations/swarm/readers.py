@@ -1,4 +1,4 @@
-"""Each way to read sees all acknowledged orders, even on a node that was cut off."""
+"""Every kind of read sees all acknowledged orders, even on a node that was cut off."""
 
 import asyncio
 from contextlib import aclosing, suppress
@@ -41,7 +41,7 @@ async def read_on_isolated_node(operator):
 
 @action(weight=2)
 async def watch_journal(operator):
-    """A watch sees concurrent orders at once, also after a fault, and never goes back."""
+    """A watch sees concurrent orders promptly, even after a fault, and never goes back."""
     clients = operator.clients
     lengths = [0]
 

@@ -1,6 +1,7 @@
 """Random SQL has the effect that it has in plain `sqlite3`, unless the manual refuses it."""
 
 import asyncio
+import re
 import sqlite3
 from contextlib import closing
 
@@ -75,7 +76,7 @@ def _has_revised_rules(operator):
 
 
 async def run_random_sql(operator):
-    """Run a few commands. Between two calls of this, the actions copy and recover their tables."""
+    """Run a few commands. A seed does so before its actions, and again after them."""
     clients = operator.clients
     if clients.ledger.tables is None:
         return
@@ -84,7 +85,8 @@ async def run_random_sql(operator):
     for _ in range(2):
         await _run(operator, _draw_statements(operator), operator.rng.choice(ENDINGS))
     if _has_revised_rules(operator):
-        await asyncio.gather(*(_refuse(clients, it) for it in operator.rng.sample(REFUSED, 4)))
+        scripts = operator.rng.sample(REFUSED, 4)
+        await asyncio.gather(*(_check_refused(clients, script) for script in scripts))
     await clients.call_with_ending(clients.shop.run_batch.call([CHANGE], "crashes"), "crashes")
     error = await error_of(clients.ask(clients.shop.select.call(CHANGE)))
     assert "is refused" in str(error), f"missed refusal: a query that writes gives {error!r}"
@@ -93,10 +95,8 @@ async def run_random_sql(operator):
 
 def _draw_statements(operator):
     rng = operator.rng
-    statements = [
-        "".join(str(rng.randrange(5)) if letter == "#" else letter for letter in statement)
-        for statement in rng.choices(STATEMENTS, k=5)
-    ]
+    templates = rng.choices(STATEMENTS, k=5)
+    statements = [re.sub("#", lambda _: str(rng.randrange(5)), template) for template in templates]
     if _has_revised_rules(operator):
         for control in rng.sample(["savepoint a", "savepoint a", "rollback to a", "release a"], 3):
             statements.insert(rng.randrange(len(statements)), control)
@@ -113,27 +113,28 @@ async def _run(operator, statements, ending):
             "pragma foreign_keys = on; create table history(id integer primary key)"
         )
         for earlier in ledger.batches:
-            _run_plainly(plain, earlier)
-        expected = _run_plainly(plain, statements)
+            _run_in_sqlite3(plain, earlier)
+        expected = _run_in_sqlite3(plain, statements)
         tables = tables_in(plain)
     if ending == "returns":
         results = await clients.call(call)
-        assert results == expected, f"wrong answer: SQL gives {results}, and not {expected}"
+        assert results == expected, f"wrong answer: SQL gives {results}, not {expected}"
     elif not await clients.call_with_ending(call, ending):
         return
     ledger.batches.append(statements)
     ledger.tables = tables
 
 
-def _run_plainly(plain, statements):
+def _run_in_sqlite3(plain, statements):
     plain.execute("replace into history values (0)")  # no command sees an earlier `changes()`
     plain.execute("begin")
-    results = run_statements(plain, [it.replace("or rollback", "or abort") for it in statements])
+    statements = [statement.replace("or rollback", "or abort") for statement in statements]
+    results = run_statements(plain, statements)
     plain.execute("commit")
     return results
 
 
-async def _refuse(clients, script):
+async def _check_refused(clients, script):
     """The command is undone, although it catches the error."""
     call = clients.shop.run_batch.call([CHANGE, *script.split(";")], "returns")
     error = await error_of(clients.call(call))

@@ -3,7 +3,6 @@
 import asyncio
 from argparse import Namespace
 from contextlib import suppress
-from itertools import pairwise
 
 from operations.hosts import TIMEOUT
 from operations.swarm.app import Setting
@@ -24,16 +23,16 @@ LATE_SECONDS = 0.3
 """No timer is later than this under one leader, with fast disks and a reliable network."""
 
 
-def _draw_settings(operator, most):
+def _draw_settings(operator, max_count):
     rng = operator.rng
     return [
         Setting(next(operator.clients.numbers), rng.choice(KEYS), rng.choice(DELAYS))
-        for _ in range(rng.randint(1, most))
+        for _ in range(rng.randint(1, max_count))
     ]
 
 
 async def _arm(operator):
-    """Set, replace and cancel timers, of which the first does more of that when it fires."""
+    """Set, replace and cancel timers. The first one applies more settings when it fires."""
     clients = operator.clients
     settings = _draw_settings(operator, 4)
     later = _draw_settings(operator, 2)
@@ -86,7 +85,7 @@ async def stop_during_alarm(operator):
 
 
 async def paxos_timers(operator, *keys, retry=False, discard=False, reset_clock=False):
-    """Run that command, and return the keys that it lists."""
+    """Run `paxos timers`, and return the keys that it lists."""
     options = Namespace(retry=retry, discard=discard, reset_clock=reset_clock, timeout=TIMEOUT)
     options.key = list(map(str, keys))
     _, answer = await _timers._run(operator.settings(), options, Output(quiet=True))
@@ -121,17 +120,21 @@ async def fail_timer(operator):
     await operator.until_saved()
 
 
+async def _drain_outbox(operator):
+    await operator.until_timers_fire()
+    while await operator.clients.finish_job():
+        pass
+
+
 @action("jobs", weight=2)
 async def fail_job(operator):
     """A job is retried after growing delays, until it succeeds or is a dead letter."""
     clients = operator.clients
-    await operator.until_timers_fire()
-    while await clients.finish_job():
-        pass
+    await _drain_outbox(operator)
     await clients.order("basic", delays=[None])
     number = max(clients.orders)
     clients.ledger.finished_jobs.add(number)
-    is_hopeless = operator.chance(0.5)
+    always_fails = operator.chance(0.5)
     times = []
     async with clients.another(operator.settings()) as worker:
         mail = worker.queue[int]("mail", max_attempts=3, retry_delay=0.5, dead_letters="dead")
@@ -140,12 +143,12 @@ async def fail_job(operator):
                 async with mail.take_with_attempt(timeout=TIMEOUT) as taken:
                     assert taken == (number, attempt), f"wrong answer: a worker gets {taken}"
                     times.append(operator.site.now())
-                    if attempt < 3 or is_hopeless:
+                    if attempt < 3 or always_fails:
                         raise LookupError
-    first, second = (later - earlier for earlier, later in pairwise(times))
-    assert min(first, second / 2) >= 0.5, "wrong answer: a job is retried early"
+    assert times[1] - times[0] >= 0.5, "wrong answer: a job is retried early"
+    assert times[2] - times[1] >= 1, "wrong answer: a job's retry delay does not double"
     dead = await clients.connection.queue[int]("dead").pop()
-    assert dead == (number if is_hopeless else None), f"wrong answer: the dead letter is {dead}"
+    assert dead == (number if always_fails else None), f"wrong answer: the dead letter is {dead}"
     await operator.until_saved()
 
 
@@ -153,9 +156,7 @@ async def fail_job(operator):
 async def take_name_of_outbox(operator):
     """While another type of object has its name, a command that puts a job fails as a whole."""
     clients = operator.clients
-    await operator.until_timers_fire()
-    while await clients.finish_job():
-        pass
+    await _drain_outbox(operator)
     await clients.connection.queue[int]("mail").delete_if_empty()
     texts = clients.connection.queue[str]("mail")
     await texts.put("hello")
