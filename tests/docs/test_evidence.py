@@ -49,7 +49,7 @@ def experiment(tmp_path):
 
 def test_the_page_names_every_rule() -> None:
     named = set(re.findall(r"[a-z0-9-]+", (ROOT / "docs/internals/evidence.md").read_text()))
-    assert not {rule.id for rule in RULES} - named, "list it at the end as not measured yet"
+    assert not {rule.id for rule in RULES} - named, "list it in its section as not measured yet"
 
 
 def test_the_page_begins_with_the_table_of_features() -> None:
