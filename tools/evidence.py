@@ -298,19 +298,20 @@ FEATURES = """\
 | two clusters with one name | | | | yes | | |
 | backup, salvage and restore | | | | yes | yes | |
 | roles, tokens and connection limits | | | yes | | | |
-| locks, job delivery, watches and transactions | | | yes | | | yes |
-| their asyncio client | | | stand-in | | | yes |
+| locks, watches and transactions of the objects | | | yes | | | yes |
+| job delivery | | | yes | | yes | yes |
+| the asyncio client of those features | | | stand-in | | jobs only | yes |
 | timers and outboxes | | | yes | | yes | |
 | SQLite and its migrations | | | | | yes | |
 | bad deploys, `try-deploy` and `repair` | | | | | yes | |
 | peers of release 0.8.0 | | | | | yes | |
 | a `MessageNetwork` | | | | yes | yes | yes |
-| the quota of the objects | | | | yes | | yes |
+| the quota of the objects | | | | yes | yes | yes |
 | a full disk, or no file descriptors | | | stand-in | | stand-in | |
 | a blocked process | | | stand-in | | stand-in | |
-| slow DNS, slow queries and a read-only root | | | | | stand-in | |
+| low memory, slow DNS, slow queries and a read-only root | | | | | stand-in | |
 | **No checker:** TLS, TCP, disk threads and forks | | | | | | |
-| **No checker:** low memory, and commands that hang or crash | | | | | | |
+| **No checker:** commands that hang or crash | | | | | | |
 | **No checker:** `paxos node`, its output, and HTTP | | | | | | |
 | **No checker:** releases before 0.8.0, and older clients | | | | | | |
 | **No checker:** `blocking`, `contrib` and `paxos-etcd` | | | | | | |
