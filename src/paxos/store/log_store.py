@@ -222,6 +222,9 @@ class LogStore:
         """The size in bytes of the log after the snapshot that existed when the store was opened.
         """
 
+        self.covered_bytes = 0
+        """The part of `log_bytes` that the newest snapshot covers."""
+
         self.began = log.serial
         """The value of `synced` when the store was opened."""
 
@@ -417,6 +420,8 @@ class LogStore:
         except BaseException:
             incoming.give_up()
             raise
+        # This comes first, because another thread reads it as soon as it sees the new snapshot.
+        self.covered_bytes = self.log_bytes - self._index.bytes_from(info.chosen_below)
         self._anchor = anchor
         self._index.forget_below(first_kept)
         self._index.forget_segments_before(first_segment)

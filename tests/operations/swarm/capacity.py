@@ -9,11 +9,10 @@ from functools import partial
 from typing import NamedTuple
 from unittest.mock import patch
 
-from operations.hosts import WINDOW
 from operations.swarm.backups import take_backup, take_snapshots
 from operations.swarm.clients import error_of
 from operations.swarm.faults import disturb, replace_member
-from operations.swarm.features import ENTRY_BYTES, SMALL_SEGMENT_BYTES, action, constants
+from operations.swarm.features import SMALL_SEGMENT_BYTES, action, constants
 from operations.swarm.kernel import MEMORY_LIMITS, Resources, used_bytes
 from paxos.runtime._capacity import headroom_driver
 
@@ -29,9 +28,6 @@ KEY_OVERHEAD = 400
 
 OTHER_BYTES = 20 * KIB
 """More than the journal, the sessions, the timers and the jobs of a seed take."""
-
-IN_FLIGHT_BYTES = WINDOW * ENTRY_BYTES
-"""What a node may have logged, but not applied, when it begins a snapshot."""
 
 SMALL_STATE = 96 * KIB
 SCALED_DOWN = {
@@ -87,8 +83,9 @@ class ClassStock:
         await self._operator.check_replicas()
         await take_snapshots(self._operator)  # only they show that so small a call adds so much
         await _touch(self._clients)
-        size = _database_bytes(self._operator) or STOCK_BYTES
-        return Size(size - OTHER_BYTES, size + OTHER_BYTES)
+        if size := _database_bytes(self._operator):  # it differs a little between nodes
+            return Size(size - OTHER_BYTES, size + OTHER_BYTES)
+        return Size(STOCK_BYTES - KIB, STOCK_BYTES + OTHER_BYTES)
 
     async def add(self, value=b""):
         await self._clients.call(self._clients.shop.stock_up.call(value, 1))
@@ -112,19 +109,11 @@ class SharedStock:
         self._keys = []
 
     async def fill(self):
-        operator = self._operator
-        await self._add_half(then_snapshot=operator.chance(0.5))
-        # After a snapshot in the middle of a burst, a node's estimate may lack `IN_FLIGHT_BYTES`.
-        await self._add_half(then_snapshot="frequent_snapshots" in operator.switches)
+        await asyncio.gather(*(self.add(VALUE) for _ in range(STOCK_KEYS)))
+        if self._operator.chance(0.5):
+            await take_snapshots(self._operator)
         size = 2 * STOCK_KEYS * len(VALUE)  # each value is also in the history
         return Size(size, size + STOCK_KEYS * KEY_OVERHEAD + OTHER_BYTES)
-
-    async def _add_half(self, *, then_snapshot):
-        await asyncio.gather(*(self.add(VALUE) for _ in range(STOCK_KEYS // 2)))
-        await self._operator.check_replicas()
-        if then_snapshot:
-            await asyncio.sleep(URGENT_SECONDS)
-            await take_snapshots(self._operator)
 
     async def fill_history(self, size):
         await self.add(VALUE)
@@ -261,7 +250,7 @@ async def _vary_shortage(operator, stock, size):
 
 async def _grow_to_limit(operator, stock, size):
     """Write faster than the nodes measure."""
-    fitting = (size.high - size.low + IN_FLIGHT_BYTES) // len(VALUE) + 1
+    fitting = (size.high - size.low) // len(VALUE) + 1
     accepted = await _count_accepted(partial(stock.add, VALUE), fitting + 4)
     operator.note(f"  {accepted} writes are accepted, and at most {fitting} fit")
     assert accepted <= fitting, "missed refusal: a burst exceeds the headroom"

@@ -99,13 +99,23 @@ class Footprint:
         self._recount = _Recount.NONE
 
     def observe(
-        self, usage: Usage, snapshot: SnapshotInfo | None, log_bytes: int, *, is_taking: bool
+        self,
+        usage: Usage,
+        snapshot: SnapshotInfo | None,
+        log_bytes: int,
+        *,
+        covered: int = 0,
+        is_taking: bool,
     ) -> None:
-        """Record the present figures. `is_taking` says whether a snapshot is in progress."""
+        """Record the present figures. `is_taking` says whether a snapshot is in progress.
+
+        `covered` is the part of `log_bytes` that is in the snapshot. It omits the entries that were
+        logged before the snapshot began, but applied later.
+        """
         self._present = _Mark(usage.data, usage.history, log_bytes, usage.cached)
         if snapshot is not self._snapshot:
             self._snapshot = snapshot
-            self._at_snapshot = self._before_snapshot
+            self._at_snapshot = self._before_snapshot._replace(log_bytes=covered)
             self._to_load = self._at_snapshot.data
             self._recount = _Recount.NONE
         if not is_taking:

@@ -204,6 +204,7 @@ class SnapshotSchedule:
     def _observe(self) -> None:
         usage = self._quota.usage()
         snapshot = self._store.snapshot
+        covered = self._store.covered_bytes
         log_bytes = self._store.log_bytes
         upkeep = self._taking.storage
         if upkeep is not None and upkeep.is_active:
@@ -212,8 +213,9 @@ class SnapshotSchedule:
                 snapshot = None  # the size of a copy says nothing about the next snapshot
         if id(self._requests.replica.machine) != self._state_id:
             self._state_id = id(self._requests.replica.machine)
-            self._footprint.load(usage, snapshot, log_bytes)
-        self._footprint.observe(usage, snapshot, log_bytes, is_taking=self._taking.in_progress)
+            self._footprint.load(usage, snapshot, covered)
+        is_taking = self._taking.in_progress
+        self._footprint.observe(usage, snapshot, log_bytes, covered=covered, is_taking=is_taking)
 
     def _protect_disk(self, files: FilesChanged, now: float) -> None:
         """Compact the log before it fills the disk. Even writes that add no data enlarge it."""
