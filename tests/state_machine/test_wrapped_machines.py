@@ -1,4 +1,4 @@
-"""A machine inside a user's wrapper behaves as in 0.8.0, which also passes these tests."""
+"""A machine inside a user's wrapper behaves as in 0.8.0."""
 
 from dataclasses import asdict, dataclass
 from functools import cached_property, partial
@@ -12,6 +12,8 @@ from paxos.objects import with_objects
 from paxos.runtime import serve_log
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import CommandError, StateMachine, TypedStateMachine, command, query
+from paxos.state_machine._checksums import Checksummer
+from paxos.state_machine._composite import OWN
 from paxos.state_machine._heap_checks import DisputedCommandError, without_heap_checks
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import ClientRequest, OpenSession, encode_request
@@ -84,6 +86,11 @@ class LazyTable(Wrapper):
         return self.make()
 
 
+class StreamingTable(LazyTable):
+    def snapshot(self):
+        yield from self.inner.snapshot()
+
+
 def run(replica, call):
     opening = Commands((encode_request(OpenSession(replica.applied_below)),))
     (opened,) = replica.apply(replica.applied_below, opening)
@@ -108,13 +115,16 @@ def test_it_keeps_the_earlier_rules(wrapper, cls, has_objects, is_restored):
             run(replica, cls.use_revised_rules.call())
 
 
-@pytest.mark.parametrize("first_use", ["command", "query", "snapshot"])
-def test_the_rules_do_not_depend_on_when_it_is_created(first_use):
-    replica = Replica(LazyTable)
+@pytest.mark.parametrize("first_use", ["command", "query", "snapshot", "checksum"])
+@pytest.mark.parametrize("wrapper", [LazyTable, StreamingTable])
+def test_the_rules_do_not_depend_on_when_it_is_created(wrapper, first_use):
+    replica = Replica(wrapper)
     if first_use == "query":
         replica.query(b"")
     elif first_use == "snapshot":
         list(replica.snapshot())
+    elif first_use == "checksum":
+        Checksummer(replica.machine).read(OWN, replica.machine)
     with pytest.raises(CommandError, match="failed with MisuseError"):
         run(replica, Table.use_revised_rules.call())
 

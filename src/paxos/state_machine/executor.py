@@ -303,7 +303,6 @@ class Executor(Generic[M]):
             _reject_answer(answer)
         return answer
 
-    @hosts_machines
     def stream(self, checksummer: Checksummer | None = None) -> Iterator[bytes]:
         """Return the chunks of the current state. Raises `MachineError` if that fails."""
         try:
@@ -530,6 +529,7 @@ def is_crash(outcome: Outcome) -> bool:
     return outcome.verdict is Verdict.REJECTED and outcome.answer.startswith(CRASHED.encode())
 
 
+@hosts_machines
 def stream_of(
     sessions: Sessions, machine: StateMachine, checksummer: Checksummer | None = None
 ) -> Iterator[bytes]:
@@ -540,8 +540,15 @@ def stream_of(
     is_stable = get_hook(machine, "snapshot_is_stable")
     parts = list(sessions.parts()) if is_stable else sessions.parts()
     of_sessions = ((PartKind.SESSIONS, part) for part in parts)
-    of_machine = ((PartKind.MACHINE, chunk) for chunk in chunks)
+    of_machine = _as_machine_parts(iter(chunks))
     return chunks_of(chain(of_sessions, of_machine))
+
+
+@hosts_machines
+def _as_machine_parts(chunks: Iterator[bytes]) -> Iterator[tuple[PartKind, bytes]]:
+    """Label a machine's chunks. If its `snapshot` is a generator, that runs only now."""
+    for chunk in chunks:
+        yield PartKind.MACHINE, chunk
 
 
 def _is_too_early(causes: list[BaseException]) -> bool:
