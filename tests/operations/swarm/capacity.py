@@ -85,7 +85,9 @@ class ClassStock:
         await _touch(self._clients)
         if size := _database_bytes(self._operator):  # it differs a little between nodes
             return Size(size - OTHER_BYTES, size + OTHER_BYTES)
-        return Size(STOCK_BYTES - KIB, STOCK_BYTES + OTHER_BYTES)
+        # A node subtracts the memory of the history, which is more than its part of the snapshot.
+        error = OTHER_BYTES if "objects" in self._operator.situation else KIB
+        return Size(STOCK_BYTES - error, STOCK_BYTES + OTHER_BYTES)
 
     async def add(self, value=b""):
         await self._clients.call(self._clients.shop.stock_up.call(value, 1))
