@@ -7,8 +7,10 @@ import pytest
 from engine.cluster import configurations_of
 from engine.test_snapshots_for_clients import asked
 from paxos.engine import snapshot_taking
+from paxos.engine._capacity.headroom import Free
 from paxos.engine.disk_procedures import Procedures
-from paxos.engine.events import Outputs
+from paxos.engine.events import Outputs, StoreView
+from paxos.engine.log_service import controls_of
 from paxos.engine.requests import PendingRequests
 from paxos.engine.rpc import SnapshotPart
 from paxos.engine.snapshot_taking import SnapshotTaking
@@ -96,3 +98,15 @@ def test_a_member_waits_one_turn_for_each_earlier_member_unless_a_snapshot_pause
 def test_after_a_restart_the_next_snapshot_follows_the_stored_one():
     store = SimpleNamespace(snapshot=SimpleNamespace(chosen_below=450, size=1))
     assert SnapshotTaking(None, None, store, 200).due_at == 600
+
+
+def test_a_store_needs_only_the_released_members_of_its_protocol():
+    members = {name for name in vars(StoreView) if not name.startswith("_")}
+    assert members == {"snapshot", "first_kept", "sync_count", "log_bytes"}
+    node = Node()
+    node.add()
+    schedule = controls_of(node.service).schedule
+    free = Free(None, None, 0, 0, None, 0, 1 << 20)
+    expected = schedule.headroom_with(free)
+    del node.archive.store.covered_bytes
+    assert schedule.headroom_with(free) == expected

@@ -236,10 +236,5 @@ class StoreView(Protocol):
         """The bytes of log after the snapshot that existed when the store was opened."""
         ...
 
-    @property
-    def covered_bytes(self) -> int:
-        """The part of `log_bytes` that the newest snapshot covers. Only headroom needs it."""
-        ...
-
 
 old_exports(globals())

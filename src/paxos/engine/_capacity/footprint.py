@@ -104,18 +104,20 @@ class Footprint:
         snapshot: SnapshotInfo | None,
         log_bytes: int,
         *,
-        covered: int = 0,
+        covered: int | None = None,
         is_taking: bool,
     ) -> None:
         """Record the present figures. `is_taking` says whether a snapshot is in progress.
 
         `covered` is the part of `log_bytes` that is in the snapshot. It omits the entries that were
-        logged before the snapshot began, but applied later.
+        logged before the snapshot began, but applied later. If it is unknown, they count as well.
         """
         self._present = _Mark(usage.data, usage.history, log_bytes, usage.cached)
         if snapshot is not self._snapshot:
             self._snapshot = snapshot
-            self._at_snapshot = self._before_snapshot._replace(log_bytes=covered)
+            self._at_snapshot = self._before_snapshot
+            if covered is not None:
+                self._at_snapshot = self._at_snapshot._replace(log_bytes=covered)
             self._to_load = self._at_snapshot.data
             self._recount = _Recount.NONE
         if not is_taking:

@@ -204,7 +204,8 @@ class SnapshotSchedule:
     def _observe(self) -> None:
         usage = self._quota.usage()
         snapshot = self._store.snapshot
-        covered = self._store.covered_bytes
+        # A `LogStore` knows this, but `StoreView` does not require it.
+        covered: int | None = getattr(self._store, "covered_bytes", None)
         log_bytes = self._store.log_bytes
         upkeep = self._taking.storage
         if upkeep is not None and upkeep.is_active:
@@ -213,7 +214,7 @@ class SnapshotSchedule:
                 snapshot = None  # the size of a copy says nothing about the next snapshot
         if id(self._requests.replica.machine) != self._state_id:
             self._state_id = id(self._requests.replica.machine)
-            self._footprint.load(usage, snapshot, covered)
+            self._footprint.load(usage, snapshot, log_bytes if covered is None else covered)
         is_taking = self._taking.in_progress
         self._footprint.observe(usage, snapshot, log_bytes, covered=covered, is_taking=is_taking)
 
