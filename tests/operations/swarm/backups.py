@@ -1,5 +1,7 @@
 """Backups of clusters, and of running and dead nodes. Each must be one prefix of the log."""
 
+import sqlite3
+from contextlib import closing
 from copy import deepcopy
 from dataclasses import replace
 from functools import partial
@@ -10,10 +12,10 @@ from operations.hosts import TIMEOUT
 from operations.swarm.app import shop_of
 from operations.swarm.clients import PADDING
 from operations.swarm.features import action
-from operations.swarm.ledger import Ledger
+from operations.swarm.ledger import Ledger, tables_in
 from operations.swarm.site import machine_of
 from operations.swarm.threads import beside_the_nodes
-from paxos import runtime, sqlite
+from paxos import MisuseError, runtime, sqlite
 from paxos.runtime._backup.create import rescue
 from paxos.runtime._backup.format import BackupError
 
@@ -164,7 +166,25 @@ async def move_file_in(operator):
     operator.backup = backup._replace(
         file=operator.site.new_path(), release=backup.release - {"earlier_objects"} | {"objects"}
     )
-    sqlite.import_database(database, operator.backup.file, shop_of(backup.release))
+    shop = shop_of(backup.release)
+    move_in = partial(sqlite.import_database, database, operator.backup.file, shop)
+    with closing(sqlite3.connect(database)) as plain:
+        if tables_in(plain):  # commands have created them, so the migrations lack them
+            assert "only the file has" in _refusal_of(move_in), "missed refusal: unknown tables"
+            plain.executescript(
+                "drop view x_names; drop table x_uses; drop table x_parts; drop table x_tags"
+            )
+            backup.ledger.batches = []
+            backup.ledger.tables = []
+    move_in()
+
+
+def _refusal_of(function):
+    try:
+        function()
+    except MisuseError as error:
+        return str(error)
+    return ""
 
 
 async def restore(operator, size):
