@@ -120,6 +120,37 @@ def test_a_verdict_needs_one_checksum_from_a_quorum(peers, is_outvoted):
 
 
 @pytest.mark.parametrize(
+    ("states", "own_side"),
+    [
+        ({}, "C"),
+        ({9: {CENTS: 0}}, "C"),
+        ({10: {Key("other", schema=0): 0}}, "C"),
+        ({10: {Key("cents", schema=1): 0}}, "C"),
+        ({12: {CENTS: 0}}, "C"),
+        ({10: {CENTS: 0}}, "CE"),
+        ({11: {CENTS: 0}}, "CE"),
+    ],
+)
+def test_a_member_is_on_a_side_only_if_it_was_compared_in_what_differs(states, own_side):
+    comparison = comparison_with(10, A=1, B=1, D=1)
+    for slot in 9, 10, 11:
+        comparison.add_state(Sample(slot, {CENTS: 0, Key("other", schema=0): 0}))
+    comparison.receive("E", DigestReport(0, {10: bytes(8)}, states, (), None))
+    comparison.compare()
+    verdict = comparison.verdict("C", Quorums.majority("ABCDE"))
+    assert comparison.divergence("C", "ABCDE").own_side == verdict.own_side == tuple(own_side)
+    assert comparison.distrusted(verdict) == ("C", "E")
+
+
+def test_a_member_that_has_not_reached_a_differing_result_is_on_no_side():
+    comparison = comparison_with(10, B=0)
+    comparison.history.append(bytes(8))
+    comparison.receive("A", DigestReport(0, {11: b"?" * 8}, {}, (), None))
+    comparison.compare()
+    assert "on A and C have" in str(comparison.divergence("C", "ABC"))
+
+
+@pytest.mark.parametrize(
     ("slot", "peers", "ends"),
     [(10, "AB", True), (9, "AB", False), (10, "D", False), (10, "DX", False)],
 )

@@ -187,6 +187,14 @@ class _Peer:
         bounds = self.bounds_of(part)
         return bounds.equal_at > slot and bounds.differs_at is None
 
+    def shares(self, parts: Mapping[str, Span]) -> bool:
+        """Whether it has equaled this node in each of these parts, after their slots."""
+        return all(self.is_equal_after(part, span.last) for part, span in parts.items())
+
+    def differing_parts(self) -> dict[str, Span]:
+        suspects = {part: self.bounds_of(part).suspects() for part in (RESULTS, *self.attributes)}
+        return {part: Span(slots[0], slots[-1]) for part, slots in suspects.items() if slots}
+
     def dissent(self, part: str) -> set[object]:
         """Return its checksums of a part, with their slots, since it differs from this node."""
         differs_at = self.bounds_of(part).differs_at
@@ -228,7 +236,7 @@ class _Peer:
         verdict = self.report.verdict
         if verdict is UNSET or own_id not in verdict.quorum:
             return None
-        if all(self.is_equal_after(part, span.last) for part, span in verdict.parts.items()):
+        if self.shares(verdict.parts):
             return None
         return verdict.divergence.difference
 
@@ -363,7 +371,7 @@ class Comparison:
         self, own_id: str, members: Collection[str], *, with_verdicts: bool = False
     ) -> Divergence | None:
         """Describe how this node differs from other members, perhaps as their verdicts recall."""
-        own_side = [own_id]
+        agreeing: list[str] = []
         differences: dict[str, Difference] = {}
         for node_id, peer in sorted(self._peers.items()):
             if node_id not in members:
@@ -374,13 +382,27 @@ class Comparison:
             if difference is not None:
                 differences[node_id] = difference
             elif peer.agrees():
-                own_side.append(node_id)
+                agreeing.append(node_id)
         if not differences:
             return None
+        own_side = [own_id]
+        for node_id in agreeing:
+            if all(self._sides_against(node_id, other_id) for other_id in differences):
+                own_side.append(node_id)
         earliest = min(differences.values(), key=lambda difference: difference.last)
         attributes = unique(name for each in differences.values() for name in each.attributes)
         summary = replace(earliest, attributes=attributes)
         return Divergence(tuple(sorted(own_side)), tuple(differences), summary)
+
+    def _sides_against(self, node_id: str, other_id: str) -> bool:
+        """Whether a peer is known to equal this node in all that another one differs in."""
+        peer = self._peers[node_id]
+        other = self._peers[other_id]
+        parts = other.differing_parts()
+        verdict = other.report.verdict
+        if parts or verdict is UNSET:
+            return peer.shares(parts)
+        return node_id in verdict.quorum or peer.shares(verdict.parts)
 
     def has_heard_quorum(self, own_id: str, quorums: Quorums) -> bool:
         """Whether enough members have reported for `missed_below` to be known."""
@@ -392,7 +414,8 @@ class Comparison:
         for side in self._agreeing_quorums(others, quorums):
             parts = _outvoted_parts(side, quorums)
             if parts:
-                equal = [name for name, peer in self._peers.items() if peer.agrees()]
+                agreeing = [name for name, peer in self._peers.items() if peer.agrees()]
+                equal = [name for name in agreeing if self._peers[name].shares(parts)]
                 own_side = [own_id, *filter(quorums.is_member, equal)]
                 return QuorumVerdict(tuple(sorted(own_side)), tuple(side), parts)
         return None
@@ -454,6 +477,8 @@ class Comparison:
                 node_ids.add(node_id)
             elif peer.difference() is not None:
                 node_ids.discard(node_id)
+            elif peer.agrees() and node_id not in own_verdict.quorum:
+                node_ids.add(node_id)  # even if it was not compared in what differs
         return tuple(sorted(node_ids))
 
     def has_split(self, verdict: QuorumVerdict, quorums: Quorums) -> bool:
