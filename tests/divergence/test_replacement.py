@@ -20,11 +20,15 @@ from divergence.tills import (
     two_against_one,
     until_compared,
 )
+from paxos.engine._divergence.sampler import SMALL_BYTES
 from paxos.engine.events import JobDone
+from paxos.objects import with_objects
+from paxos.runtime import create_backup
 from paxos.runtime._backup.repair import repair
 from paxos.runtime._data_dir.earlier_database import EARLIER_DATABASE
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.sqlite._files import Files
+from paxos.state_machine import Outbox, command
 from paxos.store.disk_tasks import AddPiece, BeginFetch, BeginSnapshot, InstallFetched
 from paxos.store.task_results import TaskRefusedError
 from runtime.event_loop import in_event_loop, until, with_threads
@@ -84,6 +88,44 @@ async def test_a_leader_is_replaced_while_writes_go_on(tmp_path):
                 await client.call(PAY)
                 await asyncio.sleep(0.2)
         assert (total(nodes, "C"), nodes.alarms()) == (205, "")
+
+
+class MailingBook(Book):
+    mail: Outbox[bytes]
+
+    @command
+    def send(self, size: int) -> None:
+        self.mail.put(bytes(size))
+
+
+class GarblingBook(MailingBook):
+    @command
+    def send(self, size: int) -> None:
+        self.mail.put(b"?" * size)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("later_writes", [0, 60])
+@pytest.mark.parametrize("compared", ["AC", "BC"])
+@in_event_loop
+async def test_large_objects_recover_although_a_member_has_missed_their_comparison(
+    tmp_path, compared, later_writes
+):
+    right = with_objects(MailingBook)
+    async with two_against_one(tmp_path, right, with_objects(GarblingBook)) as nodes:
+        await nodes.call(*[MailingBook.send.call(SMALL_BYTES // 2)] * 3)
+        await nodes.settle()
+        assert not nodes.alarms()
+        for node_id in compared:
+            await create_backup(nodes.log.cluster, tmp_path / f"{node_id}.backup", node_id=node_id)
+        for _ in range(later_writes):
+            await nodes.call(PAY)
+            await asyncio.sleep(0.2)  # of virtual time: too short for a pause
+        if not later_writes:
+            await nodes.settle()
+        assert stored_verdict(nodes, "C")
+        await nodes.restart("C", right)
+        await until_recovered(nodes)
 
 
 @pytest.mark.long

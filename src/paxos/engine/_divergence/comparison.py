@@ -209,14 +209,16 @@ class _Peer:
             if key.name == part and slot >= differs_at
         }
 
-    def has_other_state_than(self, other: "_Peer") -> bool:
-        is_equal: dict[str, bool] = {}
+    def disputes_with(self, other: "_Peer") -> dict[str, int]:
+        """Return the parts in which two peers differ, with the last slot that may be the cause."""
+        parts: dict[str, _Bounds] = {}
         for slot in sorted(self.states.keys() & other.states.keys()):
             theirs = other.states[slot]
             for key, checksum in self.states[slot].items():
                 if key in theirs:
-                    is_equal[key.name] = checksum == theirs[key]
-        return not all(is_equal.values())
+                    bounds = parts.setdefault(key.name, _Bounds())
+                    bounds.record(slot, is_equal=checksum == theirs[key])
+        return {part: bounds.suspects()[-1] for part, bounds in parts.items() if bounds.suspects()}
 
     def has_other_results_than(self, other: "_Peer") -> bool:
         slots = self.differing.keys() & other.differing.keys()
@@ -385,10 +387,9 @@ class Comparison:
                 agreeing.append(node_id)
         if not differences:
             return None
-        own_side = [own_id]
-        for node_id in agreeing:
-            if all(self._sides_against(node_id, other_id) for other_id in differences):
-                own_side.append(node_id)
+        for other_id in differences:
+            agreeing = [name for name in agreeing if self._sides_against(name, other_id)]
+        own_side = [own_id, *agreeing]
         earliest = min(differences.values(), key=lambda difference: difference.last)
         attributes = unique(name for each in differences.values() for name in each.attributes)
         summary = replace(earliest, attributes=attributes)
@@ -458,7 +459,7 @@ class Comparison:
 
         A stored verdict counts, because a restart may have undone its cause.
         """
-        doubts: set[int] = set()
+        doubts = self.open_disputes(part)
         for peer in self._peers.values():
             if peer.bounds_of(part).suspects():
                 continue
@@ -467,6 +468,22 @@ class Comparison:
             slots += peer.results.suspects()[-1:]
             doubts.update(slot for slot in slots if not peer.is_equal_after(part, slot))
         return doubts
+
+    def open_disputes(self, part: str) -> set[int]:
+        """Return the slots in which two nodes differ in this part, while a third is on no side.
+
+        It has missed their common snapshot or scan, and there may be no verdict without it.
+        """
+        peers = self._peers.values()
+        own = [slot for peer in peers for slot in peer.bounds_of(part).suspects()[-1:]]
+        undecided: set[int] = set()
+        for peer in peers:
+            if peer.bounds_of(part).suspects():
+                continue
+            disputes = [peer.disputes_with(other) for other in peers if other is not peer]
+            slots = own or [dispute[part] for dispute in disputes if part in dispute]
+            undecided.update(slot for slot in slots if not peer.is_equal_after(part, slot))
+        return undecided
 
     def distrusted(self, own_verdict: QuorumVerdict) -> tuple[str, ...]:
         """Return the nodes that may still share this node's state, or that distrust their own."""
@@ -489,7 +506,7 @@ class Comparison:
             other = self._peers.get(other_id)
             if one is None or other is None:
                 return False
-            if one.has_other_state_than(other):
+            if one.disputes_with(other):
                 return True
             return not verdict.is_about_state and one.has_other_results_than(other)
 

@@ -28,6 +28,7 @@ from paxos.engine.rpc import Offer
 from paxos.heartbeat import NEVER
 from paxos.log.entries import Entry
 from paxos.state_machine._checksums import DATABASE
+from paxos.state_machine._composite import OBJECTS
 from paxos.state_machine._disk.stored import durable_receipts
 from paxos.state_machine._logged_calls import names_in
 from paxos.state_machine.errors import MachineError
@@ -237,8 +238,10 @@ class Monitor:
         self._schedule_scan(scanner)
 
     def _scan_if_in_doubt(self, scanner: Scanner, *, is_paused: bool) -> None:
-        """Find out whether rows that are in doubt differ. The peers pause at the same slot."""
-        scanner.plan_extra(self._comparison.doubts(DATABASE, self.containment.verdict))
+        """Find out whether rows or objects in doubt differ. The peers pause at the same slot."""
+        about_rows = self._comparison.doubts(DATABASE, self.containment.verdict)
+        about_objects = self._comparison.open_disputes(OBJECTS)
+        scanner.plan_extra(about_rows | about_objects, with_objects=bool(about_objects))
         if not scanner.wants_extra or self.replay.is_provisional:
             return
         self._check_soon()

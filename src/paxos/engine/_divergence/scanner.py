@@ -41,7 +41,11 @@ class Scanner:
         self._extra_at = -NEVER
         self._extra_delay = FIRST_EXTRA_DELAY
         self._extra_below: int | None = None
-        """While the rows are in doubt: the slot of the next scan, even if writes never pause."""
+        """While there are doubts: the slot of the next scan, even if writes never pause."""
+
+        self._wants_objects = False
+        self._has_objects = False
+        """Whether the next scan, and the latest one, include the shared objects."""
 
     @property
     def is_running(self) -> bool:
@@ -62,17 +66,20 @@ class Scanner:
         if is_due:
             self._start()
 
-    def plan_extra(self, doubts: Collection[int]) -> None:
+    def plan_extra(self, doubts: Collection[int], *, with_objects: bool) -> None:
         """Scan at a power of two after each of these slots, as the peers do. That backs off."""
         below = self._replica.applied_below
         upcoming = [slot + (1 << (below - slot).bit_length()) for slot in doubts]
         self._extra_below = min(upcoming, default=None)
+        self._wants_objects = with_objects
         if not doubts:
             self._extra_delay = FIRST_EXTRA_DELAY
 
     @property
     def wants_extra(self) -> bool:
-        """Whether the rows are in doubt, and the present slot has not been scanned."""
+        """Whether something is in doubt, and has not been scanned at the present slot."""
+        if self._wants_objects and not self._has_objects:
+            return True
         return self._extra_below is not None and self._replica.applied_below > self._applied_below
 
     def start_extra(self, now: float) -> None:
@@ -89,8 +96,9 @@ class Scanner:
             self._applied_below = self._replica.applied_below
             self._written_before = receipts.written_bytes
             self._checksummer = Checksummer(machine)
-            own = own_machine(machine)
-            self._chunks = self._checksummer.tap(own.snapshot())
+            self._has_objects = self._wants_objects
+            scanned = machine if self._has_objects else own_machine(machine)
+            self._chunks = self._checksummer.tap(scanned.snapshot())
 
     def step(self) -> Sample | float:
         """Return the result, or else the seconds until the next step. Raises `MachineError`."""
