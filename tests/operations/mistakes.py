@@ -30,7 +30,7 @@ from dataclasses import replace
 from operations.ambiguity import may_have_lost_its_disk, may_mistake
 from operations.deployments import Deployment, Logs
 from operations.hosts import TIMEOUT, Site
-from operations.sequences import parallel_sweep_parser, run_procedure, sweep
+from operations.sequences import run_procedure, sweep, sweep_parser
 from paxos.cli.client import change_members
 from paxos.errors import FaultError, MisuseError
 from paxos.proof.rules.breakage import UNBROKEN
@@ -602,4 +602,4 @@ def run_sequence(seed, breakage=UNBROKEN):
 
 
 if __name__ == "__main__":
-    sys.exit(sweep(run_sequence, parallel_sweep_parser().parse_args()))
+    sys.exit(sweep(run_sequence, sweep_parser().parse_args()))

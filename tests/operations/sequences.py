@@ -955,15 +955,28 @@ def _try_seed(run, seed):
         report = "".join(traceback.format_exception_only(error))
         print(f"FAILED {seed}: {report}", file=sys.stderr, flush=True)
         return None
+
+
+def _run_and_collect(run, seed):
+    try:
+        return run(seed)
     finally:
         gc.collect()  # a whole site has become garbage
         gc.freeze()  # or each collection would visit what all earlier seeds have cached
 
 
+def map_seeds(run, seeds, workers):
+    """Return the result of `run` for each seed. A single worker is this process itself."""
+    task = partial(_run_and_collect, run)
+    if workers == 1:
+        return list(map(task, seeds))
+    with local_workers(workers) as (executor, _):
+        return list(executor.map(task, seeds))
+
+
 def run_seeds(run, seeds, workers):
     """Call `run` with each seed, in worker processes. Return the failed seeds, and the actions."""
-    with local_workers(workers) as (executor, _):
-        results = list(executor.map(partial(_try_seed, run), seeds))
+    results = map_seeds(partial(_try_seed, run), seeds, workers)
     failures = [seed for seed, actions in zip(seeds, results, strict=True) if actions is None]
     performed = sum(filter(None, results), Counter())
     return failures, performed
@@ -986,17 +999,12 @@ def sweep_parser():
     parser.add_argument("first", type=int, help="the first seed")
     parser.add_argument("end", type=int, help="the seed after the last one")
     parser.add_argument("--json", action="store_true", help="print the summary as JSON")
-    return parser
-
-
-def parallel_sweep_parser():
-    parser = sweep_parser()
     parser.add_argument("--workers", type=int, help="how many processes (default: one per core)")
     return parser
 
 
 def main():
-    parser = parallel_sweep_parser()
+    parser = sweep_parser()
     parser.add_argument("--message-network", action="store_true", help="use it instead of TCP")
     arguments = parser.parse_args()
     return sweep(run_on_message_network if arguments.message_network else run_sequence, arguments)

@@ -1,8 +1,8 @@
 # ruff: noqa: T201 - a sweep prints its results
 """Runs a range of seeds, and groups their failures."""
 
-import gc
 import json
+import os
 import re
 import sys
 import time
@@ -10,8 +10,9 @@ import traceback
 from argparse import ArgumentTypeError
 from collections import Counter, defaultdict
 from contextlib import nullcontext
+from functools import partial
 
-from operations.sequences import sweep_parser
+from operations.sequences import map_seeds, sweep_parser
 from operations.swarm.features import ACTIONS, FEATURES, switches_of
 from operations.swarm.mutants import MUTANTS
 from operations.swarm.run import SwarmError, run_seed
@@ -49,23 +50,35 @@ def _kind_of(error):
     return re.sub(r"/\S+|\b\d+\b|\b[A-Z]\b", "_", str(error).split(";")[0])[:140]
 
 
+def _try_seed(arguments, seed):
+    """Return the steps of a seed. If it fails, print why, and return the error."""
+    try:
+        with MUTANTS[arguments.mutant].plant() if arguments.mutant else nullcontext():
+            return run_seed(seed, _switches(seed, arguments), arguments.actions)
+    except SwarmError as error:
+        report = f"FAILED {seed} after {time.process_time():.0f} s: {error}\n"
+        if arguments.verbose:
+            report += "".join(traceback.format_exception(error))
+        print(report, end="", file=sys.stderr, flush=True)
+        return SwarmError(str(error))  # its traceback would keep the whole site alive
+
+
+def _cpu_seconds():
+    times = os.times()
+    return times.user + times.system + times.children_user + times.children_system
+
+
 def main():
     arguments = _parse_arguments()
-    gc.freeze()
     seeds = range(arguments.first, arguments.end)
+    results = map_seeds(partial(_try_seed, arguments), seeds, arguments.workers)
     performed = Counter()
     kinds = defaultdict(list)
-    for seed in seeds:
-        try:
-            with MUTANTS[arguments.mutant].plant() if arguments.mutant else nullcontext():
-                performed += run_seed(seed, _switches(seed, arguments), arguments.actions)
-        except SwarmError as error:
-            kinds[_kind_of(error)].append(seed)
-            print(f"FAILED {seed} after {time.process_time():.0f} s: {error}", file=sys.stderr)
-            if arguments.verbose:
-                traceback.print_exception(error)
-        gc.collect()
-        gc.freeze()  # or each collection would visit the cached classes of all earlier seeds
+    for seed, result in zip(seeds, results, strict=True):
+        if isinstance(result, SwarmError):
+            kinds[_kind_of(result)].append(seed)
+        else:
+            performed += result
     failures = sorted(seed for group in kinds.values() for seed in group)
     if arguments.json:
         print(json.dumps({"runs": len(seeds), "failures": failures, "performed": performed}))
@@ -73,9 +86,5 @@ def main():
         print(dict(sorted(performed.items())))
         for kind, group in sorted(kinds.items()):
             print(f"{kind}: seeds {group}")
-        print(f"{len(seeds)} seeds, {len(failures)} failed, {time.process_time():.0f} CPU seconds")
+        print(f"{len(seeds)} seeds, {len(failures)} failed, {_cpu_seconds():.0f} CPU seconds")
     return int(bool(failures))
-
-
-if __name__ == "__main__":
-    sys.exit(main())
