@@ -190,6 +190,32 @@ async def edit_majority(operator):
             await _recover(operator, node, correct)
 
 
+@action("peers !message_network !sqlite", weight=5)
+async def roll_out_edit(operator):
+    """A follower runs a new call with an edit. The next one must not take that for the truth."""
+    edit = _draw_edit(operator)
+    await take_snapshots(operator)
+    correct = await operator.leader()
+    first, second = operator.rng.sample(operator.others(correct), 2)
+    async with operator.expecting_alarms():
+        await operator.end(first)
+        await _start_edited(operator, edit, [first])
+        await operator.make_leader(correct)
+        await operator.clients.order(edit.plan)
+        await operator.check_replicas([second])
+        await operator.pause(0.5, COMPARISON_SECONDS)
+        await operator.end(second, way="stops")
+        await _start_edited(operator, edit, [second])
+        if second.is_ready:
+            problem = operator.problem_of(second)
+            assert not problem, f"rewritten: {problem}"
+        await _go_back(operator, [second])
+        second.may_refuse = False
+        await operator.check_replicas([second])
+        await _go_back(operator, [first])
+        await _recover(operator, first, correct)
+
+
 async def _recover(operator, node, source, *, may_need_repair=True):
     """Wait until a node that runs the right code again has recovered, or else repair it."""
 
