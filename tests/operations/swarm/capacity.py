@@ -9,11 +9,15 @@ from functools import partial
 from typing import NamedTuple
 from unittest.mock import patch
 
+from operations.hosts import TIMEOUT
+from operations.promises import FILLER
 from operations.swarm.backups import take_backup, take_snapshots
 from operations.swarm.clients import error_of
 from operations.swarm.faults import disturb, replace_member
 from operations.swarm.features import SMALL_SEGMENT_BYTES, action, constants
 from operations.swarm.kernel import MEMORY_LIMITS, Resources, used_bytes
+from paxos.objects.combined import MARK
+from paxos.objects.machine import Objects
 from paxos.runtime._capacity import headroom_driver
 
 KIB = 1 << 10
@@ -92,6 +96,9 @@ class ClassStock:
     async def add(self, value=b""):
         await self._clients.call(self._clients.shop.stock_up.call(value, 1))
 
+    def growing_command(self):
+        return self._clients.shop.stock_up.call(VALUE, 1).payload
+
     async def check_full(self):
         if "objects" in self._operator.situation:
             write = self._clients.connection.dict[int, int]("cleanup").set(1, 1)
@@ -126,6 +133,10 @@ class SharedStock:
         key = next(self._operator.clients.numbers)
         await self._dict.set(key, value)
         self._keys.append(key)
+
+    def growing_command(self):
+        key = str(next(self._operator.clients.numbers)).encode()
+        return MARK + Objects.put.call(*FILLER, key, VALUE).payload
 
     async def check_full(self):
         """Only the writes that may add data are refused, and they have no effect."""
@@ -204,6 +215,7 @@ async def _run_out_of_headroom(operator, stock):
         await asyncio.sleep(MEASURE_SECONDS)
         await _check_growth(operator, stock, short=operator.members)
         await stock.check_full()
+        await _use_up_reserve(operator, stock, size)
         for node in operator.members:
             assert node.has_logged("running out of room"), f"missed alarm: {node} is short"
         await stock.clear()
@@ -256,6 +268,17 @@ async def _grow_to_limit(operator, stock, size):
     accepted = await _count_accepted(partial(stock.add, VALUE), fitting + 4)
     operator.note(f"  {accepted} writes are accepted, and at most {fitting} fit")
     assert accepted <= fitting, "missed refusal: a burst exceeds the headroom"
+
+
+async def _use_up_reserve(operator, stock, size):
+    """Urgent writes may add a sixteenth. Allow twice that, because the leader only estimates it."""
+    async with operator.admin() as client:
+        for _ in range(size.high // 8 // len(VALUE)):
+            write = client.command(stock.growing_command(), timeout=TIMEOUT, urgent=True)
+            if await is_refused(write):
+                return
+            operator.performed["writes to the reserve"] += 1
+    raise AssertionError("missed refusal: urgent writes exceed the reserve")
 
 
 async def _until_writable(operator, stock):

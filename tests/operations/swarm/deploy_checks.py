@@ -42,6 +42,12 @@ CHANGES = (
     Change("broken_by_activation v2", "!v2 !short_log", "once version 2 is", is_certain=False),
 )
 
+REHEARSED = (
+    Change("other_result", "", "", is_certain=False),
+    Change("other_price", "", "", is_certain=False),
+)
+"""One changes only the result of a basic order, and the other only the state."""
+
 
 def _objections(operator, change, old):
     new = machine_of(operator.release.union(change.tags.split()))
@@ -59,12 +65,18 @@ async def try_unsafe_changes(operator):
         await operator.clients.order("basic", delays=[DISTANT])
     await operator.check_replicas()
     await operator.pause(1, COMPARISON_SECONDS)
+    old = machine_of(operator.release)
     possible = [change for change in CHANGES if holds(change.needs, operator.situation)]
-    for change in operator.rng.sample(possible, 4):
-        old = operator.rng.choice([None, machine_of(operator.release)])
-        objections = _objections(operator, change, old)
-        is_caught = any(change.reason in objection for objection in objections)
-        assert is_caught, f"missed alarm: for {change.tags}, try-deploy says {objections}"
+    for change in operator.rng.sample(possible, 3):
+        _check_caught(operator, change, operator.rng.choice([None, old]))
+    await take_snapshots(operator)  # now no replay runs the orders, so both classes must rehearse
+    _check_caught(operator, operator.rng.choice(REHEARSED), old)
+
+
+def _check_caught(operator, change, old):
+    objections = _objections(operator, change, old)
+    is_caught = any(change.reason in objection for objection in objections)
+    assert is_caught, f"missed alarm: for {change.tags}, try-deploy says {objections}"
 
 
 async def _check_refused_start(operator, release, reason):

@@ -3,9 +3,11 @@
 import asyncio
 from contextlib import closing
 
+from operations.swarm.backups import take_backup
 from operations.swarm.features import action
 from operations.swarm.operator import COMPARISON_SECONDS
 from paxos.cli.client import change_members
+from paxos.engine._storage_upkeep import COPY_LIFETIME
 
 ORDERS_TO_TRIM = 9
 """After this many orders and a snapshot, a short log has lost the entries before them."""
@@ -88,20 +90,28 @@ async def idle(_operator):
     await asyncio.sleep(COMPARISON_SECONDS)
 
 
-@action("sqlite")
+@action("sqlite", weight=5)
 async def run_report(operator):
-    """A reader keeps its view, and holds back checkpoints, until its node ends."""
+    """A reader keeps its view, and holds back the checkpoints of snapshots, until its node ends."""
     node = operator.rng.choice(operator.members)
     await operator.insist(node.server.read_barrier)
     with closing(node.shop.open_reader()) as reader:
         reader.execute("begin")
         rows = reader.execute("select * from events").fetchall()
         assert len(rows) == len(node.state.events), "wrong answer: a reader is stale"
-        await operator.clients.work(6)
+        for _ in range(2):  # the first checkpoint can still copy what the reader sees
+            await operator.clients.work(2)
+            await _take_regular_snapshot(operator, node)
         later = reader.execute("select * from events").fetchall()
         assert later == rows, "wrong answer: the view of a reader has changed"
-        await operator.end(node)
+        await operator.end(node, way="power_cuts" if "power_cuts" in operator.switches else None)
     operator.start(node)
+
+
+async def _take_regular_snapshot(operator, node):
+    """The snapshot for a backup contains the database. The next one relies on its files."""
+    await take_backup(operator, node)
+    await asyncio.sleep(COPY_LIFETIME + 1)
 
 
 async def start_new_node(operator):

@@ -120,6 +120,11 @@ def copies_wrong_counters():
     return patch.object(_rows, "_CLEAR_COUNTERS", "select 1")
 
 
+@mutant("sqlite one_node power_cuts run_report", "older copy")
+def relies_on_checkpoints():
+    return _without(_storage, "sync_file")
+
+
 # Timers and deploys.
 
 
@@ -144,6 +149,11 @@ def forgets_buffers():
 @mutant("fill_class stock one_node", "needless refusal|unavailable")
 def never_recounts():
     return _without(Footprint, "claim_recount")
+
+
+@mutant("fill_class stock one_node", "exceed the reserve")
+def has_endless_reserve():
+    return _without(Quota, "_is_reserve_spent")
 
 
 @mutant("overwrite_on_small_disk stock small_segments one_node", "fills the disk")

@@ -25,6 +25,15 @@ COMPARISON_SECONDS = 3.5
 """After writes pause, nodes sample and compare their states within this time."""
 
 
+def _check_sessions(node):
+    """A snapshot must restore even the totals and indexes, which matter only at a distant limit."""
+    sessions = node.server.replica._executor.sessions
+    loaded = sessions.of_parts(sessions.parts(), sessions.limits)
+    for name, value in vars(sessions).items():
+        if name != "_detailed":  # the details of errors are not replicated
+            assert getattr(loaded, name) == value, f"wrong replica: a snapshot changes {name}"
+
+
 class Operator:
     """Between two actions, all members are healthy, and run `release`."""
 
@@ -272,6 +281,7 @@ class Operator:
             problem = self.clients.ledger.problem_in(state)
             assert not problem, f"wrong replica: {problem} on {node}"
             assert state == states[0], f"wrong replica: {node} differs from {nodes[0]}"
+            _check_sessions(node)
         await self.until_ready(nodes)
 
     async def until_timers_fire(self):

@@ -80,7 +80,10 @@ async def restart_wrong_node(operator, wrong):
     """A restart is no repair, unless its replay happens to be one."""
     await operator.end(wrong)
     wrong.may_refuse = "stop_serving" in operator.switches
-    operator.start(wrong)
+    if operator.chance(0.7):
+        await _start_without_peers(operator, wrong)
+    else:
+        operator.start(wrong)
     await operator.until(lambda: wrong.refusal or operator.has_caught_up(wrong), f"{wrong} starts")
     if wrong.refusal:
         assert "paxos repair" in wrong.refusal, f"no remedy: {wrong.refusal}"
@@ -88,6 +91,17 @@ async def restart_wrong_node(operator, wrong):
     if operator.has_caught_up(wrong) and operator.problem_of(wrong):
         _check_out_of_service(operator, wrong)
         assert wrong.has_alarm, "missed alarm: a restart has erased it"
+
+
+async def _start_without_peers(operator, wrong):
+    """They would outvote it again at once, which would hide that it has forgotten its verdict."""
+    cut = frozenset({wrong.name})
+    operator.site.network.cuts.add(cut)
+    operator.start(wrong)
+    await asyncio.sleep(1)
+    if wrong.server:
+        assert wrong.server._monitor.divergence, "missed alarm: a restart has erased the verdict"
+    operator.site.network.heal([cut])
 
 
 async def return_beside_wrong_node(operator, wrong):
