@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from operations.swarm.app import holds
-from operations.swarm.backups import take_snapshots
+from operations.swarm.backups import take_backup, take_snapshots
 from operations.swarm.clients import DISTANT, error_of
 from operations.swarm.deploys import upgrade
 from operations.swarm.features import action
@@ -49,10 +49,10 @@ REHEARSED = (
 """One changes only the result of a basic order, and the other only the state."""
 
 
-def _objections(operator, change, old):
+def _objections(operator, node, change, old):
     new = machine_of(operator.release.union(change.tags.split()))
     try:
-        trial = try_deploy(operator.rng.choice(operator.members).path, new, old)
+        trial = try_deploy(node.path, new, old)
     except PaxosError as error:  # the class refuses the snapshot
         return [str(error)]
     operator.note(f"  try {change.tags}, with the old class: {bool(old)}: {trial}")
@@ -65,16 +65,17 @@ async def try_unsafe_changes(operator):
         await operator.clients.order("basic", delays=[DISTANT])
     await operator.check_replicas()
     await operator.pause(1, COMPARISON_SECONDS)
+    node = operator.rng.choice(operator.members)
     old = machine_of(operator.release)
     possible = [change for change in CHANGES if holds(change.needs, operator.situation)]
     for change in operator.rng.sample(possible, 3):
-        _check_caught(operator, change, operator.rng.choice([None, old]))
-    await take_snapshots(operator)  # now no replay runs the orders, so both classes must rehearse
-    _check_caught(operator, operator.rng.choice(REHEARSED), old)
+        _check_caught(operator, node, change, operator.rng.choice([None, old]))
+    await take_backup(operator, node)  # after its snapshot, only a rehearsal runs the orders
+    _check_caught(operator, node, operator.rng.choice(REHEARSED), old)
 
 
-def _check_caught(operator, change, old):
-    objections = _objections(operator, change, old)
+def _check_caught(operator, node, change, old):
+    objections = _objections(operator, node, change, old)
     is_caught = any(change.reason in objection for objection in objections)
     assert is_caught, f"missed alarm: for {change.tags}, try-deploy says {objections}"
 
