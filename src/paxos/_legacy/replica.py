@@ -2,7 +2,8 @@
 
 from typing import Any
 
-from paxos.state_machine.executor import Fired, ReplicaObserver
+from paxos.state_machine._composite import Fired
+from paxos.state_machine.executor import ReplicaObserver
 from paxos.state_machine.replica import Replica, executor_of
 
 
