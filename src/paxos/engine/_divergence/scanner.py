@@ -6,7 +6,7 @@ from typing import Any, Final
 from paxos.engine._divergence.record import Sample
 from paxos.heartbeat import NEVER
 from paxos.state_machine._checksums import Checksummer
-from paxos.state_machine._composite import OWN, own_machine
+from paxos.state_machine._composite import own_machine
 from paxos.state_machine._disk.stored import durable_receipts, is_ahead
 from paxos.state_machine.replica import Replica
 
@@ -109,14 +109,18 @@ class Scanner:
             self._chunks = chunks
             return 0.0 if self._is_behind_writes() else len(chunk) / BYTES_PER_SECOND
         self._stride = MIN_STRIDE
-        while self._stride * BYTES_PER_SLOT < self._checksummer.sizes[OWN]:
+        while self._stride * BYTES_PER_SLOT < self._read_bytes:
             self._stride *= 2
         return Sample(self._applied_below, self._checksummer.checksums)
+
+    @property
+    def _read_bytes(self) -> int:
+        return sum(self._checksummer.sizes.values())
 
     def _is_behind_writes(self) -> bool:
         receipts = durable_receipts(self._replica.machine)
         written = receipts.written_bytes - self._written_before if receipts else 0
-        return self._checksummer.sizes[OWN] < BYTES_PER_WRITTEN_BYTE * written
+        return self._read_bytes < BYTES_PER_WRITTEN_BYTE * written
 
     def stop(self) -> None:
         """Abandon the scan, which releases the storage."""
