@@ -110,7 +110,7 @@ class Footprint:
         """Record the present figures. `is_taking` says whether a snapshot is in progress.
 
         `covered` is the part of `log_bytes` that is in the snapshot. It omits the entries that were
-        logged before the snapshot began, but applied later. If it is unknown, they count as well.
+        logged before the snapshot began, but applied later. Without it, they count as covered.
         """
         self._present = _Mark(usage.data, usage.history, log_bytes, usage.cached)
         if snapshot is not self._snapshot:
