@@ -176,7 +176,7 @@ verify: $(DEV) ## run the large explorations and simulations, and write docs/int
 	@$(BIN)/python tools/evidence.py $(CHAPTER)
 
 .PHONY: bench
-bench: $(DEV) ## run the benchmarks, and write docs/reference/performance.md (13 minutes); ONLY=reads prints a subset
+bench: $(DEV) ## run the benchmarks, and write docs/reference/performance.md (20 minutes); ONLY=reads prints a subset
 	@mkdir -p .benchmarks
 	@$(PIP) install --no-deps --require-hashes -r requirements/peers.txt
 	@status=0; \
