@@ -37,7 +37,7 @@ from typing import IO, NamedTuple
 
 import msgspec
 from commit_load import CLUSTER
-from report import Row, against, table
+from report import Row, against, median_ratio, table
 
 from paxos import Quorums
 from paxos.errors import FaultError
@@ -308,9 +308,7 @@ def measure(
         p50, p99 = (times[len(times) * part // 100] / 1000 for part in (50, 99))
         has_latency_goal = target.kind == "node" and clients in {16, 64}
         cpu = sorted(sum(each) / len(times) * 1e6 for each in zip(*reached.cpu, strict=True))
-        ratios = [
-            own / base for own, base in zip(reached.rates, all_reached[-1].rates, strict=True)
-        ]
+        ratio = median_ratio(reached.rates, all_reached[-1].rates)
         wanted = WANTED.get((job, target.kind), {}).get(clients) if baseline == "etcd" else None
         rows.append(
             {
@@ -322,7 +320,7 @@ def measure(
                 "Leader CPU (µs)": cpu[-1],
                 "Follower CPU (µs)": sum(cpu[:-1]) / 2,
                 "Client CPU (µs)": reached.busy / len(times) * 1e6,
-                f"Rate / {baseline}": against(median(ratios), wanted),
+                f"Rate / {baseline}": against(ratio, wanted),
             }
         )
     return rows

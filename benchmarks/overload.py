@@ -29,7 +29,7 @@ from statistics import median
 import chart
 from fleet import SESSION_TTL, TIMEOUT, Fleet, Offer, Repeat, Result, Settings, start_fleet
 from links import Shape
-from report import Row, against, filled, publish
+from report import Row, against, filled, publish, rounded_down
 from testbed import PAXOS_NODE, EtcdTestbed, PaxosTestbed, Testbed
 
 CLIENTS = 20
@@ -265,11 +265,12 @@ def _labels(trial: Trial) -> Row:
 def goodput_row(trial: Trial) -> Row:
     """Return what the loading clients saw."""
     errors = ", ".join(f"{count:,} {kind}" for kind, count in trial.errors.most_common())
+    share = rounded_down(trial.goodput / trial.capacity)
     return _labels(trial) | {
         "Capacity (/s)": trial.capacity,
         "Offered (/s)": against(trial.offered, 0.95 * trial.rate),  # or the trial is invalid
         "Goodput (/s)": trial.goodput,
-        "Goodput / capacity": against(trial.goodput / trial.capacity, trial.goal(0.8)),
+        "Goodput / capacity": against(share, trial.goal(0.8)),
         "Leader changes": trial.leader_changes,
         "Errors": errors or "none",
     }
