@@ -380,7 +380,8 @@ def _specification(results: Results) -> str:
     rows: list[Sequence[object]] = []
     for command, result in results.items():
         arguments = _arguments(command.replace(" --spec lamport", ""))
-        counts = result["distinct"], result["depth"], result["states"]
+        distinct = result["distinct"] if result["ok"] else f"**FAILED: {result['distinct']}**"
+        counts = distinct, result["depth"], result["states"]
         rows.append((arguments, *counts, float(result["seconds"])))
     headers = "`paxos explore --spec lamport`", "distinct", "depth", "stored states", "seconds"
     return f"""\
@@ -625,7 +626,7 @@ CHAPTERS = {
 # The page.
 
 
-def render(records: Mapping[str, Record], commit: str, previous_page: str = "") -> str:
+def render(records: Mapping[str, Record], previous_page: str = "") -> str:
     """Render the page. A chapter without a record keeps its section of the previous page."""
     previous = _sections_of(previous_page)
     parts = [INTRODUCTION]
@@ -633,7 +634,8 @@ def render(records: Mapping[str, Record], commit: str, previous_page: str = "") 
         parts.append(f"## {chapter.title}")
         if record := records.get(name):
             parts.append(chapter.render(record.results))
-            parts.append(f"Measured with {paxos.__version__} (`{commit[:8]}`) on {record.host}.")
+            code = f"{paxos.__version__} (`{record.commit[:8]}`)"
+            parts.append(f"Measured with {code} on {record.host}.")
         else:
             parts.append(previous.get(chapter.title, "Not measured."))
     return "\n\n".join(parts) + "\n"
@@ -662,7 +664,6 @@ def main(arguments: Sequence[str]) -> int:
         if name not in (*CHAPTERS, "render"):
             raise SystemExit(f"{name!r} is not one of {', '.join(CHAPTERS)}, render")
     cache = Cache(ROOT)
-    cache.current_commit()  # report uncommitted changes now, not hours later
     for name in arguments or CHAPTERS:
         if name != "render":
             cache.measure(name, CHAPTERS[name].commands, CHAPTERS[name].run)
@@ -671,7 +672,7 @@ def main(arguments: Sequence[str]) -> int:
     missing = [name for name in CHAPTERS if name not in records]
     if missing:
         print(f"not measured in full with this code: {', '.join(missing)}")
-    PAGE.write_text(render(records, cache.current_commit(), PAGE.read_text()))
+    PAGE.write_text(render(records, PAGE.read_text()))
     print(f"wrote {PAGE}")
 
     failed: list[str] = []

@@ -26,6 +26,8 @@ class Record(msgspec.Struct):
     """The files of the repository that the commands have loaded."""
 
     results: dict[str, Result]
+    commit: str
+    """The commit that the latest command ran on."""
 
 
 class Cache:
@@ -46,21 +48,25 @@ class Cache:
         return self._git("rev-parse", "HEAD").strip()
 
     def measure(self, name: str, commands: Sequence[str], run: Callable[[str], Result]) -> None:
-        """Run the commands that have no good result yet.
+        """Run the commands that have no final result yet.
 
         `run` must do its work in Python subprocesses, because only their files are traced.
         """
         host = f"{os.cpu_count()} cores, {platform.system()}, Python {platform.python_version()}"
+        commit = self.current_commit()
         record = self._load(name)
         if record is None or record.host != host:
-            record = Record(host, {}, {})
+            record = Record(host, {}, {}, commit)
         hashes = self._hashes()
         for number, command in enumerate(commands, 1):
-            if command in record.results and record.results[command]["ok"]:
+            if command in record.results and _is_final(record.results[command]):
                 continue
             print(f"{name} {number}/{len(commands)}: {command}", flush=True)
-            result, loaded = _run_traced(run, command)
+            result, loaded = _run_traced(run, command, self._root / "src")
+            if not result["ok"]:
+                print(f"FAILED: {command}", flush=True)
             record.results[command] = result
+            record.commit = commit
             record.hashes |= {file: hashes[file] for file in hashes if self._root / file in loaded}
             if not self._is_current(record.hashes):
                 raise SystemExit(f"the code has changed during `{command}`: run {name} again")
@@ -100,15 +106,24 @@ class Cache:
         unfinished.replace(unfinished.with_suffix(".json"))
 
 
+def _is_final(result: Result) -> bool:
+    """A timeout deserves another try, but a luckier run must not hide a counterexample."""
+    return bool(result["ok"] or result.get("failures") or result.get("violated"))
+
+
 def _hash_of(path: Path) -> str:
     return hashlib.sha256(path.read_bytes()).hexdigest() if path.is_file() else "missing"
 
 
-def _run_traced(run: Callable[[str], Result], command: str) -> tuple[Result, set[Path]]:
+def _run_traced(
+    run: Callable[[str], Result], command: str, source: Path
+) -> tuple[Result, set[Path]]:
     """Return a command's result, and the files that its processes have opened."""
     with tempfile.NamedTemporaryFile() as log:
+        # The environment may have another checkout installed.
+        search_path = f"{TRACER}{os.pathsep}{source}"
         # An empty prefix keeps each bytecode file next to its source.
-        variables = {"PYTHONPATH": str(TRACER), "TRACE_FILES": log.name, "PYTHONPYCACHEPREFIX": ""}
+        variables = {"PYTHONPATH": search_path, "TRACE_FILES": log.name, "PYTHONPYCACHEPREFIX": ""}
         with patch.dict(os.environ, variables):
             result = run(command)
         lines = os.fsdecode(log.read()).splitlines()

@@ -18,7 +18,6 @@ class Experiment:
     """A chapter of two commands, which import a module that reads a data file."""
 
     def __init__(self, root):
-        subprocess.run([shutil.which("git"), "init", "--quiet"], cwd=root, check=True)
         (root / "module.py").write_text("open('data').close()")
         py_compile.compile(root / "module.py")  # so that its source is never opened
         (root / "data").touch()
@@ -26,12 +25,23 @@ class Experiment:
         self.root = root
         self.cache = Cache(root)
         self.ran = []
+        self._git("init")
+        self.commit()
 
-    def measure(self, commands="ab", check=lambda _: True):
+    def _git(self, *arguments):
+        author = ["-c", "user.name=test", "-c", "user.email=test@example.com"]
+        command = [shutil.which("git"), *author, *arguments]
+        subprocess.run(command, cwd=self.root, check=True, capture_output=True)
+
+    def commit(self):
+        self._git("add", "--all")
+        self._git("commit", "--allow-empty", "--no-gpg-sign", "--message=Change")
+
+    def measure(self, commands="ab", check=lambda _: True, **fields):
         def run(command):
             subprocess.run([sys.executable, "-c", "import module"], cwd=self.root, check=True)
             self.ran.append(command)
-            return {"ok": check(command)}
+            return {"ok": check(command), **fields}
 
         self.cache.measure("chapter", commands, run)
 
@@ -101,6 +111,27 @@ class TestCache:
         experiment.measure()
         assert experiment.ran == ["a", "b", "a"]
 
+    @pytest.mark.parametrize("found", [{"failures": [7]}, {"violated": "agreement"}])
+    def test_a_counterexample_stays_until_the_code_changes(self, experiment, found):
+        experiment.measure("a", check=lambda _: False, **found)
+        experiment.measure()
+        assert experiment.ran == ["a", "b"]
+
+    def test_a_record_names_the_commit_that_it_ran_on(self, experiment):
+        commit = experiment.cache.current_commit()
+        experiment.measure()
+        experiment.commit()
+        experiment.measure()
+        assert experiment.cache.complete_record("chapter", "ab").commit == commit
+
+    def test_commands_import_this_checkout_and_not_the_installed_one(self, experiment):
+        (experiment.root / "module.py").write_text("import paxos")
+        (experiment.root / "src").mkdir()
+        (experiment.root / "src/paxos.py").touch()
+        experiment.commit()
+        experiment.measure()
+        assert "src/paxos.py" in experiment.cache.complete_record("chapter", "ab").hashes
+
     def test_a_result_is_dropped_if_the_code_changed_meanwhile(self, experiment):
         with pytest.raises(SystemExit, match="has changed during `a`"):
             experiment.measure(check=lambda _: experiment.edit("module.py"))
@@ -108,17 +139,17 @@ class TestCache:
 
 
 def test_the_page_marks_each_chapter_that_has_no_record():
-    record = Record("2 cores", {}, {"copies=1": {"ok": True, "states": 7}})
-    page = evidence.render({"rollbacks": record}, commit="a" * 40)
+    record = Record("2 cores", {}, {"copies=1": {"ok": True, "states": 7}}, "a" * 40)
+    page = evidence.render({"rollbacks": record})
     assert "(`aaaaaaaa`) on 2 cores" in page
     assert "| `copies=1` | 7 | exhausted |" in page
     assert page.count("Not measured") == len(evidence.CHAPTERS) - 1
 
 
 def test_a_chapter_without_a_record_keeps_its_results_and_their_commit():
-    record = Record("2 cores", {}, {"copies=1": {"ok": True, "states": 7}})
-    page = evidence.render({"rollbacks": record}, commit="a" * 40)
-    assert evidence.render({}, commit="b" * 40, previous_page=page) == page
+    record = Record("2 cores", {}, {"copies=1": {"ok": True, "states": 7}}, "a" * 40)
+    page = evidence.render({"rollbacks": record})
+    assert evidence.render({}, previous_page=page) == page
 
 
 @pytest.mark.long
@@ -126,12 +157,18 @@ def test_the_sequences_can_be_started():
     assert evidence.CHAPTERS["sequences"].run("sequences 0 0 --message-network")["runs"] == 0
 
 
+def test_the_page_marks_a_count_that_differs_from_the_specification():
+    result = {"ok": False, "distinct": 80, "depth": 9, "states": 80, "seconds": 1.0}
+    section = evidence.CHAPTERS["specification"].render({evidence.SPECIFICATION[0]: result})
+    assert "**FAILED: 80**" in section
+
+
 def test_the_page_lists_the_failing_sequences():
     results = {
         command: {"runs": 5, "seconds": 1.0, "failures": []} for command in evidence.SEQUENCES
     }
     next(iter(results.values()))["failures"] = [3, 4]
-    page = evidence.render({"sequences": Record("2 cores", {}, results)}, commit="a" * 40)
+    page = evidence.render({"sequences": Record("2 cores", {}, results, "a" * 40)})
     assert page.count("| 20 | 4.0 | **3, 4** |") == 1
     assert page.count("| 20 | 4.0 | none |") == 2
 
