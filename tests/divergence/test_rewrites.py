@@ -633,6 +633,45 @@ async def test_restarted_peers_confirm_a_crash_that_was_not_recorded(tmp_path, s
         assert await stored(nodes, new) == ["900"]
 
 
+async def is_refused(nodes, node_id, machine):
+    try:
+        await nodes.start(node_id, machine)
+        await asyncio.sleep(2 * stretched(PROBATION_TIME, nodes.log.cluster.timing))
+        await nodes.stop(node_id)
+    except ChangedReplayError:
+        return True
+    return False
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("voters", "absent"), [("AB", "C"), ("ABC", "DE")])
+@pytest.mark.parametrize("storage", [(), (SQLITE,)], ids=["recorded", "unrecorded"])
+@in_event_loop
+async def test_a_node_that_missed_the_last_vote_does_not_confirm_its_replay(
+    tmp_path, shop, storage, voters, absent
+):
+    """It proposes that entry again, and runs it before any peer has reported it as applied."""
+    old = shop(*storage)
+    new = shop(*storage, REWRITES["now crashes"])
+    async with deployment(tmp_path, voters + absent) as nodes:
+        await nodes.start(voters + absent, old)
+        await nodes.elect("A")
+        async with nodes.log.client() as client:
+            await client.call(old.make.expire.call())
+            await nodes.settle()
+            await nodes.stop(absent)
+            await client.call(old.make.renew.call("basic"))
+            await asyncio.sleep(0.3)  # of virtual time, in which the results are recorded
+            await nodes.kill_all()
+        if storage:
+            lose_commits(tmp_path / "B")
+            drop_unsynced_results(tmp_path / "B")
+        await nodes.start(absent, new)
+        await nodes.settle()
+        for _ in range(2):  # as a process manager would
+            assert await is_refused(nodes, "B", new)
+
+
 @pytest.mark.long
 @in_event_loop
 async def test_edited_code_serves_no_stale_read_until_its_replay_is_checked(tmp_path):

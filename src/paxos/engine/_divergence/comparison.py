@@ -78,6 +78,9 @@ class DigestReport(Struct, frozen=True):
     first_runs: Annotated[tuple[Span, ...], Meta(max_length=MAX_RUNS)] | UnsetType = UNSET
     """The slots that its database ran when they were new. If set, it answers `WANT_COPY`."""
 
+    log_end: Number | UnsetType = UNSET
+    """The slot after its last vote. Earlier ones may be chosen, even if nobody knows it anymore."""
+
     def ran_when_new(self, slots: Span) -> bool:
         """Whether the sender's database ran all of these entries when they were new."""
         if self.first_run is None:
@@ -93,7 +96,8 @@ class DigestReport(Struct, frozen=True):
 
     def withheld(self) -> "DigestReport":
         """Return a report that only says how far the sender is, and so takes no side."""
-        return DigestReport(self.epoch, {}, {self.applied_below: {}}, (), first_run=None)
+        states: States = {self.applied_below: {}}
+        return DigestReport(self.epoch, {}, states, (), first_run=None, log_end=self.log_end)
 
 
 _reports = msgpack_decoder(DigestReport)
@@ -336,7 +340,7 @@ class Comparison:
         """Keep a peer's report for `compare`."""
         peer = self._peers.get(node_id)
         if peer is None:
-            self.missed_below = max(self.missed_below, report.applied_below)
+            self.missed_below = max(self.missed_below, report.applied_below, report.log_end or 0)
         if peer is None or peer.report.epoch != report.epoch:
             peer = _Peer(report)
             self._peers[node_id] = peer

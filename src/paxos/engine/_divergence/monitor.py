@@ -174,16 +174,22 @@ class Monitor:
         self._world.send(node_id, encode_report(replace(report, wants_reply=wants_reply)))
 
     def _report_for(self, node_id: str) -> DigestReport:
-        first_run = None
-        if self.replay.difference is None:
-            start = max(self.replay.logged.stop, self._comparison.missed_below)
-            first_run = FirstRun(start, self.replay.checks_whole_state, self.replay.code_checksum)
-        report = self._comparison.report_to(node_id, first_run)
+        report = self._comparison.report_to(node_id, self._first_run())
+        report = replace(report, log_end=self._service.node.log.slots.end)
         if self.replay.is_provisional:
             return report.withheld()
         history = self.containment.history
         first_runs = history.first_runs() if history.runs else UNSET
         return replace(report, verdict=self.containment.verdict or UNSET, first_runs=first_runs)
+
+    def _first_run(self) -> FirstRun | None:
+        if self.replay.difference is not None:
+            return None
+        start = max(self.replay.logged.stop, self._comparison.missed_below)
+        quorums = self._service.node.log.configurations.newest.quorums
+        if not self._comparison.has_heard_quorum(self._node_id, quorums):
+            start = max(start, self._service.replica.applied_below)  # any entry may be old
+        return FirstRun(start, self.replay.checks_whole_state, self.replay.code_checksum)
 
     # The record.
 
