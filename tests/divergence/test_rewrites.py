@@ -674,6 +674,32 @@ async def test_a_node_that_missed_the_last_vote_does_not_confirm_its_replay(
 
 @pytest.mark.long
 @in_event_loop
+async def test_a_replay_of_the_last_vote_does_not_replace_the_database_that_ran_it(tmp_path, shop):
+    old = shop(SQLITE)
+    new = shop(SQLITE, REWRITES["state"])
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("ABC", old)
+        await nodes.elect("A")
+        async with nodes.log.client() as client:
+            await client.call(old.make.expire.call())
+            await nodes.settle()
+            await nodes.stop("C")
+            await client.call(old.make.renew.call("basic"))
+            await asyncio.sleep(1.5)  # of virtual time, in which the databases commit
+            await nodes.kill_all()
+        lose_commits(tmp_path / "B")
+        drop_unsynced_results(tmp_path / "B")
+        await nodes.start("CB", new)
+        await nodes.settle()
+        await nodes.start("A", new)
+        await nodes.settle()
+        await nodes.settle()
+        assert await stored(nodes, old) == ["900"]
+        assert nodes.alarms() == "ABC"
+
+
+@pytest.mark.long
+@in_event_loop
 async def test_edited_code_serves_no_stale_read_until_its_replay_is_checked(tmp_path):
     async with deployment(tmp_path, "AB") as nodes:
         await nodes.start("AB", Bank)

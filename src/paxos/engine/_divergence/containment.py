@@ -181,7 +181,8 @@ class Containment:
         if run is None or run.new_from is not None:
             return
         if self._comparison.has_heard_quorum(self._node_id, self._quorums):
-            self._record(replace(run, new_from=max(run.start, self._comparison.missed_below)))
+            new_from = max(run.start, self._replay.logged.stop, self._comparison.missed_below)
+            self._record(replace(run, new_from=new_from))
 
     def _record(self, run: Run) -> None:
         self._run = run
