@@ -699,6 +699,32 @@ async def test_a_replay_of_the_last_vote_does_not_replace_the_database_that_ran_
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(("crashed", "restarted"), [("A", "B"), ("AB", "A")])
+@in_event_loop
+async def test_a_follower_does_not_spread_its_edit_by_proposing_an_entry_again(
+    tmp_path, shop, crashed, restarted
+):
+    old = shop()
+    new = shop(REWRITES["now crashes"])
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("AB", old)
+        await nodes.start("C", new)
+        await nodes.elect("A")
+        async with nodes.log.client() as client:
+            await client.call(old.make.expire.call())
+            await nodes.settle()
+            await client.call(old.make.renew.call("basic"))
+            for node_id in crashed:  # `kill_all` would hand over the leadership
+                nodes.servers[node_id].world.fail(InterruptedError())
+            await nodes.settle()
+        for node_id in "AB":
+            with suppress(InterruptedError):
+                await nodes.stop(node_id)
+        for _ in range(2):  # as a process manager would
+            assert await is_refused(nodes, restarted, new)
+
+
+@pytest.mark.long
 @in_event_loop
 async def test_edited_code_serves_no_stale_read_until_its_replay_is_checked(tmp_path):
     async with deployment(tmp_path, "AB") as nodes:

@@ -73,7 +73,7 @@ def test_a_report_with_a_verdict_keeps_its_format():
         {},
         {},
         (),
-        FirstRun(3, is_state_checked=True),
+        FirstRun(3, is_state_checked=True, inherited=(Span(4, 5),)),
         verdict=VERDICT,
         first_runs=HISTORY.first_runs(),
         log_end=30,
@@ -81,6 +81,7 @@ def test_a_report_with_a_verdict_keeps_its_format():
     fields = msgpack.decode(encode_report(report).description)
     assert fields["first_runs"] == [[0, 8], [20, (1 << 63) - 1]]
     assert fields["log_end"] == 30
+    assert fields["first_run"]["inherited"] == [[4, 5]]
     assert fields["verdict"]["parts"] == {"the results": [7, 7], "cents": [3, 9]}
 
 

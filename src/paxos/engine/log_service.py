@@ -6,6 +6,7 @@ commands share an entry, when a query may be answered, when to take a snapshot, 
 nodes catch up.
 """
 
+from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar, assert_never
@@ -106,6 +107,7 @@ from paxos.log.messages import (
     Confirmed,
     Decisions,
     LogMessage,
+    PromiseFrom,
     TakeOver,
 )
 from paxos.log.slots import LogState
@@ -151,6 +153,9 @@ An election usually takes little more than one, so holding a request is faster t
 HUNG_READ_TIMEOUTS = 10
 """A disk read for a lagging peer counts as hung after this many configured election timeouts."""
 
+_MAX_INHERITED = 64
+"""For how many elections a node remembers the slots that it has taken over."""
+
 M = TypeVar("M", bound=StateMachine)
 
 
@@ -162,6 +167,8 @@ class Controls(NamedTuple):
     schedule: SnapshotSchedule
     may_activate: Callable[[int], bool]
     set_diverged: Callable[[bool], None]
+    inherited: Iterable[range]
+    """The slots that earlier leaders had left open, and that this node may have proposed again."""
 
 
 @compatible
@@ -274,6 +281,7 @@ class LogService(Generic[M]):
         self._election_timeout = timing.window
         self.stats = Stats(self._election_timeout)
         self._thrifty = thrifty or Thrifty(machine.node.log, delay=0.0)
+        self._inherited: deque[range] = deque(maxlen=_MAX_INHERITED)
         self._disks = disks or PeerDisks()
         self._refused: dict[str, float] = {}
         """The peers that refuse this node's connections, and when each last did."""
@@ -297,7 +305,12 @@ class LogService(Generic[M]):
 
     def _controls(self) -> Controls:
         return Controls(
-            self._requests, self._catch_up, self._schedule, self._may_activate, self._set_diverged
+            self._requests,
+            self._catch_up,
+            self._schedule,
+            self._may_activate,
+            self._set_diverged,
+            self._inherited,
         )
 
     # Properties for the driver.
@@ -576,10 +589,18 @@ class LogService(Generic[M]):
         self._thrifty.observe(envelope, before, machine.node, now)
         if isinstance(message, Heartbeat) and not self.leads:
             self._redirect_overdue_queries()
+        if isinstance(message, PromiseFrom):
+            self._record_inherited(before)
         # Most replies are only counted, and need no call of `ready`.
         if isinstance(message, HeartbeatAnswer):  # it may start a ballot, which must be saved
             return machine.node.log is not before.log or machine.outputs > 0
         return not isinstance(message, Confirmed) or machine.outputs > 0
+
+    def _record_inherited(self, before: LogNode[bytes]) -> None:
+        first = max(before.log.chosen_below, before.log.proposer.next_slot)
+        slots = range(first, self.node.log.slots.end)
+        if slots and slots not in self._inherited:
+            self._inherited.append(slots)
 
     def _avoids_leading(self, message: HeartbeatAnswer | TakeOver) -> bool:
         if not self._may_lead:

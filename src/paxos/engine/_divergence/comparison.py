@@ -56,6 +56,13 @@ class FirstRun(Struct, frozen=True, omit_defaults=True):
     code: Number | None = None
     """A checksum of the fingerprints of its commands."""
 
+    inherited: Annotated[tuple[Span, ...], Meta(max_length=1024)] = ()
+    """The slots that it has taken over from earlier leaders."""
+
+    def has_inherited(self, slot: int) -> bool:
+        """Whether clients may have an earlier leader's results, even if this node proposed it."""
+        return any(first <= slot <= last for first, last in self.inherited)
+
     def covers(self, replayed: Difference) -> bool:
         """Whether the node ran the entries of this difference when they were new."""
         if replayed.in_results:

@@ -23,7 +23,8 @@ from paxos.engine._divergence.findings import Divergence, Findings, describe_rep
 from paxos.engine._divergence.observer import Observer
 from paxos.engine._divergence.record import RunRecord, Sample
 from paxos.engine._divergence.scanner import Scanner
-from paxos.engine.log_service import LogService
+from paxos.engine._divergence.verdict import Span
+from paxos.engine.log_service import LogService, controls_of
 from paxos.engine.rpc import Offer
 from paxos.heartbeat import NEVER
 from paxos.log.entries import Entry
@@ -189,7 +190,9 @@ class Monitor:
         quorums = self._service.node.log.configurations.newest.quorums
         if not self._comparison.has_heard_quorum(self._node_id, quorums):
             start = max(start, self._service.replica.applied_below)  # any entry may be old
-        return FirstRun(start, self.replay.checks_whole_state, self.replay.code_checksum)
+        controls = controls_of(self._service)
+        inherited = tuple(Span(slots[0], slots[-1]) for slots in controls.inherited)
+        return FirstRun(start, self.replay.checks_whole_state, self.replay.code_checksum, inherited)
 
     # The record.
 

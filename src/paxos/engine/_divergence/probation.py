@@ -20,7 +20,7 @@ PROBATION_TIME: Final = 10.0
 def confirming_member(
     observer: Observer, rewrite: Rewrite, quorums: Quorums, proposer: str
 ) -> str | None:
-    """Return a member that vouches for the replay. `proposer` led at the suspect entry."""
+    """Return a member that vouches for the replay. `proposer` last proposed the suspect entry."""
     if observer.replay.is_replaying:
         return None
     agreeing = _agreeing(observer, rewrite, quorums)
@@ -37,7 +37,8 @@ def confirming_member(
     for node_id, first_run in agreeing.items():
         suspects = rewrite.difference
         ran_first = first_run.start <= suspects.first or first_run.covers(suspects)
-        if ran_first and (trusts_followers or node_id == proposer):
+        has_led = node_id == proposer and not first_run.has_inherited(suspects.last)
+        if ran_first and (trusts_followers or has_led):
             return node_id
     return None
 
