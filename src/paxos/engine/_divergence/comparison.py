@@ -420,6 +420,10 @@ class Comparison:
         """Whether enough members have reported for `missed_below` to be known."""
         return quorums.has_phase1([own_id, *self._peers])
 
+    def withholding(self) -> set[str]:
+        """Return the peers whose last report was `withheld`."""
+        return {name for name, peer in self._peers.items() if not peer.report.digests}
+
     def verdict(self, own_id: str, quorums: Quorums) -> QuorumVerdict | None:
         """Return the verdict of a quorum that agrees on something else, and so can serve alone."""
         others = [name for name, peer in self._peers.items() if peer.difference() is not None]

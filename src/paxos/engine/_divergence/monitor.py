@@ -28,6 +28,7 @@ from paxos.engine.log_service import LogService, controls_of
 from paxos.engine.rpc import Offer
 from paxos.heartbeat import NEVER
 from paxos.log.entries import Entry
+from paxos.quorum import Quorums
 from paxos.state_machine._checksums import DATABASE
 from paxos.state_machine._composite import OBJECTS
 from paxos.state_machine._disk.stored import durable_receipts
@@ -334,6 +335,7 @@ class Monitor:
         comparison = self._comparison
         quorums = self._service.node.log.configurations.newest.quorums
         comparison.compare()
+        controls_of(self._service).schedule.is_paused = self._relies_on_doubters(quorums)
         if self.replay.is_provisional:
             return
         self.containment.update()
@@ -347,6 +349,17 @@ class Monitor:
         witness = None if replayed is None else comparison.witness_of(replayed, quorums.members)
         if witness is not None:
             self.record_repair(witness)
+
+    def _relies_on_doubters(self, quorums: Quorums) -> bool:
+        """Whether this node has no quorum without the peers that doubt their replay.
+
+        It may have run the same edit without a record, which a snapshot would make permanent.
+        """
+        doubters = self._comparison.withholding()
+        if not doubters:
+            return False
+        connected = set(filter(self._service.is_connected, quorums.members))
+        return not quorums.has_phase2({self._node_id, *connected} - doubters)
 
     def record_repair(self, witness: str) -> None:
         """Accept a replay that differs, because this member has the same results."""
