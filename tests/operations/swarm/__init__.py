@@ -12,7 +12,7 @@ An error in a node's log, or a node that exits, fails the seed unless the action
 | a setting or size threshold  | `FEATURES` and `THRESHOLDS` in `features.py`              |
 | something that a class does  | `FEATURES`, and lines with that tag in `shop.template`    |
 | an unsafe edit               | `EDITS` in `bad_deploys.py`, and `shop.template`          |
-| a change for `try-deploy`    | `CHANGES` in `deploy_checks.py`, and `shop.template`      |
+| a change for `try-deploy`    | a table in `deploy_checks.py`, and `shop.template`        |
 | an SQL statement             | `STATEMENTS` or `REFUSED` in `sql.py`                     |
 | a fault or a procedure       | a function with `@action`, imported by `run.py`           |
 | a bug that it must find      | a function with `@mutant` in `mutants.py`                 |

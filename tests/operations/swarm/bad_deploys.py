@@ -38,10 +38,18 @@ class Edit(NamedTuple):
     """If true, only a clean stop is certain to record what reveals it."""
 
     weight: int = 1
+    cause: str = ""
+    """A part of the refusal, if the results were recorded."""
 
 
 EDITS = (
-    Edit("fixed_in_place", changes=lambda order: order.plan == "unknown", plan="unknown", weight=2),
+    Edit(
+        "fixed_in_place",
+        changes=lambda order: order.plan == "unknown",
+        plan="unknown",
+        weight=2,
+        cause="failed, but now succeeds",
+    ),
     Edit("rejects_all"),
     Edit("early_status v2", "sqlite !v2_active", weight=4),
     Edit("other_price", is_only_in_state=True),

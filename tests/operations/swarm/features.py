@@ -40,11 +40,15 @@ FEATURES = {
     # The hosts.
     "slow_disks": 0.4,
     "clock_skew": 0.3,
+    "returns_memory": 0.7,
     "kills": 0.7,
     "power_cuts": 0.5,
     "faults_in_procedures": 0.3,
     # The operator.
     "tries_deploys": 0.4,
+    "tries_interfaces": 0.2,
+    "tries_replays": 0.8,
+    "tries_versions": 0.5,
     # The thresholds.
     "large_state": 0.5,
     "huge_state": 0.2,
@@ -61,6 +65,7 @@ FEATURES = {
 
 CONFLICTS = {
     "earlier_objects": {"idioms"},
+    "tries_replays": {"sqlite"},  # a database runs only its uncommitted commands again
     "small_ticks": {"older_peers"},
     "older_peers": {"idioms", "atomic", "starts_at_newest", "message_network"},
 }

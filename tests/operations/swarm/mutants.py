@@ -133,7 +133,7 @@ def counts_time_before_timer():
     return patch.object(timers, "waited_for", lambda *_: inf)
 
 
-@mutant("try_unsafe_changes tries_deploys one_node", "missed alarm")
+@mutant("tries_interfaces one_node", "missed alarm")
 def approves_unversioned_commands():
     return patch.object(trial_verdict, "_unversioned_commands", lambda *_: [])
 

@@ -30,6 +30,7 @@ from operations.swarm import (  # noqa: F401 - they register their actions
     wrong_replicas,
 )
 from operations.swarm.app import shop_of
+from operations.swarm.commits import checking_commits
 from operations.swarm.features import (
     ENTRY_BYTES,
     SMALL_SEGMENT_BYTES,
@@ -40,6 +41,8 @@ from operations.swarm.features import (
 from operations.swarm.kernel import reporting_resources
 from operations.swarm.older_peers import older_library_simulated, upgrade_library
 from operations.swarm.operator import COMPARISON_SECONDS, Operator
+from operations.swarm.replays import replay_with_edits
+from operations.swarm.room import checking_room
 from operations.swarm.site import ShopMessageSite, ShopSite
 from operations.swarm.sql import run_random_sql
 from operations.swarm.sqlite_syncs import observed_syncs
@@ -49,6 +52,13 @@ from paxos.runtime._data_dir import recover
 
 ACTIONS_PER_SEED = (1, 1, 2, 2, 3)
 MAX_SECONDS = 1000
+
+FINAL_CHECKS = {
+    "tries_interfaces": deploy_checks.try_interface_changes,
+    "tries_versions": deploy_checks.activate_unknown_versions,
+    "tries_replays": replay_with_edits,
+}
+"""These need little or no cluster time, so each seed with the feature ends with them."""
 
 _type_info = lru_cache(maxsize=512)(inspect.type_info)
 """Each start of a node describes the same types several times."""
@@ -93,7 +103,13 @@ async def _run(seed, switches, actions, root):
         async with asyncio.TaskGroup() as tasks, asyncio.timeout(MAX_SECONDS):
             site = new_site(root, rng, tasks, switches)
             operator = Operator(site, rng, switches)
-            with _logging_to(site.on_log), site.resolving_names(), reporting_resources(site):
+            with (
+                _logging_to(site.on_log),
+                site.resolving_names(),
+                reporting_resources(site),
+                checking_commits(site),
+                checking_room(site, returns_memory="returns_memory" in switches),
+            ):
                 try:
                     await _operate(operator, actions or rng.choice(ACTIONS_PER_SEED))
                 finally:
@@ -135,6 +151,10 @@ async def _operate(operator, actions):
         await operator.check_replicas()
         await operator.until_timers_fire()
         assert not operator.has_alarm(), "false alarm: a node has findings"
+    for feature, check in FINAL_CHECKS.items():
+        if feature in operator.switches:
+            with operator.step(check.__name__):
+                await check(operator)
     if operator.backup is not None:
         with operator.step("restore"):
             await backups.restore(operator, size=1)

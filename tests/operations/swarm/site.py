@@ -105,7 +105,13 @@ class Library(NamedTuple):
 
 
 class LogsOfAnyRelease(LogsByName):
+    def __init__(self):
+        super().__init__()
+        self.entries = {}
+
     def record(self, node, slot, entry):
+        if not node.is_older:
+            self.entries[node.settings.name, slot] = entry
         super().record(node, slot, repr(entry))  # each release has its own classes
 
 
