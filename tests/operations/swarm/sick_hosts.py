@@ -4,6 +4,7 @@ import asyncio
 import errno
 import os
 import socket
+import time
 from contextlib import contextmanager
 from pathlib import Path
 from unittest.mock import patch
@@ -44,10 +45,16 @@ def _silence(pipe):
 @contextmanager
 def _without_descriptors(host):
     real_accept = Listener.accept
+    is_leaking = True
+
+    def sleep(_seconds):
+        """A save waits for a descriptor. Its thread is the one loop, so only this can free one."""
+        nonlocal is_leaking
+        is_leaking = False
 
     def failing(function):
         def call(*arguments, **options):
-            if current_host() is host:
+            if is_leaking and current_host() is host:
                 raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
             return function(*arguments, **options)
 
@@ -55,7 +62,7 @@ def _without_descriptors(host):
 
     def accept(listener, other):
         pipe = real_accept(listener, other)
-        if listener.host is host:  # the connection waits in the kernel's backlog
+        if is_leaking and listener.host is host:  # the connection waits in the kernel's backlog
             pipe.pause_reading()
             backlog.append(pipe)
         return pipe
@@ -65,6 +72,7 @@ def _without_descriptors(host):
         patch.object(os, "open", failing(os.open)),
         patch.object(socket.socket, "__init__", failing(socket.socket.__init__)),
         patch.object(Listener, "accept", accept),
+        patch.object(time, "sleep", sleep),
     ):
         yield
     for pipe in backlog:
