@@ -173,7 +173,9 @@ class Operator:
         is_unrecorded = (
             way == "power_cuts" and self.site.now() < self.clients.bug_hit_at + RECORD_SECONDS
         )
-        node.may_refuse = is_unrecorded and "sqlite" in release and len(self.members) == 1
+        # A peer whose results are worded differently cannot confirm the replay.
+        has_no_witness = len(self.members) == 1 or "reworded" in release ^ old_release
+        node.may_refuse = is_unrecorded and "sqlite" in release and has_no_witness
         node.release = release
         self.start(node)
         await self.until(lambda: node.is_ready or node.refusal, f"{node} is ready")
