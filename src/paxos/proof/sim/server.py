@@ -167,6 +167,9 @@ class Server(World[State]):
         self.last_catch_up: AnyEnvelope | None = None
         """The newest message that was sent with the low priority of a catch-up."""
 
+        self.last_input_at = 0.0
+        """When the node last got an input, by its own clock."""
+
         self.has_stopped = False
         """Whether its last process exited on its own, instead of being killed."""
 
@@ -254,7 +257,8 @@ class Server(World[State]):
             for item in inputs:
                 if process.machine.stopped is None:
                     self._around.effects += 1  # the cluster's effect count includes inputs
-                    process.machine.receive(item, self.now())
+                    self.last_input_at = self.now()
+                    process.machine.receive(item, self.last_input_at)
             if at_once and process is not self._performing:  # not in a nested call
                 self._perform(process, from_disk=from_disk)
         except StorageError as error:
