@@ -4,9 +4,8 @@ import asyncio
 
 import pytest
 
-from operations.swarm.bad_deploys import VERDICT_SECONDS
 from operations.swarm.features import ACTIONS, Action
-from operations.swarm.operator import COMPARISON_SECONDS
+from operations.swarm.operator import COMPARISON_SECONDS, VERDICT_SECONDS
 from operations.swarm.run import run_seed
 from operations.swarm.sqlite_syncs import CAN_OBSERVE
 from paxos.runtime import RefusedError

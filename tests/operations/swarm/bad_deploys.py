@@ -12,11 +12,7 @@ from operations.swarm.backups import take_backup, take_snapshots
 from operations.swarm.deploys import acknowledge, try_release
 from operations.swarm.faults import crash_soon
 from operations.swarm.features import action
-from operations.swarm.operator import COMPARISON_SECONDS, RECORD_SECONDS
-
-VERDICT_SECONDS = 40
-"""A node whose replay differs has stopped waiting for its peers after this time."""
-
+from operations.swarm.operator import COMPARISON_SECONDS, RECORD_SECONDS, VERDICT_SECONDS
 
 OTHER_PRICE = 50
 
