@@ -154,7 +154,7 @@ HUNG_READ_TIMEOUTS = 10
 """A disk read for a lagging peer counts as hung after this many configured election timeouts."""
 
 _MAX_INHERITED = 64
-"""For how many elections a node remembers the slots that it has taken over."""
+"""How many ranges of inherited slots a node keeps. Beyond that, it merges the oldest."""
 
 M = TypeVar("M", bound=StateMachine)
 
@@ -281,7 +281,7 @@ class LogService(Generic[M]):
         self._election_timeout = timing.window
         self.stats = Stats(self._election_timeout)
         self._thrifty = thrifty or Thrifty(machine.node.log, delay=0.0)
-        self._inherited: deque[range] = deque(maxlen=_MAX_INHERITED)
+        self._inherited: deque[range] = deque()
         self._disks = disks or PeerDisks()
         self._refused: dict[str, float] = {}
         """The peers that refuse this node's connections, and when each last did."""
@@ -601,6 +601,10 @@ class LogService(Generic[M]):
         slots = range(first, self.node.log.slots.end)
         if slots and slots not in self._inherited:
             self._inherited.append(slots)
+        if len(self._inherited) > _MAX_INHERITED:
+            one = self._inherited.popleft()
+            other = self._inherited[0]
+            self._inherited[0] = range(min(one.start, other.start), max(one.stop, other.stop))
 
     def _avoids_leading(self, message: HeartbeatAnswer | TakeOver) -> bool:
         if not self._may_lead:
