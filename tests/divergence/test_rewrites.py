@@ -724,22 +724,29 @@ async def test_a_follower_does_not_spread_its_edit_by_proposing_an_entry_again(
             assert await is_refused(nodes, restarted, new)
 
 
+async def serve_with_the_votes_of_a_waiting_node(nodes, old, new, *, code_of_c):
+    await nodes.start("ABC", old)
+    await nodes.elect("A")
+    await nodes.stop("C")
+    await renew(nodes, old)
+    await nodes.kill_all()
+    await nodes.start("C", code_of_c)  # it has no record, and so serves
+    refusal = asyncio.create_task(is_refused(nodes, "B", new))
+    await nodes.call(*[old.make.expire.call()] * 40)
+    assert await refusal
+
+
 @pytest.mark.long
+@pytest.mark.parametrize("before_c", ["", "A", "B", "AB"])
 @in_event_loop
-async def test_the_votes_of_a_waiting_node_make_no_rewrite_permanent(tmp_path, shop):
+async def test_the_votes_of_a_waiting_node_make_no_rewrite_permanent(tmp_path, shop, before_c):
     old = shop()
     new = shop(REWRITES["now crashes"])
     async with deployment(tmp_path, "ABC", snapshot_entries=20) as nodes:
-        await nodes.start("ABC", old)
-        await nodes.elect("A")
-        await nodes.stop("C")
-        await renew(nodes, old)
-        await nodes.kill_all()
-        await nodes.start("C", new)  # it has no record, and so serves
-        refusal = asyncio.create_task(is_refused(nodes, "B", new))
-        await nodes.call(*[old.make.expire.call()] * 40)
-        assert await refusal
-        await nodes.stop("C")
+        await serve_with_the_votes_of_a_waiting_node(nodes, old, new, code_of_c=new)
+        await nodes.start(before_c, old)
+        await nodes.settle()
+        await nodes.stop()
         await nodes.start("ABC", old)
         assert [await stored(nodes, old, node_id) for node_id in "ABC"] == [["900"]] * 3
 
@@ -747,16 +754,13 @@ async def test_the_votes_of_a_waiting_node_make_no_rewrite_permanent(tmp_path, s
 @pytest.mark.long
 @pytest.mark.parametrize("returning", "AB")
 @in_event_loop
-async def test_snapshots_resume_once_a_quorum_needs_no_waiting_node(tmp_path, returning):
+async def test_snapshots_resume_once_a_quorum_has_the_same_results(tmp_path, shop, returning):
+    old = shop()
+    new = shop(REWRITES["now crashes"])
     async with deployment(tmp_path, "ABC", snapshot_entries=20) as nodes:
-        await nodes.start("ABC", Bank)
-        await nodes.elect("C")
-        await nodes.call(PUT)
-        await nodes.settle()
-        await nodes.stop("AB")
-        assert await is_refused(nodes, "B", Doubling)
-        await nodes.start(returning, Bank)
-        await nodes.call(*[PUT] * 20)
+        await serve_with_the_votes_of_a_waiting_node(nodes, old, new, code_of_c=old)
+        assert not nodes.servers["C"].status().snapshot_below
+        await nodes.start(returning, old)
         await nodes.settle()
         assert nodes.servers["C"].status().snapshot_below
 

@@ -24,7 +24,7 @@ from paxos.state_machine._composite import OWN
 
 
 async def replay_with_edits(operator):
-    """End a member for good. Call this after a basic order and a pause."""
+    """Stop a member permanently. Call this after a basic order and a pause."""
     orders = operator.clients.orders
     node = operator.rng.choice(operator.members)
     possible = [edit for edit in EDITS if holds(edit.needs, operator.situation)]

@@ -48,7 +48,7 @@ def _without_descriptors(host):
     is_leaking = True
 
     def sleep(_seconds):
-        """A save waits for a descriptor. Its thread is the one loop, so only this can free one."""
+        """End the leak, because a save that retries would block the event loop forever."""
         nonlocal is_leaking
         is_leaking = False
 

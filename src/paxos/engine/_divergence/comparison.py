@@ -420,9 +420,15 @@ class Comparison:
         """Whether enough members have reported for `missed_below` to be known."""
         return quorums.has_phase1([own_id, *self._peers])
 
-    def withholding(self) -> set[str]:
-        """Return the peers whose last report was `withheld`."""
-        return {name for name, peer in self._peers.items() if not peer.report.digests}
+    def has_withheld_report(self) -> bool:
+        """Whether the last report of any peer was `withheld`."""
+        return any(not peer.report.digests for peer in self._peers.values())
+
+    def shares_missed_results(self, own_id: str, quorums: Quorums) -> bool:
+        """Whether a quorum has had this node's results in all slots below `missed_below`."""
+        peers = self._peers.items()
+        equal = [name for name, peer in peers if peer.results.equal_at >= self.missed_below]
+        return quorums.has_phase2([own_id, *equal])
 
     def verdict(self, own_id: str, quorums: Quorums) -> QuorumVerdict | None:
         """Return the verdict of a quorum that agrees on something else, and so can serve alone."""

@@ -335,7 +335,7 @@ class Monitor:
         comparison = self._comparison
         quorums = self._service.node.log.configurations.newest.quorums
         comparison.compare()
-        controls_of(self._service).schedule.is_paused = self._relies_on_doubters(quorums)
+        self._pause_or_resume_snapshots(quorums)
         if self.replay.is_provisional:
             return
         self.containment.update()
@@ -350,16 +350,16 @@ class Monitor:
         if witness is not None:
             self.record_repair(witness)
 
-    def _relies_on_doubters(self, quorums: Quorums) -> bool:
-        """Whether this node has no quorum without the peers that doubt their replay.
+    def _pause_or_resume_snapshots(self, quorums: Quorums) -> None:
+        """If a peer's replay is provisional, wait until a quorum agrees on what this node missed.
 
         It may have run the same edit without a record, which a snapshot would make permanent.
         """
-        doubters = self._comparison.withholding()
-        if not doubters:
-            return False
-        connected = set(filter(self._service.is_connected, quorums.members))
-        return not quorums.has_phase2({self._node_id, *connected} - doubters)
+        comparison = self._comparison
+        schedule = controls_of(self._service).schedule
+        has_missed_entries = comparison.missed_below > self.replay.logged.stop
+        if schedule.is_paused or (has_missed_entries and comparison.has_withheld_report()):
+            schedule.is_paused = not comparison.shares_missed_results(self._node_id, quorums)
 
     def record_repair(self, witness: str) -> None:
         """Accept a replay that differs, because this member has the same results."""

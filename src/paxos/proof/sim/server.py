@@ -168,7 +168,7 @@ class Server(World[State]):
         """The newest message that was sent with the low priority of a catch-up."""
 
         self.last_input_at = 0.0
-        """When the node last got an input, by its own clock."""
+        """When `feed` last passed the node an input, by its own clock."""
 
         self.has_stopped = False
         """Whether its last process exited on its own, instead of being killed."""
