@@ -752,6 +752,26 @@ async def test_the_votes_of_a_waiting_node_make_no_rewrite_permanent(tmp_path, s
 
 
 @pytest.mark.long
+@in_event_loop
+async def test_a_rollback_replaces_a_database_that_caught_up_with_the_edit(tmp_path, shop):
+    old = shop(SQLITE)
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("ABC", old)
+        await nodes.elect("A")
+        await nodes.stop("C")
+        async with nodes.log.client() as client:
+            await client.call(old.make.renew.call("basic"))
+            await nodes.kill_all()  # before they commit
+        await nodes.start("C", shop(SQLITE, REWRITES["now crashes"]))
+        await nodes.start("AB", old)
+        await nodes.settle()
+        await nodes.restart("C", old)
+        await nodes.settle()
+        await nodes.settle()
+        assert await stored(nodes, old, "C") == ["900"]
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("returning", "AB")
 @in_event_loop
 async def test_snapshots_resume_once_a_quorum_has_the_same_results(tmp_path, shop, returning):

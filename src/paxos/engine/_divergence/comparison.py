@@ -16,7 +16,14 @@ from paxos.codec.decision import UNREADABLE, MalformedError, Name, Number
 from paxos.codec.decoders import msgpack_decoder
 from paxos.engine._divergence.findings import Difference, Divergence, unique
 from paxos.engine._divergence.record import Sample
-from paxos.engine._divergence.verdict import MAX_RUNS, RESULTS, QuorumVerdict, Span, earliest_of
+from paxos.engine._divergence.verdict import (
+    MAX_RUNS,
+    RESULTS,
+    QuorumVerdict,
+    Span,
+    earliest_of,
+    is_within,
+)
 from paxos.engine._extensions import OfferKind
 from paxos.engine.rpc import Offer
 from paxos.quorum import Quorums
@@ -61,7 +68,7 @@ class FirstRun(Struct, frozen=True, omit_defaults=True):
 
     def has_inherited(self, slot: int) -> bool:
         """Whether clients may have an earlier leader's results, even if this node proposed it."""
-        return any(first <= slot <= last for first, last in self.inherited)
+        return is_within(Span(slot, slot), self.inherited)
 
     def covers(self, replayed: Difference) -> bool:
         """Whether the node ran the entries of this difference when they were new."""
@@ -94,7 +101,7 @@ class DigestReport(Struct, frozen=True):
             return False
         if self.first_runs is UNSET:
             return self.first_run.start <= slots.first
-        return any(first <= slots.first and slots.last <= last for first, last in self.first_runs)
+        return is_within(slots, self.first_runs)
 
     @property
     def applied_below(self) -> int:
@@ -550,10 +557,13 @@ class Comparison:
                 return peer.difference()
         return None
 
-    def sources(self, cause: Span, node_ids: Collection[str], quorums: Quorums) -> list[str]:
-        """Return who can send a database, from a quorum in which one ran these slots when new."""
+    def sources(self, cause: Span | None, node_ids: Collection[str], quorums: Quorums) -> list[str]:
+        """Return who can send a database, from a quorum in which one ran these slots when new.
+
+        Without a `cause`, any quorum that agrees will do.
+        """
         for side in self._agreeing_quorums(node_ids, quorums):
-            if any(peer.report.ran_when_new(cause) for peer in side.values()):
+            if cause is None or any(peer.report.ran_when_new(cause) for peer in side.values()):
                 return [name for name, peer in side.items() if peer.report.first_runs is not UNSET]
         return []
 

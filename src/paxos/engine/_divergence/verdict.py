@@ -122,6 +122,11 @@ class NodeHistory(Struct, frozen=True):
         return Span(max([slots.first, *starts]), slots.last)
 
 
+def is_within(slots: Span, spans: Iterable[Span]) -> bool:
+    """Whether one of these spans contains all these slots."""
+    return any(first <= slots.first and slots.last <= last for first, last in spans)
+
+
 def earliest_of(spans: Iterable[Span]) -> Span:
     """Return the span that ends first. Of several, return the shortest."""
     return min(spans, key=lambda span: (span.last, -span.first))
