@@ -260,6 +260,13 @@ async def use_column_after_crash(operator):
         await operator.happens(
             lambda: not any(map(operator.problem_of, operator.members)), VERDICT_SECONDS
         )
+        if any(map(_has_replayed_with_other_error, operator.members)):
+            await acknowledge(operator)
+
+
+def _has_replayed_with_other_error(node):
+    """A call that had failed may fail differently with an edit, and a database commits that."""
+    return node.has_logged("diverged from the first run: the results differ")
 
 
 @action(weight=1.5)
