@@ -113,8 +113,8 @@ ROLLBACKS = tuple(
     for copies, writes, restarts in ((1, 2, 2), (1, 3, 1), (2, 2, 1))
 )
 
-FIRST_SEED = 16_000_000
-"""Add a million for each release: the bugs that earlier seeds find have already been fixed."""
+FIRST_SEED = 17_000_000
+"""Add a million for each release or fix: the bugs that earlier seeds find are already fixed."""
 
 SIMULATIONS = (
     f"sim --first-seed {FIRST_SEED} --seeds 10000 --nodes 3..5 --faults all",
@@ -160,8 +160,11 @@ SWEPT_TESTS = (
 SWEEPS = tuple(f"{test} {FIRST_SEED} {SWEEP_SEEDS}" for test in SWEPT_TESTS)
 """Results are cached by command, so each command must contain its seeds."""
 
-SWARM_SEEDS = range(FIRST_SEED + 400_000, FIRST_SEED + 402_000)
-SWARM = tuple(f"operations.swarm {first} {first + SLICE}" for first in SWARM_SEEDS[::SLICE])
+SWARM_SEEDS = 2000
+SWARM = tuple(
+    f"operations.swarm {first} {first + SLICE}"
+    for first in range(FIRST_SEED, FIRST_SEED + SWARM_SEEDS, SLICE)
+)
 
 
 def _command_of(rule: Rule) -> str | None:
@@ -570,7 +573,7 @@ servers, with crashes and power cuts. Run these commands in `tests`.
 
 
 def _swarm(slices: Results) -> str:
-    command = f"operations.swarm {SWARM_SEEDS.start} {SWARM_SEEDS.stop}"
+    command = f"operations.swarm {FIRST_SEED} {FIRST_SEED + SWARM_SEEDS}"
     return f"""\
 Each run combines [random features and mistakes](simulation.md#the-swarm-test) on real servers, with
 a class in memory or in SQLite. Run this command in `tests`. `tests/operations/test_swarm.py` checks
