@@ -6,7 +6,7 @@ from contextlib import suppress
 from operations.swarm.backups import merge_directories, take_backup, take_snapshots
 from operations.swarm.faults import ORDERS_TO_TRIM, add_member, join, start_new_node
 from operations.swarm.features import action
-from operations.swarm.operator import COMPARISON_SECONDS
+from operations.swarm.operator import COMPARISON_SECONDS, VERDICT_SECONDS
 from paxos.runtime import RefusedError
 
 
@@ -84,7 +84,10 @@ async def restart_wrong_node(operator, wrong):
         await _start_without_peers(operator, wrong)
     else:
         operator.start(wrong)
-    await operator.until(lambda: wrong.refusal or operator.has_caught_up(wrong), f"{wrong} starts")
+    is_decided = await operator.happens(
+        lambda: wrong.refusal or operator.has_caught_up(wrong), VERDICT_SECONDS
+    )
+    assert is_decided, f"stuck: {wrong} neither starts nor refuses to"
     if wrong.refusal:
         assert "paxos repair" in wrong.refusal, f"no remedy: {wrong.refusal}"
     await operator.pause(0, 1, COMPARISON_SECONDS)
