@@ -6,7 +6,6 @@ commands share an entry, when a query may be answered, when to take a snapshot, 
 nodes catch up.
 """
 
-from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar, assert_never
@@ -21,6 +20,7 @@ from paxos.engine._deferred import DeferredMessages
 from paxos.engine._extensions import OfferKind, kind_of
 from paxos.engine._heartbeat_pace import HeartbeatPace
 from paxos.engine._host_health import HostHealth
+from paxos.engine._inherited_slots import InheritedSlots
 from paxos.engine._preface import Preface
 from paxos.engine._timeouts import stretched
 from paxos.engine.admission import Admission
@@ -153,9 +153,6 @@ An election usually takes little more than one, so holding a request is faster t
 HUNG_READ_TIMEOUTS = 10
 """A disk read for a lagging peer counts as hung after this many configured election timeouts."""
 
-_MAX_INHERITED = 64
-"""How many ranges of inherited slots a node keeps. Beyond that, it merges the oldest."""
-
 M = TypeVar("M", bound=StateMachine)
 
 
@@ -167,8 +164,7 @@ class Controls(NamedTuple):
     schedule: SnapshotSchedule
     may_activate: Callable[[int], bool]
     set_diverged: Callable[[bool], None]
-    inherited: Iterable[range]
-    """The slots that earlier leaders had left open, and that this node may have proposed again."""
+    inherited: InheritedSlots
 
 
 @compatible
@@ -281,7 +277,7 @@ class LogService(Generic[M]):
         self._election_timeout = timing.window
         self.stats = Stats(self._election_timeout)
         self._thrifty = thrifty or Thrifty(machine.node.log, delay=0.0)
-        self._inherited: deque[range] = deque()
+        self._inherited = InheritedSlots()
         self._disks = disks or PeerDisks()
         self._refused: dict[str, float] = {}
         """The peers that refuse this node's connections, and when each last did."""
@@ -590,21 +586,12 @@ class LogService(Generic[M]):
         if isinstance(message, Heartbeat) and not self.leads:
             self._redirect_overdue_queries()
         if isinstance(message, PromiseFrom):
-            self._record_inherited(before)
+            first = max(before.log.chosen_below, before.log.proposer.next_slot)
+            self._inherited.add(range(first, self.node.log.slots.end))
         # Most replies are only counted, and need no call of `ready`.
         if isinstance(message, HeartbeatAnswer):  # it may start a ballot, which must be saved
             return machine.node.log is not before.log or machine.outputs > 0
         return not isinstance(message, Confirmed) or machine.outputs > 0
-
-    def _record_inherited(self, before: LogNode[bytes]) -> None:
-        first = max(before.log.chosen_below, before.log.proposer.next_slot)
-        slots = range(first, self.node.log.slots.end)
-        if slots and slots not in self._inherited:
-            self._inherited.append(slots)
-        if len(self._inherited) > _MAX_INHERITED:
-            one = self._inherited.popleft()
-            other = self._inherited[0]
-            self._inherited[0] = range(min(one.start, other.start), max(one.stop, other.stop))
 
     def _avoids_leading(self, message: HeartbeatAnswer | TakeOver) -> bool:
         if not self._may_lead:
