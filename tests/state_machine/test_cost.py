@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TypedDict
+from unittest.mock import Mock
 
 import pytest
 from msgspec import Struct
@@ -155,6 +156,21 @@ def test_a_snapshot_step_costs_only_one_extra_shallow_copy_in_a_larger_state(cas
     small, large = longest_step(150), longest_step(1500)
     assert large[0] < 1.5 * small[0]
     assert large[1] < 1.5 * small[1] + 1500 * 16
+
+
+@pytest.mark.parametrize("size", [100, 1000])
+def test_a_snapshot_step_measures_only_the_values_that_fill_a_part(size, monkeypatch):
+    measure = Mock(wraps=chunking.length_hint)
+    monkeypatch.setattr(chunking, "length_hint", measure)
+    monkeypatch.setattr(chunking, "ITEMS_PER_PART", 8)
+    monkeypatch.setattr(chunking, "PART_BYTES", 4000)
+
+    class Shops(TypedStateMachine):
+        shops: dict[str, Shop]
+
+    shop = Shop(pages=dict.fromkeys(range(size), bytes(900)))
+    next(fill(Shops(), shops={"a": shop}).snapshot())
+    assert 0 < measure.call_count < 100
 
 
 def test_a_heap_of_records_may_change_while_a_snapshot_is_taken():

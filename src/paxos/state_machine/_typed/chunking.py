@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from copy import copy
 from dataclasses import dataclass, fields, is_dataclass
 from functools import cache
-from itertools import chain, compress
+from itertools import chain, compress, islice
 from math import inf
 from operator import length_hint
 from typing import Any, Final
@@ -204,7 +204,12 @@ class _Splitter:
         return count
 
     def _size(self, values: Any) -> int:
-        """Return the total length of the strings and bytes in these plain values."""
+        """Return the total length of the strings and bytes in these plain values.
+
+        Stop counting once `PART_BYTES` is exceeded.
+        """
+        if len(values) > ITEMS_PER_PART:
+            return self._total_size(_batches(values))
         # `length_hint` is the length of a string or bytes, and 0 for a scalar without a length.
         types = set(map(type, values))
         if types <= _SCALARS:
@@ -215,13 +220,13 @@ class _Splitter:
         if types == {dict}:
             keys = list(chain.from_iterable(values))
             items = list(chain.from_iterable(value.values() for value in values))
-            return self._size(keys) + self._size(items)
+            return self._total_size([items, keys])
         size = 0
         for value in values:
             if type(value) in _SCALARS:
                 size += length_hint(value)
             elif isinstance(value, dict):
-                size += self._size(value.keys()) + self._size(value.values())
+                size += self._total_size([value.values(), value.keys()])
             elif isinstance(value, list | tuple):
                 size += self._size(value)
             elif isinstance(value, Struct):
@@ -230,6 +235,20 @@ class _Splitter:
             elif is_dataclass(value):
                 size += self._size([getattr(value, field.name) for field in fields(value)])
         return size
+
+    def _total_size(self, groups: Iterable[Any]) -> int:
+        size = 0
+        for values in groups:
+            size += self._size(values)
+            if size > PART_BYTES:
+                break
+        return size
+
+
+def _batches(values: Iterable[Any]) -> Iterator[list[Any]]:
+    remaining = iter(values)
+    while batch := list(islice(remaining, ITEMS_PER_PART)):
+        yield batch
 
 
 @cache
