@@ -72,6 +72,25 @@ def test_a_database_that_is_ahead_of_the_log_repeats_results_and_effects(tmp_pat
     assert not runs
 
 
+def test_a_kill_before_any_statement_of_a_commit_repeats_no_command(tmp_path):
+    first = replica_at(tmp_path / "node")
+    outcomes = replay(first, LOG)
+    receipts = stored.durable_receipts(first.machine)
+    copies = []
+
+    def copy_files(_statement):
+        copies.append(shutil.copytree(tmp_path / "node", tmp_path / str(len(copies))))
+
+    receipts.storage._guard.connection.set_trace_callback(copy_files)
+    receipts.commit()
+    receipts.storage._guard.connection.set_trace_callback(None)
+    assert copies
+    for directory in copies:
+        second = replica_at(directory)
+        assert replay(second, LOG) == outcomes
+        assert second.state_digest() == first.state_digest()
+
+
 def test_a_command_that_applies_other_calls_is_replayed_as_one(tmp_path):
     class Batches(Orders):
         @command
