@@ -97,8 +97,12 @@ def _has_reported_rewording(operator, edit, node):
 
 def _check_not_approved(operator, edit, order, first_slot):
     """An edit that changes only rare calls may pass, unless this order is logged and shows it."""
-    trial = try_release(operator, operator.release.union(edit.tags.split()))
-    is_logged = all(node.server.status().first_kept <= first_slot for node in operator.members)
+    statuses = [node.server.status() for node in operator.members]
+    is_logged = all(status.first_kept <= first_slot for status in statuses)
+    # A node keeps no results of the calls that its snapshot covers.
+    is_recorded = all(status.snapshot_below <= first_slot for status in statuses)
+    needs_old = edit.changes is not _succeeds and not is_recorded
+    trial = try_release(operator, operator.release.union(edit.tags.split()), needs_old=needs_old)
     if edit.changes is _succeeds or (is_logged and edit.changes(order)):
         assert trial.problems or trial.doubts, f"missed alarm: try-deploy approves {edit.tags}"
 
@@ -160,13 +164,15 @@ async def edit_one_follower(operator):
             await operator.clients.order(edit.plan)
             await operator.clients.order("quoted")
             await operator.pause(0.5, COMPARISON_SECONDS)
-            await operator.end(node)
+            way = operator.way_to_end()
+            await operator.end(node, way=way)
             is_in_snapshot = "sqlite" not in operator.release and node.has_logged("has a snapshot")
             # A later comparison cannot tell whether the edit or the present code is the cause.
+            # After a crash, the present code may run the last entries before any comparison.
             is_unlocated = (
                 "sqlite" in operator.release
                 and edit.tags in {"other_job", "other_timer"}  # they change no result
-                and operator.has_large_state
+                and (operator.has_large_state or way != "stops")
                 and not node.has_logged("have diverged")
             )
             await _go_back(operator, [node])

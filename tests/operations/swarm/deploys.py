@@ -8,12 +8,13 @@ from paxos.cli._divergence import _acknowledge
 from paxos.runtime._backup.trial import try_deploy
 
 
-def try_release(operator, release):
+def try_release(operator, release, *, needs_old=False):
     """Run `paxos try-deploy`, with or without `--old`."""
     node = operator.rng.choice(operator.members)
-    old = operator.rng.choice([None, machine_of(operator.release)])
+    has_old = operator.rng.choice([needs_old, True])
+    old = machine_of(operator.release) if has_old else None
     trial = try_deploy(node.path, machine_of(release), old)
-    operator.note(f"  try on {node}, with the old class: {bool(old)}: {trial}")
+    operator.note(f"  try on {node}, with the old class: {has_old}: {trial}")
     operator.performed["tried deploys"] += 1
     return trial
 
