@@ -7,6 +7,7 @@ from contextlib import closing
 
 import pytest
 
+from divergence.test_replay import drop_unsynced_results
 from divergence.tills import (
     ENLARGE,
     PAY,
@@ -74,6 +75,21 @@ async def test_a_database_recovers_after_a_kill_amid_wrong_entries(tmp_path):
         await until_recovered(nodes)
         assert total(nodes, "C") == 20
         assert any("until a member confirms" in line for line in nodes.warnings)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("restarted", ["", "C"])
+@pytest.mark.parametrize("wrong", [SkimmingBook, RejectingBook])
+@in_event_loop
+async def test_a_database_recovers_if_its_commits_outlast_their_record(tmp_path, wrong, restarted):
+    async with two_against_one(tmp_path, Book, wrong) as nodes:
+        await until_compared(nodes, PAY)
+        await nodes.kill_all("C")
+        drop_unsynced_results(tmp_path / "C")
+        await nodes.start("C", Book)
+        await nodes.restart(restarted, Book)
+        await nodes.settle()
+        assert (total(nodes, "C"), nodes.alarms()) == (5, "")
 
 
 @pytest.mark.long

@@ -9,6 +9,7 @@ from itertools import count
 from unittest.mock import Mock, patch
 
 import pytest
+from msgspec import msgpack
 
 from divergence.banks import CLOSE, PUT, Bank, Doubling, Reworded, WithBonus, deployment
 from divergence.test_replay import drop_unsynced_results, files_in
@@ -25,6 +26,7 @@ from paxos.runtime import (
     RefusedError,
     UnreachableError,
     _probation_driver,
+    create_backup_from_dir,
     create_store,
     log_server,
 )
@@ -190,6 +192,27 @@ async def test_a_database_commits_no_rewrite(tmp_path, shop, edit):
         await nodes.kill_all()
         lose_commits(tmp_path / "A")
         await check_refusal_and_return(nodes, old, shop(SQLITE, REWRITES[edit]))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("before", "after", "cause"),
+    [
+        ("pass", "raise CommandError", "succeeded, but now fails"),
+        ("raise CommandError", "pass", "failed, but now succeeds"),
+    ],
+)
+@in_event_loop
+async def test_another_outcome_is_refused_although_the_state_is_equal(
+    tmp_path, shop, before, after, cause
+):
+    old = shop(("pass", before))
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", old)
+        with suppress(CommandError):
+            await nodes.call(old.make.expire.call())
+        with pytest.raises(ChangedReplayError, match=cause):
+            await nodes.restart("A", shop(("pass", after)))
 
 
 def lose_commits(data_dir):
@@ -673,10 +696,15 @@ async def test_a_node_that_missed_the_last_vote_does_not_confirm_its_replay(
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("edits", [(), (REWORDED,)], ids=["state", "results too"])
+@pytest.mark.parametrize("later_calls", [0, 2])
 @in_event_loop
-async def test_a_replay_of_the_last_vote_does_not_replace_the_database_that_ran_it(tmp_path, shop):
+async def test_a_replay_of_an_entry_does_not_replace_the_database_that_ran_it(
+    tmp_path, shop, later_calls, edits
+):
+    """After later calls, a node knows that the entry is chosen, and replays it before it starts."""
     old = shop(SQLITE)
-    new = shop(SQLITE, REWRITES["state"])
+    new = shop(SQLITE, REWRITES["state"], *edits)
     async with deployment(tmp_path, "ABC") as nodes:
         await nodes.start("ABC", old)
         await nodes.elect("A")
@@ -685,6 +713,9 @@ async def test_a_replay_of_the_last_vote_does_not_replace_the_database_that_ran_
             await nodes.settle()
             await nodes.stop("C")
             await client.call(old.make.renew.call("basic"))
+            for _ in range(later_calls):
+                await nodes.settle()
+                await client.call(old.make.expire.call())
             await asyncio.sleep(1.5)  # of virtual time, in which the databases commit
             await nodes.kill_all()
         lose_commits(tmp_path / "B")
@@ -722,6 +753,22 @@ async def test_a_follower_does_not_spread_its_edit_by_proposing_an_entry_again(
                 await nodes.stop(node_id)
         for _ in range(2):  # as a process manager would
             assert await is_refused(nodes, restarted, new)
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_leader_keeps_its_history_if_a_quorum_confirms_an_edit(tmp_path, shop):
+    old = shop()
+    new = shop(REWRITES["now crashes"])
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("A", old)
+        await nodes.start("BC", new)
+        await nodes.elect("A")
+        await renew(nodes, old)
+        await nodes.restart("A", new)
+        await take_snapshots(nodes)
+    create_backup_from_dir(tmp_path / "A" / "earlier-state", tmp_path / "kept", old)
+    assert msgpack.encode(["900"]) in (tmp_path / "kept").read_bytes()
 
 
 async def serve_with_the_votes_of_a_waiting_node(nodes, old, new, *, code_of_c):

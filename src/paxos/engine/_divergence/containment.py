@@ -81,6 +81,7 @@ class Containment:
         self._has_database = durable_receipts(service.replica.machine) is not None
         self._has_split = False
         self._run: Run | None = None
+        self._first_rerun = observer.first_rerun
         self._settled_at = world.now() + SETTLING_TIME
         self._room = _Room.UNKNOWN
         self._source = ""
@@ -109,7 +110,9 @@ class Containment:
         verdict = self.verdict
         if verdict is None or not self._has_database:
             return False
-        return self._replay.has_code_changed_since(verdict.cause.last)
+        slot = verdict.cause.last
+        is_first_run = is_within(Span(slot, slot), self.history.first_runs())
+        return self._replay.has_code_changed_since(slot, is_first_run=is_first_run)
 
     @property
     def is_replacing(self) -> bool:
@@ -143,6 +146,7 @@ class Containment:
         """Forget the past, because a peer's snapshot has replaced the state. Then call `update`."""
         self.history = NodeHistory()
         self._run = None
+        self._first_rerun = None
         self.begin_run()
         self._world.save_history(self.history)
 
@@ -171,10 +175,11 @@ class Containment:
     # The processes that have built the database.
 
     def begin_run(self) -> None:
-        """Record where this process takes over: after all entries that the database has."""
+        """Record where this process takes over: after all entries that the database had kept."""
         replica = self._service.replica
         if self._run is None and self._has_database and not is_ahead(replica.machine):
-            self._record(Run(replica.applied_below))
+            start = replica.applied_below if self._first_rerun is None else self._first_rerun
+            self._record(Run(start))
 
     def _record_new_entries(self) -> None:
         run = self._run

@@ -36,6 +36,9 @@ class Observer(ReplicaObserver):
         self.after_install: Callable[[], None] | None = None
         """Called before `on_change`. The first is None without a database."""
 
+        self.first_rerun: int | None = None
+        """The first slot that a database had lost, if it ran that again before the node started."""
+
         self._replica = replica
         executor_of(replica).observer = self
 
@@ -55,6 +58,10 @@ class Observer(ReplicaObserver):
             if self.after_entry is not None:
                 self.after_entry()
             self.on_change()
+        elif self.first_rerun is None:
+            receipts = durable_receipts(self._replica.machine)
+            if receipts is not None and receipts.written_bytes:
+                self.first_rerun = slot
 
     def on_snapshot(self, applied_below: int, checksummer: Checksummer) -> None:
         self.replay.doubtful.clear()

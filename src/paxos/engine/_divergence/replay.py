@@ -139,10 +139,16 @@ class ReplayCheck:
         """Whether the state may still be refused, so that nothing may make it permanent."""
         return self.rewrite is not None or (self.is_replaying and self.rewrites.is_possible)
 
-    def has_code_changed_since(self, slot: int) -> bool:
-        """Whether a command is known to be edited, added or removed since this slot's result."""
-        earlier = [deploy for deploy in self._code.deploys if deploy.rerun.start <= slot]
-        old = earlier[-1].fingerprints if earlier else {}
+    def has_code_changed_since(self, slot: int, *, is_first_run: bool) -> bool:
+        """Whether a command is known to be edited, added or removed since this slot's result.
+
+        With `is_first_run`, a database has kept that result, even if a power cut lost its record.
+        """
+        if is_first_run:
+            old = self._code.fingerprints_at(slot)
+        else:
+            earlier = [deploy for deploy in self._code.deploys if deploy.rerun.start <= slot]
+            old = earlier[-1].fingerprints if earlier else {}
         new = self._code.fingerprints
         return bool(old and new) and old != new
 
