@@ -800,22 +800,55 @@ async def test_the_votes_of_a_waiting_node_make_no_rewrite_permanent(tmp_path, s
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_rollback_replaces_a_database_that_caught_up_with_the_edit(tmp_path, shop):
-    old = shop(SQLITE)
+async def test_a_rollback_needs_a_witness_to_replace_a_database_that_caught_up(tmp_path, shop):
+    first = shop(SQLITE, REWRITES["state"])
+    second = shop(SQLITE)
     async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("ABC", first)
+        for node_id in "CBA":
+            await nodes.stop(node_id)
+            await nodes.call(first.make.expire.call())
+            await nodes.start(node_id, second)
+            await nodes.settle()
+        await nodes.elect("B")
+        await nodes.stop("A")
+        async with nodes.log.client() as client:
+            await client.call(second.make.renew.call("basic"))
+            await nodes.start("A", second)
+            await nodes.settle()
+            await nodes.kill_all()
+        for node_id in "BC":
+            lose_commits(tmp_path / node_id)
+            drop_unsynced_results(tmp_path / node_id)
+        await nodes.start("BC", first)
+        await nodes.settle()
+        await nodes.start("A", first)
+        await nodes.settle()
+        assert await stored(nodes, first) == ["900"]
+        assert nodes.alarms() == "ABC"
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_snapshots_resume_if_only_the_missed_results_differ(tmp_path, shop):
+    old = shop(SQLITE)
+    new = shop(SQLITE, REWORDED)
+    async with deployment(tmp_path, "ABC", snapshot_entries=20) as nodes:
         await nodes.start("ABC", old)
         await nodes.elect("A")
         await nodes.stop("C")
+        await renew(nodes, old)
+        await nodes.start("C", new)
+        await nodes.settle()
         async with nodes.log.client() as client:
-            await client.call(old.make.renew.call("basic"))
-            await nodes.kill_all()  # before they commit
-        await nodes.start("C", shop(SQLITE, REWRITES["now crashes"]))
-        await nodes.start("AB", old)
+            await client.call(old.make.expire.call())
+            await asyncio.sleep(0.3)  # of virtual time, in which the results are recorded
+            await nodes.kill_all("B")
+        await nodes.start("B", new)
         await nodes.settle()
-        await nodes.restart("C", old)
+        await nodes.call(*[old.make.expire.call()] * 40)
         await nodes.settle()
-        await nodes.settle()
-        assert await stored(nodes, old, "C") == ["900"]
+        assert nodes.servers["C"].status().snapshot_below
 
 
 @pytest.mark.long

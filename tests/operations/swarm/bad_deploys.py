@@ -258,14 +258,22 @@ async def use_column_after_crash(operator):
     edit = Edit("early_status v2", changes=lambda _: True)
     async with operator.expecting_alarms():
         await _start_edited(operator, edit, operator.members)
+        unrefused = [node for node in operator.members if not node.refusal]
         await _go_back(operator, operator.members)
         for node in operator.members:
             node.may_refuse = False
         # A node that had not logged the order may have run it as a new one, and now needs a copy.
-        await operator.until_ready()
+        await operator.until(
+            lambda: all(map(operator.has_caught_up, operator.members)), "all have caught up"
+        )
         await operator.happens(
             lambda: not any(map(operator.problem_of, operator.members)), VERDICT_SECONDS
         )
+        # If no database has kept its first run of the order, the operator picks a side.
+        correct = [node for node in operator.members if not operator.problem_of(node)]
+        assert correct, "rewritten: no node has the order"
+        for node in filter(operator.problem_of, unrefused):
+            await _recover(operator, node, correct[0])
         if any(map(_has_replayed_with_other_error, operator.members)):
             await acknowledge(operator)
 

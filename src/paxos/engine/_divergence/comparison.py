@@ -557,13 +557,10 @@ class Comparison:
                 return peer.difference()
         return None
 
-    def sources(self, cause: Span | None, node_ids: Collection[str], quorums: Quorums) -> list[str]:
-        """Return who can send a database, from a quorum in which one ran these slots when new.
-
-        Without a `cause`, any quorum that agrees will do.
-        """
+    def sources(self, cause: Span, node_ids: Collection[str], quorums: Quorums) -> list[str]:
+        """Return who can send a database, from a quorum in which one ran these slots when new."""
         for side in self._agreeing_quorums(node_ids, quorums):
-            if cause is None or any(peer.report.ran_when_new(cause) for peer in side.values()):
+            if any(peer.report.ran_when_new(cause) for peer in side.values()):
                 return [name for name, peer in side.items() if peer.report.first_runs is not UNSET]
         return []
 

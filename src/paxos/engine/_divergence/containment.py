@@ -214,24 +214,13 @@ class Containment:
         verdict = self.verdict
         if verdict is None or not self.may_replace or self._service.is_stopping:
             return ""
+        cause = self.history.in_last_run(verdict.cause)
         connected = [name for name in verdict.quorum if self._service.is_connected(name)]
-        sources = self._comparison.sources(
-            self._slots_to_vouch_for(verdict), connected, self._quorums
-        )
+        sources = self._comparison.sources(cause, connected, self._quorums)
         if self._source in sources:
             return self._source
         # Spare the leader the work of a copy.
         return min(sources, key=lambda name: name == self._service.leader, default="")
-
-    def _slots_to_vouch_for(self, verdict: QuorumVerdict) -> Span | None:
-        """Return None if this node has only caught up on them, with code that was rolled back.
-
-        After a crash of all nodes, no database may be left that ran them when they were new.
-        """
-        cause = self.history.in_last_run(verdict.cause)
-        if self._replay.rewrites.is_rollback and not is_within(cause, self.history.first_runs()):
-            return None
-        return cause
 
     def _on_measured(self, has_room: bool) -> None:
         if self._room is not _Room.MEASURING:  # the verdict has ended
