@@ -656,6 +656,41 @@ async def test_restarted_peers_confirm_a_crash_that_was_not_recorded(tmp_path, s
         assert await stored(nodes, new) == ["900"]
 
 
+@pytest.mark.long
+@in_event_loop
+async def test_a_database_keeps_the_rows_of_a_rejected_call_that_now_crashes(tmp_path, shop):
+    rejects = ("self.charges.put(plan)", "raise CommandError")
+    old = shop(SQLITE, rejects)
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", old)
+        await renew(nodes, old)
+        await nodes.kill_all()
+        new = shop(SQLITE, rejects, REWRITES["now crashes"])
+        await check_refusal_and_return(nodes, old, new)
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_peers_that_confirm_one_crash_do_not_confirm_a_later_one(tmp_path, shop):
+    old = shop(SQLITE)
+    new = shop(SQLITE, REWRITES["now crashes"])
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("ABC", old)
+        await nodes.elect("B")
+        async with nodes.log.client() as client:
+            with suppress(CommandError):
+                await client.call(old.make.renew.call("pro"))
+            await nodes.settle()
+            await nodes.stop("C")
+            await client.call(old.make.renew.call("basic"))
+            await nodes.kill_all("A")
+            await nodes.stop("B")  # so that it replays both calls at once, and A only the first
+        drop_unsynced_results(tmp_path / "B")
+        shutil.rmtree(tmp_path / "B" / "database")
+        starts = [is_refused(nodes, node_id, new) for node_id in "ABC"]
+        assert await asyncio.gather(*starts) == [True, True, False]
+
+
 async def is_refused(nodes, node_id, machine):
     try:
         await nodes.start(node_id, machine)

@@ -11,7 +11,7 @@ from paxos.engine._divergence.sampler import SMALL_BYTES, Sampler
 from paxos.engine.budget import Clock
 from paxos.log.entries import Commands, Entry
 from paxos.state_machine._checksums import Checksummer
-from paxos.state_machine._disk.stored import durable_receipts
+from paxos.state_machine._disk.stored import durable_receipts, has_run_commands
 from paxos.state_machine.executor import ReplicaObserver
 from paxos.state_machine.replica import (
     Replica,
@@ -58,10 +58,8 @@ class Observer(ReplicaObserver):
             if self.after_entry is not None:
                 self.after_entry()
             self.on_change()
-        elif self.first_rerun is None:
-            receipts = durable_receipts(self._replica.machine)
-            if receipts is not None and receipts.written_bytes:
-                self.first_rerun = slot
+        elif self.first_rerun is None and has_run_commands(self._replica.machine):
+            self.first_rerun = slot
 
     def on_snapshot(self, applied_below: int, checksummer: Checksummer) -> None:
         self.replay.doubtful.clear()

@@ -20,7 +20,7 @@ from paxos.state_machine._checksums import (
 )
 from paxos.state_machine._command_code import checksum_of, fingerprints_of
 from paxos.state_machine._composite import OBJECTS, Composite, own_machine
-from paxos.state_machine._disk.stored import durable_receipts
+from paxos.state_machine._disk.stored import durable_receipts, has_run_commands
 from paxos.state_machine._effects import effect_attributes
 from paxos.state_machine._interface import interface_of
 from paxos.state_machine._logged_calls import (
@@ -418,6 +418,8 @@ class ReplayCheck:
                 self._lose(name, slot, f"in slot {slot}")
             elif (index in failing) != (index in failed):
                 self.rewrites.judge_outcome(slot, name, has_failed=index in failing)
+            elif is_crash(outcomes[index]) and has_run_commands(self._replica.machine):
+                self.rewrites.judge_crash(slot, name)  # unlike a rejection, it keeps no changes
         self._add(Difference(slot, slot, in_results=True, commands=unique(names.values())))
 
     def _names_in(self, entry: Commands[bytes]) -> dict[int, str]:

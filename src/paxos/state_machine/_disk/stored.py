@@ -59,6 +59,12 @@ def is_ahead(machine: StateMachine) -> bool:
     return own is not None and receipts_of(own).is_ahead(own.active_version)
 
 
+def has_run_commands(machine: StateMachine) -> bool:
+    """Whether this process has run a command on a durable storage, and not just read receipts."""
+    receipts = durable_receipts(machine)
+    return receipts is not None and receipts.written_bytes > 0
+
+
 def skip_ahead(machine: StateMachine) -> None:
     """Keep what only the storage has, because no log with those commands is left."""
     own = disk_machine_in(machine)
