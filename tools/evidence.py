@@ -160,10 +160,11 @@ SWEPT_TESTS = (
 SWEEPS = tuple(f"{test} {FIRST_SEED} {SWEEP_SEEDS}" for test in SWEPT_TESTS)
 """Results are cached by command, so each command must contain its seeds."""
 
+FIRST_SWARM_SEED = FIRST_SEED + 400_000
 SWARM_SEEDS = 2000
 SWARM = tuple(
     f"operations.swarm {first} {first + SLICE}"
-    for first in range(FIRST_SEED, FIRST_SEED + SWARM_SEEDS, SLICE)
+    for first in range(FIRST_SWARM_SEED, FIRST_SWARM_SEED + SWARM_SEEDS, SLICE)
 )
 
 
@@ -573,7 +574,7 @@ servers, with crashes and power cuts. Run these commands in `tests`.
 
 
 def _swarm(slices: Results) -> str:
-    command = f"operations.swarm {FIRST_SEED} {FIRST_SEED + SWARM_SEEDS}"
+    command = f"operations.swarm {FIRST_SWARM_SEED} {FIRST_SWARM_SEED + SWARM_SEEDS}"
     return f"""\
 Each run combines [random features and mistakes](simulation.md#the-swarm-test) on real servers, with
 a class in memory or in SQLite. Run this command in `tests`. `tests/operations/test_swarm.py` checks

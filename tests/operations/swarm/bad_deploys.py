@@ -274,6 +274,13 @@ async def use_column_after_crash(operator):
         assert correct, "rewritten: no node has the order"
         for node in filter(operator.problem_of, unrefused):
             await _recover(operator, node, correct[0])
+        if any(map(_has_replayed_with_other_error, operator.members)):
+            await acknowledge(operator)
+
+
+def _has_replayed_with_other_error(node):
+    """A call that had failed may fail differently with an edit, and a database commits that."""
+    return node.has_logged("diverged from the first run: the results differ")
 
 
 @action(weight=1.5)

@@ -194,7 +194,7 @@ class Operator:
         self.site.check()
         node.may_refuse = False
         if node.refusal:
-            assert "may have stored data" in node.refusal, f"needless refusal: {node.refusal}"
+            assert "may have succeeded" in node.refusal, f"needless refusal: {node.refusal}"
             await self._restart_with(node, old_release, "stops")
             await self._restart_with(node, release, "stops")
 

@@ -358,10 +358,7 @@ class Monitor:
         comparison = self._comparison
         schedule = controls_of(self._service).schedule
         has_missed_entries = comparison.missed_below > self.replay.logged.stop
-        verdict = self.containment.verdict
-        if verdict is not None and not verdict.distrusts_state:
-            schedule.is_paused = False
-        elif schedule.is_paused or (has_missed_entries and comparison.has_withheld_report()):
+        if schedule.is_paused or (has_missed_entries and comparison.has_withheld_report()):
             schedule.is_paused = not comparison.shares_missed_results(self._node_id, quorums)
 
     def record_repair(self, witness: str) -> None:

@@ -30,7 +30,7 @@ class Rewrite(NamedTuple):
     """Whether the code that ran last did not have this command, or these parameters."""
 
     is_unrecorded: bool = False
-    """Whether the first effect is unknown, and so may have been the same."""
+    """Whether the first result is unknown, and so may have been the same."""
 
 
 class ChangedReplayError(FaultError):
@@ -43,9 +43,6 @@ class Rewrites:
     def __init__(self, old: Code, new: Code, refusing: Refusing) -> None:
         """`old` is the class that ran last."""
         self.found: Rewrite | None = None
-        self.last_suspect = 0
-        """The last slot of any rewrite. A peer that confirms only the first is not enough."""
-
         self.refusing = refusing
         self.edited = changed_commands(old.fingerprints, new.fingerprints)
         self.is_rollback = old.is_rolled_back_by(new.fingerprints)
@@ -87,9 +84,9 @@ class Rewrites:
         self._add(Rewrite(cause, difference, is_new_command=is_new and not has_failed))
 
     def judge_crash(self, slot: int, name: str) -> None:
-        """Judge a bug in a command of a database, which may have kept changes in its first run."""
+        """Judge a bug in a command of a database, whose first result was not recorded."""
         if name in changed_commands(self._old.fingerprints_at(slot), self._new.fingerprints):
-            cause = f"the edited command {name} fails in slot {slot}, where it may have stored data"
+            cause = f"the edited command {name} fails in slot {slot}, where it may have succeeded"
             self._add(Rewrite(cause, Difference(slot, slot, in_results=True), is_unrecorded=True))
 
     def judge_state(self, difference: Difference) -> None:
@@ -154,6 +151,5 @@ class Rewrites:
         return self._old.fingerprints_at(slot).get(key) != self._new.fingerprints[key]
 
     def _add(self, rewrite: Rewrite) -> None:
-        self.last_suspect = max(self.last_suspect, rewrite.difference.last)
         if self.found is None and self.refusing is not Refusing.NOTHING:
             self.found = rewrite
