@@ -81,6 +81,10 @@ def test_a_first_run_with_a_checksum_of_its_code_keeps_its_encoding():
     assert encoded == b"\x83\xa5start\x03\xb0is_state_checked\xc3\xa4code\xce\x06\xed\x96~"
 
 
+def test_a_page_with_a_crash_keeps_its_encoding():
+    assert msgpack.encode(Page(crashes={4})) == b"\x82\xa7results\x80\xa7crashes\x91\x04"
+
+
 def test_a_record_reads_back():
     assert decode_record(FILE, HEADER.owner) == RunRecord(HEADER.code, PAGE)
 

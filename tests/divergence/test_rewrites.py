@@ -87,6 +87,7 @@ SQLITE = ("Shop(InMemory)", "Shop(InSQLite)")
 LARGE = ("PADDING = 0", "PADDING = 3 << 20")
 RANDOM = ("str(PRICES[plan])", "str((PRICES[plan], uuid4()))")
 REWORDED = ('"done"', '"renewed"')
+REJECTS_EARLY = ("self.charges.put(plan)", "raise CommandError")
 COMMENT = ("        return", "        # a comment\n        return")
 
 REWRITES = {
@@ -203,7 +204,7 @@ async def test_a_database_commits_no_rewrite(tmp_path, shop, edit):
     ],
 )
 @in_event_loop
-async def test_another_outcome_is_refused_although_the_state_is_equal(
+async def test_a_changed_outcome_is_refused_even_if_the_state_matches(
     tmp_path, shop, before, after, cause
 ):
     old = shop(("pass", before))
@@ -659,13 +660,12 @@ async def test_restarted_peers_confirm_a_crash_that_was_not_recorded(tmp_path, s
 @pytest.mark.long
 @in_event_loop
 async def test_a_database_keeps_the_rows_of_a_rejected_call_that_now_crashes(tmp_path, shop):
-    rejects = ("self.charges.put(plan)", "raise CommandError")
-    old = shop(SQLITE, rejects)
+    old = shop(SQLITE, REJECTS_EARLY)
     async with deployment(tmp_path, "A") as nodes:
         await nodes.start("A", old)
         await renew(nodes, old)
         await nodes.kill_all()
-        new = shop(SQLITE, rejects, REWRITES["now crashes"])
+        new = shop(SQLITE, REJECTS_EARLY, REWRITES["now crashes"])
         await check_refusal_and_return(nodes, old, new)
 
 
@@ -689,6 +689,38 @@ async def test_peers_that_confirm_one_crash_do_not_confirm_a_later_one(tmp_path,
         shutil.rmtree(tmp_path / "B" / "database")
         starts = [is_refused(nodes, node_id, new) for node_id in "ABC"]
         assert await asyncio.gather(*starts) == [True, True, False]
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_reworded_result_does_not_make_an_old_crash_in_its_entry_suspect(tmp_path, shop):
+    old = shop(SQLITE)
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", old)
+        async with nodes.log.client() as client:
+            await client.call(old.make.expire.call())
+            calls = [client.call(old.make.renew.call(plan)) for plan in ["basic", "pro"] * 2]
+            await asyncio.gather(*calls, return_exceptions=True)
+        await nodes.settle()
+        await nodes.kill_all()
+        lose_commits(tmp_path / "A")
+        assert not await is_refused(nodes, "A", shop(SQLITE, REWORDED))
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_follower_does_not_confirm_the_crash_of_a_rejected_call(tmp_path, shop):
+    old = shop(SQLITE, REJECTS_EARLY)
+    new = shop(SQLITE, REJECTS_EARLY, REWRITES["now crashes"])
+    async with deployment(tmp_path, "AB") as nodes:
+        await nodes.start("A", old)
+        await nodes.start("B", new)
+        await nodes.elect("A")
+        await renew(nodes, old)
+        await nodes.kill_all()
+        lose_commits(tmp_path / "A")
+        await nodes.start("B", new)
+        assert await is_refused(nodes, "A", new)
 
 
 async def is_refused(nodes, node_id, machine):
@@ -861,6 +893,23 @@ async def test_a_rollback_needs_a_witness_to_replace_a_database_that_caught_up(t
         await nodes.settle()
         assert await stored(nodes, first) == ["900"]
         assert nodes.alarms() == "ABC"
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_an_earlier_harmless_verdict_does_not_resume_snapshots(tmp_path, shop):
+    old = shop(REWORDED)
+    new = shop(REWORDED, REWRITES["now crashes"])
+    async with deployment(tmp_path, "ABC", snapshot_entries=20) as nodes:
+        await nodes.start("AB", shop())
+        await nodes.start("C", old)
+        await renew(nodes, old)
+        await nodes.settle()
+        await take_snapshots(nodes)
+        before = nodes.servers["C"].status().snapshot_below
+        await nodes.stop()
+        await serve_with_the_votes_of_a_waiting_node(nodes, old, new, code_of_c=new)
+        assert nodes.servers["C"].status().snapshot_below == before
 
 
 @pytest.mark.long

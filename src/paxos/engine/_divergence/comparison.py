@@ -431,11 +431,15 @@ class Comparison:
         """Whether the last report of any peer was `withheld`."""
         return any(not peer.report.digests for peer in self._peers.values())
 
-    def shares_missed_results(self, own_id: str, quorums: Quorums) -> bool:
-        """Whether a quorum has had this node's results in all slots below `missed_below`."""
-        peers = self._peers.items()
-        equal = [name for name, peer in peers if peer.results.equal_at >= self.missed_below]
-        return quorums.has_phase2([own_id, *equal])
+    def agrees_on_missed(self, all_parts: Collection[str], own_id: str, quorums: Quorums) -> bool:
+        """Whether a quorum has had this node's results or whole state since `missed_below`."""
+        last = self.missed_below - 1
+        equal = [own_id]
+        for node_id, peer in self._peers.items():
+            has_same_state = all(peer.is_equal_after(part, last) for part in all_parts)
+            if has_same_state or peer.results.equal_at > last:
+                equal.append(node_id)
+        return quorums.has_phase2(equal)
 
     def verdict(self, own_id: str, quorums: Quorums) -> QuorumVerdict | None:
         """Return the verdict of a quorum that agrees on something else, and so can serve alone."""

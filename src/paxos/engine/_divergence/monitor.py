@@ -29,7 +29,7 @@ from paxos.engine.rpc import Offer
 from paxos.heartbeat import NEVER
 from paxos.log.entries import Entry
 from paxos.quorum import Quorums
-from paxos.state_machine._checksums import DATABASE
+from paxos.state_machine._checksums import DATABASE, part_names
 from paxos.state_machine._composite import OBJECTS
 from paxos.state_machine._disk.stored import durable_receipts
 from paxos.state_machine._logged_calls import names_in
@@ -359,7 +359,8 @@ class Monitor:
         schedule = controls_of(self._service).schedule
         has_missed_entries = comparison.missed_below > self.replay.logged.stop
         if schedule.is_paused or (has_missed_entries and comparison.has_withheld_report()):
-            schedule.is_paused = not comparison.shares_missed_results(self._node_id, quorums)
+            parts = part_names(self._service.replica.machine)
+            schedule.is_paused = not comparison.agrees_on_missed(parts, self._node_id, quorums)
 
     def record_repair(self, witness: str) -> None:
         """Accept a replay that differs, because this member has the same results."""

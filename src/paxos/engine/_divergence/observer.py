@@ -37,7 +37,7 @@ class Observer(ReplicaObserver):
         """Called before `on_change`. The first is None without a database."""
 
         self.first_rerun: int | None = None
-        """The first slot that a database had lost, if it ran that again before the node started."""
+        """The first slot that was rerun during startup, because the database had lost it."""
 
         self._replica = replica
         executor_of(replica).observer = self

@@ -53,7 +53,8 @@ def differs_from_all(observer: Observer, own_id: str, quorums: Quorums) -> bool:
 def _agreeing(observer: Observer, rewrite: Rewrite, quorums: Quorums) -> dict[str, FirstRun]:
     comparison = observer.comparison
     replay = observer.replay
-    last = max(replay.rewrites.last_suspect, rewrite.difference.merge(replay.difference).last)
+    differing = rewrite.difference.merge(replay.difference)
+    last = max(differing.last, replay.rewrites.last_suspect_slot)
     replayed = replace(rewrite.difference, last=last)
     agreeing = comparison.agreeing_on(replayed, quorums.members)
     if replay.rewrites.edited:

@@ -121,6 +121,9 @@ class Page(Struct, omit_defaults=True):
     stop_state: Sample | None = None
     """The state at the last clean stop, if it was too large for `state`."""
 
+    crashes: set[int] = set()
+    """The slots in `results` in which a command failed with a bug."""
+
 
 class RunRecord(NamedTuple):
     """The contents of the file, or an addition to them."""
@@ -179,6 +182,7 @@ def decode_record(data: bytes, owner: RecordOwner) -> RunRecord:
             for slot in page.results:  # an older release may have corrected it
                 merged.effects.pop(slot, None)
             merged.effects.update(page.effects)
+            merged.crashes.update(page.crashes)
             merged.stop_state = page.stop_state or merged.stop_state
             merged.state = page.state or merged.state
             merged.difference = page.difference

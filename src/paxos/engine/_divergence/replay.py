@@ -113,6 +113,7 @@ class ReplayCheck:
         self._has_effects = bool(self._code.effects)
         self._expected = _first_results(record, is_rollback=self.rewrites.is_rollback)
         self._expected_effects = record.page.effects
+        self._known_crashes = record.page.crashes
         self._recorded_below = max(max(record.page.results, default=-1) + 1, sampled_below)
         self._unsaved = Page()
         self._has_unsaved_crash = False
@@ -142,7 +143,8 @@ class ReplayCheck:
     def has_code_changed_since(self, slot: int, *, is_first_run: bool) -> bool:
         """Whether a command is known to be edited, added or removed since this slot's result.
 
-        With `is_first_run`, a database has kept that result, even if a power cut lost its record.
+        `is_first_run` means that a database ran this slot when it was new, and has kept the result,
+        even if a power cut lost the record of it.
         """
         if is_first_run:
             old = self._code.fingerprints_at(slot)
@@ -376,6 +378,7 @@ class ReplayCheck:
         if slot in self.logged:
             self.check_vote(slot, entry)
         if any(map(is_crash, outcomes)):
+            self._unsaved.crashes.add(slot)
             self._check_crashes(slot, entry, outcomes)
         # An acknowledgment that is only replayed does not cover what this process has found.
         is_replayed = slot in self.logged and self.is_unreported
@@ -413,13 +416,14 @@ class ReplayCheck:
         for index, request in enumerate(decode_requests(entry.commands)):
             if isinstance(request, Migrate):
                 names[index] = "migrate"
+        may_lose_rows = has_run_commands(self._replica.machine) and slot not in self._known_crashes
         for index, name in names.items():
             if outcomes[index].verdict in _NOT_DECODED and index not in failed:
                 self._lose(name, slot, f"in slot {slot}")
             elif (index in failing) != (index in failed):
                 self.rewrites.judge_outcome(slot, name, has_failed=index in failing)
-            elif is_crash(outcomes[index]) and has_run_commands(self._replica.machine):
-                self.rewrites.judge_crash(slot, name)  # unlike a rejection, it keeps no changes
+            elif may_lose_rows and is_crash(outcomes[index]):
+                self.rewrites.judge_lost_rejection(slot, name)
         self._add(Difference(slot, slot, in_results=True, commands=unique(names.values())))
 
     def _names_in(self, entry: Commands[bytes]) -> dict[int, str]:

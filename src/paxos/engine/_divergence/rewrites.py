@@ -43,6 +43,9 @@ class Rewrites:
     def __init__(self, old: Code, new: Code, refusing: Refusing) -> None:
         """`old` is the class that ran last."""
         self.found: Rewrite | None = None
+        self.last_suspect_slot = 0
+        """The highest slot of any rewrite. A peer must confirm the replay through this slot."""
+
         self.refusing = refusing
         self.edited = changed_commands(old.fingerprints, new.fingerprints)
         self.is_rollback = old.is_rolled_back_by(new.fingerprints)
@@ -88,6 +91,12 @@ class Rewrites:
         if name in changed_commands(self._old.fingerprints_at(slot), self._new.fingerprints):
             cause = f"the edited command {name} fails in slot {slot}, where it may have succeeded"
             self._add(Rewrite(cause, Difference(slot, slot, in_results=True), is_unrecorded=True))
+
+    def judge_lost_rejection(self, slot: int, name: str) -> None:
+        """Judge a database command that was rejected, and now crashes, which undoes its changes."""
+        if self._is_edited(name, slot):
+            cause = f"the edited command {name} was rejected in slot {slot}, but now crashes"
+            self._add(Rewrite(cause, Difference(slot, slot, in_results=True)))
 
     def judge_state(self, difference: Difference) -> None:
         """Judge a state that differs, or the timers and jobs of an entry."""
@@ -151,5 +160,6 @@ class Rewrites:
         return self._old.fingerprints_at(slot).get(key) != self._new.fingerprints[key]
 
     def _add(self, rewrite: Rewrite) -> None:
+        self.last_suspect_slot = max(self.last_suspect_slot, rewrite.difference.last)
         if self.found is None and self.refusing is not Refusing.NOTHING:
             self.found = rewrite
