@@ -221,6 +221,9 @@ class _Splitter:
             keys = list(chain.from_iterable(values))
             items = list(chain.from_iterable(value.values() for value in values))
             return self._total_size([items, keys])
+        return self._size_of_mixed(values)
+
+    def _size_of_mixed(self, values: Any) -> int:
         size = 0
         for value in values:
             if type(value) in _SCALARS:
