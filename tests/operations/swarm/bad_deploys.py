@@ -141,9 +141,15 @@ async def edit_history(operator):
             if is_killed:
                 serving = [it for it in serving if not _has_reported_rewording(operator, edit, it)]
             problems = list(filter(None, map(operator.problem_of, serving)))
+            is_rewording_permanent = any(
+                _has_reported_rewording(operator, edit, node) and node.has_logged("has a snapshot")
+                for node in nodes
+            )
             await _go_back(operator, nodes)
             for node in nodes:
                 node.may_refuse = False
+            if is_rewording_permanent:
+                await acknowledge(operator)
         assert not problems, f"rewritten: {problems[0]}"
 
 
