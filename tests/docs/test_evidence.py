@@ -81,6 +81,8 @@ def test_results_are_cached_with_their_seeds(chapter: str) -> None:
     first = evidence.FIRST_SEED
     if chapter == "sequences":
         first = evidence.SEQUENCE_KINDS[evidence.SEQUENCES[command]]
+    elif chapter == "swarm":
+        first = evidence.FIRST_SWARM_SEED
     assert str(first) in command.split()
 
 

@@ -13,6 +13,8 @@ from paxos.engine._capacity import footprint
 from paxos.engine._capacity.footprint import Footprint
 from paxos.engine._capacity.quota import Quota
 from paxos.engine._client.liveness import Liveness
+from paxos.engine._divergence.containment import Containment
+from paxos.engine._divergence.rewrites import Rewrites
 from paxos.engine._host_health import HostHealth
 from paxos.engine._storage_upkeep import StorageUpkeep
 from paxos.objects._machine import timers
@@ -136,6 +138,26 @@ def counts_time_before_timer():
 @mutant("tries_interfaces one_node", "missed alarm")
 def approves_unversioned_commands():
     return patch.object(trial_verdict, "_unversioned_commands", lambda *_: [])
+
+
+@mutant("edit_history tries_deploys one_node", "missed alarm")
+def approves_changed_results():
+    return patch.object(trial_verdict, "_problems", lambda *_: [])
+
+
+@mutant("edit_history one_node", "rewritten")
+def accepts_rewrites():
+    return _without(Rewrites, "_add")
+
+
+@mutant("use_column_after_crash sqlite kills one_node", "rewritten|wrong")
+def commits_unrecorded_crashes():
+    return _without(Rewrites, "judge_crash")
+
+
+@mutant("edit_one_follower sqlite kills", "dead end")
+def never_replaces_database():
+    return patch.object(Containment, "may_replace", new=False)
 
 
 # Capacity.
