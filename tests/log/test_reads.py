@@ -53,6 +53,18 @@ def test_a_read_waits_for_earlier_proposals_that_are_not_yet_chosen() -> None:
     assert node.told(ReadReady) == [ReadReady(7, 1)]
 
 
+@pytest.mark.parametrize("slot", range(SMALL.reach))
+def test_a_read_needs_no_write_after_the_leader_has_refused_a_late_proposal(slot: int) -> None:
+    node = ByHand().leader()
+    node.hear("C", AcceptIn(slot, Proposal(ProposalID(0, "C"), commands("tea"))))
+    node.give(Read(7))
+    node.hear("B", Confirmed(A1, 1))
+    node.tick()
+    node.hear("B", *[AcceptedIn(each, A1) for each in range(slot + 1)])
+    (read,) = node.told(ReadReady)
+    assert read.slot <= node.machine.node.log.chosen_below
+
+
 def test_a_read_sees_all_entries_adopted_from_promises() -> None:
     node = ByHand().candidate()
     tea = Proposal(ProposalID(0, "C"), commands("tea"))

@@ -248,6 +248,10 @@ class Log(LogView[C]):
         self._check_window(configuration, MisuseError)
         return self._apply_proposer_step(self.proposer.change_members(self.slots, configuration))
 
+    def fill_gaps(self) -> LogStep[Self, C]:
+        """As the leader, propose a no-op in each slot that is in use, but has no proposal."""
+        return self._apply_proposer_step(self.proposer.fill_gaps(self.slots))
+
     def name_disks(self) -> LogStep[Self, C]:
         """As the leader, record the incarnations of the initial members in the log."""
         return self._apply_proposer_step(self.proposer.name_disks(self.slots))

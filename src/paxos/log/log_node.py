@@ -386,8 +386,9 @@ class LogNode(Immutable, Generic[C]):
         if self.log.may_lead or heartbeats.leads:
             state = self._without_silent_non_voters(now)
             step = state._apply_reaction(heartbeats.tick(now))
-            incarnations_step = step.node.log.name_disks()
-            step = then(step, step.node._apply_log_step(incarnations_step, now))
+            upkeep = step.node.log.name_disks()
+            upkeep = then(upkeep, upkeep.node.fill_gaps())
+            step = then(step, step.node._apply_log_step(upkeep, now))
             return _and_send(step, step.node._confirm_requests())
 
         # A non-voting node does not ask to lead. It requests missed entries from all members.

@@ -262,6 +262,15 @@ class LogProposer(Immutable, Generic[C]):
             proposer = replace(proposer, next_slot=slot + 1, open_weights=weights)
         return ProposerStep(proposer, slots, messages, refused)
 
+    def fill_gaps(self, slots: Slots[C]) -> ProposerStep[C]:
+        """Propose in the slots that an earlier leader's late Accept has put to use.
+
+        Reads wait for those slots, and there may be no write to fill them.
+        """
+        if self.leads and self.next_slot < slots.end:
+            return self.propose(slots)
+        return ProposerStep(self, slots)
+
     def _may_propose(self, slots: Slots[C], end: int) -> bool:
         """Whether there is a free slot below `end`, and an entry to propose in it."""
         if not self.leads or self.next_slot >= end:

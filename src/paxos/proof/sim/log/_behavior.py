@@ -32,6 +32,9 @@ class Behavior(NamedTuple):
     headroom: bool = False
     """A node that measures a tight disk compacts its log. Otherwise, it lets the disk fill."""
 
+    fills_gaps: bool = False
+    """A leader fills gaps in its log without waiting for a write. The stand-in is `LeavesGaps`."""
+
 
 BEHAVIORS = {
     1: Behavior(),
@@ -44,7 +47,7 @@ BEHAVIORS = {
         aligned_snapshots=True,
     ),
 }
-BEHAVIORS[3] = BEHAVIORS[2]._replace(objects=7, headroom=True)
+BEHAVIORS[3] = BEHAVIORS[2]._replace(objects=7, headroom=True, fills_gaps=True)
 
 CURRENT_BEHAVIOR = max(BEHAVIORS)
 """The row that has no stand-ins."""

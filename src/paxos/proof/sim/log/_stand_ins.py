@@ -11,7 +11,14 @@ from paxos.engine._peers.rules import LOST_DISK
 from paxos.engine.events import Client, PeerConnected
 from paxos.engine.handshakes import LogPeerHandshake
 from paxos.engine.log_service import LogService
+from paxos.heartbeat import Heartbeats
+from paxos.log.proposer import LogProposer, ProposerStep
+from paxos.log.slots import Slots
+from paxos.proof.rules.breakage import Breakage, with_mutant
 from paxos.proof.rules.connections import peer_rules_without
+from paxos.proof.rules.members import PipelinesChanges
+from paxos.proof.rules.progress import CountsStalePreVotes
+from paxos.proof.sim.log._behavior import Behavior
 from paxos.proof.sim.log.key_value import KeyValueMachine
 
 
@@ -31,6 +38,24 @@ class LenientGate(PeerGate):
             super()._compare_disks(peer, report)
         finally:
             self.save_when_due()
+
+
+class LeavesGaps(LogProposer[bytes]):
+    """A proposer that fills a gap only with its next proposal."""
+
+    def fill_gaps(self, slots: Slots[bytes]) -> ProposerStep[bytes]:
+        return ProposerStep(self, slots)
+
+
+def with_stand_ins(breakage: Breakage, features: Behavior) -> Breakage:
+    """Add a stand-in for each missing feature of the algorithm."""
+    if not features.serial_changes:
+        breakage = with_mutant(breakage, LogProposer, PipelinesChanges)
+    if not features.fills_gaps:
+        breakage = with_mutant(breakage, LogProposer, LeavesGaps)
+    if not features.fresh_pre_votes:
+        breakage = with_mutant(breakage, Heartbeats, CountsStalePreVotes)
+    return breakage
 
 
 class FixedService(LogService[KeyValueMachine]):

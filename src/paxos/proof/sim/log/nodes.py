@@ -30,24 +30,19 @@ from paxos.engine.identity import KNOWS_ORIGINS, new_origin
 from paxos.engine.log_service import LogService
 from paxos.engine.rollback_detection import PeerDisks, encode_position
 from paxos.engine.thrifty import Thrifty
-from paxos.heartbeat import Heartbeats
 from paxos.immutable import Immutable
 from paxos.log.entries import Configurations, Entry, Limits
 from paxos.log.log import Log
 from paxos.log.log_node import LogNode
-from paxos.log.proposer import LogProposer
 from paxos.log.slots import LogState
 from paxos.messages import Envelope, Identity
-from paxos.proof.rules.breakage import with_mutant
-from paxos.proof.rules.members import PipelinesChanges
-from paxos.proof.rules.progress import CountsStalePreVotes
 from paxos.proof.scenario import trace
 from paxos.proof.scenario.cluster import data_dir_of
 from paxos.proof.scenario.commands import Link
 from paxos.proof.scenario.trace import AnyEnvelope, TraceEvent
 from paxos.proof.sim.clock import WorkClock
 from paxos.proof.sim.disk_state import DiskState
-from paxos.proof.sim.log._stand_ins import fixed_service
+from paxos.proof.sim.log._stand_ins import fixed_service, with_stand_ins
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Applied, Arrive, CopyRefused, LoseNewest, TookOn
 from paxos.proof.sim.log.gates import Gates
@@ -445,10 +440,7 @@ class LogMemory:
         if breakage.has_own(Log):  # a user's class may override `recover`
             log = breakage.part(Log[bytes]).recover(self.identity, store.state, limits)
             node = replace(node, log=log)
-        if not cluster.features.serial_changes:
-            breakage = with_mutant(breakage, LogProposer, PipelinesChanges)
-        if not cluster.features.fresh_pre_votes:
-            breakage = with_mutant(breakage, Heartbeats, CountsStalePreVotes)
+        breakage = with_stand_ins(breakage, cluster.features)
         # Unless the cluster is adaptive, timeouts and admission ignore the measured delays.
         adaptive_class: Any = breakage.part(LogService[KeyValueMachine])
         service_class: type[LogService[Any]] = (
