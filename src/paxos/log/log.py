@@ -249,7 +249,7 @@ class Log(LogView[C]):
         return self._apply_proposer_step(self.proposer.change_members(self.slots, configuration))
 
     def fill_gaps(self) -> LogStep[Self, C]:
-        """As the leader, propose a no-op in each slot that is in use, but has no proposal."""
+        """As the leader, propose in each slot that is in use, but has no proposal."""
         return self._apply_proposer_step(self.proposer.fill_gaps(self.slots))
 
     def name_disks(self) -> LogStep[Self, C]:

@@ -263,7 +263,7 @@ class LogProposer(Immutable, Generic[C]):
         return ProposerStep(proposer, slots, messages, refused)
 
     def fill_gaps(self, slots: Slots[C]) -> ProposerStep[C]:
-        """Propose in the slots that an earlier leader's late Accept has put to use.
+        """Propose in the slots that an earlier leader's late Accept has left empty.
 
         Reads wait for those slots, and there may be no write to fill them.
         """
