@@ -134,7 +134,11 @@ class Removed(Immutable):
 
 
 class ReadReady(Immutable):
-    """Apply all slots below `slot`, then serve the read identified by `number`."""
+    """Apply all slots below `slot`, then serve the read identified by `number`.
+
+    If the leader changes before you reach that slot, retry the read with a new number. An idle
+    leader may never reach it.
+    """
 
     number: int
     slot: int
