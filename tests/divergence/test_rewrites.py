@@ -17,6 +17,7 @@ from paxos._own_files import imported
 from paxos.engine import _storage_upkeep
 from paxos.engine._divergence.probation import PROBATION_TIME
 from paxos.engine._divergence.rewrites import ChangedReplayError
+from paxos.engine._divergence.verdict import Span, is_within
 from paxos.engine._timeouts import stretched
 from paxos.engine.log_service import LogService
 from paxos.log.entries import Member
@@ -29,12 +30,15 @@ from paxos.runtime import (
     create_backup_from_dir,
     create_store,
     log_server,
+    serve_log,
 )
 from paxos.runtime._backup.repair import repair
+from paxos.runtime._data_dir.checked_replay import CheckedReplay
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.state_machine import CommandError, TypedStateMachine, command
 from paxos.state_machine._composite import own_machine
-from paxos.state_machine.replica import is_at_rest
+from paxos.state_machine._disk.stored import durable_receipts
+from paxos.state_machine.replica import Replica, is_at_rest
 from runtime.event_loop import in_event_loop, until, with_threads
 
 COMMON = """
@@ -88,6 +92,7 @@ LARGE = ("PADDING = 0", "PADDING = 3 << 20")
 RANDOM = ("str(PRICES[plan])", "str((PRICES[plan], uuid4()))")
 REWORDED = ('"done"', '"renewed"')
 REJECTS_EARLY = ("self.charges.put(plan)", "raise CommandError")
+MIGRATION = ('({PADDING})"', '({PADDING})", "create table later(row)"')
 COMMENT = ("        return", "        # a comment\n        return")
 
 REWRITES = {
@@ -796,6 +801,131 @@ async def test_a_replay_of_an_entry_does_not_replace_the_database_that_ran_it(
         assert nodes.alarms() == "ABC"
 
 
+async def lose_a_renewal_on_the_followers(nodes, machine, *, migrates):
+    """Simulate a power failure after which only the database of A has the call."""
+    await nodes.elect("A")
+    await nodes.settle()
+    paths = [nodes.log.data_dir(node_id) for node_id in "BC"]
+    synced = [shutil.copytree(path / "database", path.with_suffix(".synced")) for path in paths]
+    async with nodes.log.client() as client:
+        await client.call(machine.make.renew.call("basic"))
+        with patch.object(_storage_upkeep.StorageUpkeep, "commit_if_due"):  # delays the sync
+            if migrates:
+                await client.activate_version(2)
+            await nodes.settle()
+            await client.call(machine.make.expire.call())
+            await nodes.settle()
+            await nodes.kill_all()
+    for path, database in zip(paths, synced, strict=True):
+        shutil.rmtree(path / "database")
+        database.rename(path / "database")
+        drop_unsynced_results(path)
+
+
+async def interrupt_the_start(nodes, machine):
+    interruption = patch.object(CheckedReplay, "finish", side_effect=InterruptedError)
+    with interruption, pytest.raises(InterruptedError):
+        await nodes.start("B", machine)
+
+
+async def open_a_reader_and_die(nodes, machine):
+    path = nodes.log.data_dir("B")
+    async with serve_log(nodes.log.cluster, path, machine) as server:
+        own_machine(server.replica.machine).open_reader().close()
+        killed = shutil.copytree(path, path.with_suffix(".killed"))
+    shutil.rmtree(path)
+    killed.rename(path)
+
+
+async def run_without_saving_the_run(nodes, machine):
+    obstacle = nodes.log.data_dir("B") / "verdict.new"
+    obstacle.mkdir()
+    await nodes.start("B", machine)
+    await nodes.stop("B")
+    obstacle.rmdir()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("migrates", [True, False])
+@pytest.mark.parametrize(
+    "short_run", [interrupt_the_start, open_a_reader_and_die, run_without_saving_the_run]
+)
+@in_event_loop
+async def test_a_committed_replay_is_not_mistaken_for_a_first_run(
+    tmp_path, shop, short_run, migrates
+):
+    """A migration, a reader and a clean stop each commit the entries before them."""
+    old = shop(SQLITE, MIGRATION)
+    new = shop(SQLITE, MIGRATION, REWRITES["state"], REWORDED)
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("ABC", shop(SQLITE))
+        await nodes.call(old.make.expire.call())
+        await nodes.restart("ABC", old)
+        await lose_a_renewal_on_the_followers(nodes, old, migrates=migrates)
+        await short_run(nodes, new)
+        await nodes.start("CB", new)
+        await nodes.settle()
+        await nodes.start("A", new)
+        await nodes.settle()
+        await nodes.settle()
+        assert await stored(nodes, old) == ["900"]
+        assert nodes.alarms() == "ABC"
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_an_entry_that_two_processes_have_run_is_not_a_first_run(tmp_path, shop):
+    old = shop(SQLITE)
+    apply_part = Replica.apply_part
+    split_slots = []
+
+    def kill_midway(replica, slot, entry, _must_pause, finish):
+        is_done = apply_part(replica, slot, entry, lambda: True, finish)
+        receipts = durable_receipts(replica.machine)
+        if not is_done and receipts.applied == 4:
+            receipts.commit_early()
+            shutil.copytree(tmp_path / "A", tmp_path / "killed")
+            split_slots.append(slot)
+        return is_done
+
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", old)
+        await nodes.settle()
+        async with nodes.log.client() as client:
+            await client.call(old.make.expire.call())
+            with patch.object(Replica, "apply_part", kill_midway):
+                await asyncio.gather(*[client.call(old.make.renew.call("basic")) for _ in range(6)])
+        await nodes.stop()
+        shutil.rmtree(tmp_path / "A")
+        (tmp_path / "killed").rename(tmp_path / "A")
+        await nodes.start("A", shop(SQLITE, REWRITES["state"]))
+        await nodes.settle()
+        assert set(await stored(nodes, old)) == {"900", "1200"}
+        (slot,) = split_slots
+        history = nodes.servers["A"]._monitor.containment.history
+        assert not is_within(Span(slot, slot), history.first_runs())
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_corrected_crash_does_not_excuse_a_new_one(tmp_path, shop):
+    buggy = shop(SQLITE, REJECTS_EARLY, REWRITES["now crashes"], ('"free"', '"trial"'))
+    fixed = shop(SQLITE, REJECTS_EARLY)
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", buggy)
+        await renew(nodes, buggy)
+        await nodes.kill_all()
+        lose_commits(tmp_path / "A")
+        await nodes.start("A", fixed)
+        await nodes.acknowledge()
+        await nodes.call(fixed.make.expire.call())
+        await asyncio.sleep(0.3)  # of virtual time, in which the results are recorded
+        await nodes.kill_all()
+        lose_commits(tmp_path / "A")
+        new = shop(SQLITE, REJECTS_EARLY, REWRITES["now crashes"])
+        await check_refusal_and_return(nodes, fixed, new)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(("crashed", "restarted"), [("A", "B"), ("AB", "A")])
 @in_event_loop
@@ -1099,9 +1229,8 @@ async def test_no_snapshot_begins_if_the_entry_that_it_finishes_is_a_rewrite(tmp
 async def test_a_migration_waits_for_the_end_of_a_probation(
     tmp_path, shop, has_scripts, is_confirmed
 ):
-    migration = ('({PADDING})"', '({PADDING})", "create table later(row)"')
-    old = shop(SQLITE, migration)
-    new = shop(SQLITE, migration, SAFE_EDIT)
+    old = shop(SQLITE, MIGRATION)
+    new = shop(SQLITE, MIGRATION, SAFE_EDIT)
     async with deployment(tmp_path, "AB") as nodes:
         await nodes.start("AB", shop(SQLITE))
         await nodes.elect("A")

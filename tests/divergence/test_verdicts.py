@@ -90,6 +90,14 @@ def test_the_verdict_of_another_node_is_ignored(tmp_path):
     assert VerdictFile(tmp_path, "another").read() == NodeHistory()
 
 
+def test_a_verdict_is_kept_if_a_run_cannot_be_saved(tmp_path):
+    VerdictFile(tmp_path, "one").write(HISTORY)
+    (tmp_path / "verdict.new").mkdir()
+    file = VerdictFile(tmp_path, "one")
+    file.end_earlier_runs(30)
+    assert file.read().verdict == VERDICT
+
+
 def test_a_history_is_bounded():
     history = NodeHistory()
     for start in range(2 * MAX_RUNS):

@@ -47,12 +47,12 @@ class MonitorDriver(MonitorWorld):
         self._on_outvoted = on_outvoted
         self._loop = asyncio.get_running_loop()
         self._timers: dict[Callable[[], None], asyncio.TimerHandle] = {}
-        self._verdict_file = found.verdict_file
-        self._saved_history = found.history
+        self._verdict_file = self._files.verdict_file
+        self._saved_history = self._verdict_file.at_start
         self._retry_delay = FIRST_RETRY_DELAY
         observer = self._files.observer
         containment = Containment(
-            self, service, observer, found.history, stops_serving=stops_serving
+            self, service, observer, self._saved_history, stops_serving=stops_serving
         )
         self.monitor = Monitor(self, service, observer, containment)
 

@@ -75,13 +75,13 @@ class Containment:
         self._world = world
         self._service = service
         self._node_id = service.node.node_id
+        self._observer = observer
         self._comparison = observer.comparison
         self._replay = observer.replay
         self._stops_serving = stops_serving
         self._has_database = durable_receipts(service.replica.machine) is not None
         self._has_split = False
         self._run: Run | None = None
-        self._first_rerun = observer.first_rerun
         self._settled_at = world.now() + SETTLING_TIME
         self._room = _Room.UNKNOWN
         self._source = ""
@@ -146,7 +146,6 @@ class Containment:
         """Forget the past, because a peer's snapshot has replaced the state. Then call `update`."""
         self.history = NodeHistory()
         self._run = None
-        self._first_rerun = None
         self.begin_run()
         self._world.save_history(self.history)
 
@@ -178,7 +177,8 @@ class Containment:
         """Record where this process takes over: after all entries that the database had kept."""
         replica = self._service.replica
         if self._run is None and self._has_database and not is_ahead(replica.machine):
-            start = replica.applied_below if self._first_rerun is None else self._first_rerun
+            executed = self._observer.first_executed
+            start = replica.applied_below if executed is None else executed
             self._record(Run(start))
 
     def _record_new_entries(self) -> None:

@@ -36,14 +36,17 @@ class Observer(ReplicaObserver):
         self.after_install: Callable[[], None] | None = None
         """Called before `on_change`. The first is None without a database."""
 
-        self.first_rerun: int | None = None
-        """The first slot that was rerun during startup, because the database had lost it."""
+        self.first_executed: int | None = None
+        """The first slot in which this process has run a command on the database."""
 
+        self._has_database = durable_receipts(replica.machine) is not None
         self._replica = replica
         executor_of(replica).observer = self
 
     def on_entry(self, slot: int, entry: Entry[bytes], outcomes: list[Outcome]) -> None:
         """Raises `LostCommandError`."""
+        if self._has_database and self.first_executed is None:
+            self._detect_execution(slot)  # first, because the checks below may commit this entry
         applied_below = slot + 1
         self.comparison.history.append(self._replica.digest)
         if isinstance(entry, Commands):
@@ -58,8 +61,10 @@ class Observer(ReplicaObserver):
             if self.after_entry is not None:
                 self.after_entry()
             self.on_change()
-        elif self.first_rerun is None and has_run_commands(self._replica.machine):
-            self.first_rerun = slot
+
+    def _detect_execution(self, slot: int) -> None:
+        if has_run_commands(self._replica.machine):
+            self.first_executed = slot
 
     def on_snapshot(self, applied_below: int, checksummer: Checksummer) -> None:
         self.replay.doubtful.clear()
@@ -70,6 +75,7 @@ class Observer(ReplicaObserver):
 
     def on_install(self, checksummer: Checksummer) -> None:
         applied_below = self._replica.applied_below
+        self.first_executed = None
         if self.after_install is not None:
             self.after_install()
         self.replay.skip_to(applied_below)

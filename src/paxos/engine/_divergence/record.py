@@ -181,6 +181,7 @@ def decode_record(data: bytes, owner: RecordOwner) -> RunRecord:
             merged.results.update(page.results)
             for slot in page.results:  # an older release may have corrected it
                 merged.effects.pop(slot, None)
+                merged.crashes.discard(slot)
             merged.effects.update(page.effects)
             merged.crashes.update(page.crashes)
             merged.stop_state = page.stop_state or merged.stop_state

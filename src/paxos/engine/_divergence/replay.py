@@ -188,6 +188,8 @@ class ReplayCheck:
             return
         self._is_state_in_doubt = True
         self._corrections.results[slot] = result
+        if any(map(is_crash, outcomes)):
+            self._corrections.crashes.add(slot)
         if effects is not None:
             self._corrections.effects[slot] = effects
         if result != expected:
@@ -347,6 +349,7 @@ class ReplayCheck:
         self._is_state_in_doubt = False
         self._unsaved.results.update(self._corrections.results)
         self._unsaved.effects.update(self._corrections.effects)
+        self._unsaved.crashes.update(self._corrections.crashes)
         self._corrections = Page()
         self._forget_samples()
         deploy = Deploy(self.logged.start, self._code.fingerprints)

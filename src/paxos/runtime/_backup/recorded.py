@@ -43,7 +43,7 @@ def check_replay(replica: Replica[Any], survivor: Survivor) -> ReplayCheck:
 def why_outvoted(survivor: Survivor) -> Divergence | None:
     """Return how a quorum has outvoted the node, unless its state is known to be equal."""
     with suppress(StorageError):  # a damaged directory can still be salvaged
-        verdict = VerdictFile(survivor.path, survivor.owner.incarnation).read().verdict
+        verdict = VerdictFile(survivor.path, survivor.owner.incarnation).at_start.verdict
         if verdict is not None and verdict.distrusts_state:
             return verdict.divergence
     return None

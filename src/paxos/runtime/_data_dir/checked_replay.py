@@ -23,6 +23,7 @@ from paxos.log.entries import Entry
 from paxos.messages import Proposal
 from paxos.runtime._data_dir.earlier_state import has_earlier_state, keep_earlier_state
 from paxos.runtime._data_dir.results import ResultsFile
+from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.runtime._driver.disk_thread import DiskThread, on_the_loop
 from paxos.runtime._driver.loading import apply_in_steps, restore
 from paxos.state_machine._checksums import Checksummer
@@ -30,7 +31,7 @@ from paxos.state_machine._composite import OWN, own_machine
 from paxos.state_machine._disk.stored import disk_machine_in, durable_receipts
 from paxos.state_machine.errors import MachineError
 from paxos.state_machine.replica import Replica
-from paxos.state_machine.snapshots import MAX_COMPARED
+from paxos.state_machine.snapshots import MAX_COMPARED, Description
 from paxos.store.log_store import LogStore
 from paxos.store.task_results import Chunks
 
@@ -59,6 +60,7 @@ class CheckedReplay:
         self._node_id = store.owner.node_id
         self._data_dir = data_dir.absolute()
         self._disk = disk or real_disk()
+        self.verdict_file = VerdictFile(self._data_dir, store.owner.incarnation, disk)
         owner = RecordOwner(store.owner.incarnation, store.machine)
         self._file = ResultsFile(self._disk, self._data_dir, owner)
         record = self._file.read()
@@ -73,13 +75,18 @@ class CheckedReplay:
 
     def replay(self, chunks: Chunks | None) -> None:
         """Load the snapshot, and apply the entries that are known to be chosen."""
+        self._watch_commits()
         try:
-            catch_up(self._replica, self._store, chunks, restore=restore, apply=self._apply)
+            catch_up(self._replica, self._store, chunks, restore=self._restore, apply=self._apply)
         except MachineError as error:
             rewrite = self._check.rewrite
             if rewrite is None:
                 raise
             raise self._check.rewrites.error(rewrite, self._node_id, is_everywhere=False) from error
+
+    def _restore(self, replica: Replica[Any], description: Description, chunks: Chunks) -> None:
+        restore(replica, description, chunks)
+        self._watch_commits()  # of the new machine
 
     def _apply(self, replica: Replica[Any], entries: Iterable[Entry[bytes]]) -> None:
         """Apply entries, and pause at the slot of the last clean stop to compare a large state."""
@@ -94,6 +101,17 @@ class CheckedReplay:
                     pass
                 self._check.check_stop_state(checksummer.checksums)
         apply_in_steps(replica, rest)
+
+    def _watch_commits(self) -> None:
+        receipts = durable_receipts(self._replica.machine)
+        if receipts is not None:
+            receipts.before_commit = self._before_commit
+
+    def _before_commit(self) -> None:
+        start = self.observer.first_executed
+        if start is None:  # that entry is still being applied
+            start = self._replica.applied_below
+        self.verdict_file.end_earlier_runs(start)
 
     async def record_large_state(self, disk_thread: DiskThread) -> None:
         """After a clean stop, read a state that is too large for one step of the event loop."""

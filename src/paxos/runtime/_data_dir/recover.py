@@ -10,7 +10,6 @@ from pathlib import Path
 
 from paxos.durable import Disk, FullError
 from paxos.engine._divergence.rewrites import Refusing
-from paxos.engine._divergence.verdict import NodeHistory
 from paxos.engine._peers.affiliation import Affiliation
 from paxos.engine._storage_upkeep import is_partial
 from paxos.engine.identity import is_only_origin
@@ -26,7 +25,6 @@ from paxos.runtime._data_dir.create import open_node_log
 from paxos.runtime._data_dir.machine import machine_for, place_in
 from paxos.runtime._data_dir.running import CrashWatch
 from paxos.runtime._data_dir.unchecked_heaps import repair_or_warn
-from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.runtime._driver.loading import made_on_the_loop
 from paxos.runtime.cluster_file import Cluster
 from paxos.state_machine._collisions import check_identity, collisions_of
@@ -69,8 +67,6 @@ class Recovered:
     memory: MemoryLimit
     checked_replay: CheckedReplay
     crash_watch: CrashWatch | None
-    verdict_file: VerdictFile
-    history: NodeHistory
 
     def commit(self) -> None:
         """Before a clean stop, commit the machine's own storage, so that no command runs again."""
@@ -133,11 +129,8 @@ def recover(
             checked_replay.replay(archive.stored_chunks(CHUNK_BYTES))
         checked_replay.finish()
         repair_or_warn(replica, store, make, cluster.addresses)
-        owner = store.owner
         binding_file = BindingFile(data_dir.absolute(), disk)
-        binding = binding_file.read(owner)
-        verdict_file = VerdictFile(data_dir.absolute(), owner.incarnation, disk)
-        history = verdict_file.read()
+        binding = binding_file.read(store.owner)
         peer_disks = _start_rollback_detection(archive)
         if crash_watch is not None:
             crash_watch.end_replay()
@@ -151,8 +144,6 @@ def recover(
         memory,
         checked_replay,
         crash_watch,
-        verdict_file,
-        history,
     )
 
 

@@ -76,6 +76,9 @@ class Receipts:
         self.refusal = ""
         """How the open transaction rewrites history, if it does. It cannot be committed then."""
 
+        self.before_commit: Callable[[], None] | None = None
+        """Called before commands are committed."""
+
         self.early_commits = 0
         """How often `commit_early` has committed. The caller resets this."""
 
@@ -261,6 +264,8 @@ class Receipts:
             )
         page = b""
         if self._unsaved:
+            if self.before_commit is not None:
+                self.before_commit()
             page = _encode((self._stored - len(self._unsaved), self._unsaved))
         self.storage.commit(Progress(self._stored, self._version), page)
         self._unsaved = []
