@@ -27,10 +27,12 @@ from paxos.objects import with_objects
 from paxos.runtime import create_backup
 from paxos.runtime._backup.repair import repair
 from paxos.runtime._data_dir.earlier_database import EARLIER_DATABASE
+from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.sqlite._files import Files
 from paxos.state_machine import Outbox, command
 from paxos.store.disk_tasks import AddPiece, BeginFetch, BeginSnapshot, InstallFetched
+from paxos.store.log_store import LogStore
 from paxos.store.task_results import TaskRefusedError
 from runtime.event_loop import in_event_loop, until, with_threads
 
@@ -215,3 +217,31 @@ def test_starts_that_fail_after_a_rebuild_leave_two_databases_at_most(tmp_path):
         unfinished.touch()
         files.install(unfinished)
         assert len(list(tmp_path.iterdir())) <= 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("by_hand", [False, True], ids=["replacement", "repair"])
+@with_threads
+async def test_a_database_claims_no_first_run_once_a_copy_is_installed(
+    tmp_path, monkeypatch, by_hand
+):
+    install = LogStore.install
+    histories = []
+
+    def install_and_read(store, incoming):
+        result = install(store, incoming)
+        if store.owner.node_id == "C":
+            histories.append(VerdictFile(tmp_path / "C", store.owner.incarnation).read())
+        return result
+
+    async with two_against_one(tmp_path, Book, SkimmingBook) as nodes:
+        await nodes.call(PAY)
+        await until(lambda: stored_verdict(nodes, "C"))
+        await nodes.stop("C")
+        monkeypatch.setattr(LogStore, "install", install_and_read)
+        if by_hand:
+            await repair(nodes.log.cluster, tmp_path / "C", "A", timeout=30)
+        else:
+            await nodes.start("C", Book)
+        await until(lambda: histories)
+    assert histories[0].first_runs() == ()

@@ -90,12 +90,50 @@ def test_the_verdict_of_another_node_is_ignored(tmp_path):
     assert VerdictFile(tmp_path, "another").read() == NodeHistory()
 
 
-def test_a_verdict_is_kept_if_a_run_cannot_be_saved(tmp_path):
+@pytest.fixture
+def saved(tmp_path):
+    """Return the file of a node that has just restarted."""
     VerdictFile(tmp_path, "one").write(HISTORY)
+    return VerdictFile(tmp_path, "one")
+
+
+def test_runs_end_even_if_the_file_cannot_be_written(tmp_path, saved):
     (tmp_path / "verdict.new").mkdir()
-    file = VerdictFile(tmp_path, "one")
-    file.end_earlier_runs(30)
-    assert file.read().verdict == VERDICT
+    saved.end_earlier_runs(30)
+    assert saved.read() == HISTORY.with_run(Run(30))
+
+
+@pytest.mark.parametrize("slots", [(30, 40), (40, 30)])
+def test_the_earliest_end_of_a_run_counts(tmp_path, saved, slots):
+    for slot in slots:
+        VerdictFile(tmp_path, "one").end_earlier_runs(slot)
+    assert saved.read() == HISTORY.with_run(Run(30))
+
+
+def test_a_queued_write_does_not_revive_an_ended_run(saved):
+    saved.end_earlier_runs(30)
+    saved.write(HISTORY)
+    assert saved.read() == HISTORY.with_run(Run(30))
+
+
+def test_a_commit_does_not_end_the_run_of_its_own_process(saved):
+    history = HISTORY.with_run(Run(30, 30))
+    saved.write(history)
+    saved.end_earlier_runs(30)
+    assert saved.read() == history
+
+
+def test_a_renamed_file_that_a_crash_has_left_does_not_count(tmp_path, saved):
+    (tmp_path / "verdict.until-1").write_bytes((tmp_path / VERDICT_FILE).read_bytes())
+    assert saved.read() == HISTORY
+    saved.end_runs(30)
+    assert saved.read() == HISTORY.with_run(Run(30))
+
+
+def test_a_renamed_file_can_be_removed(tmp_path, saved):
+    saved.end_runs(0)
+    saved.remove()
+    assert list(tmp_path.iterdir()) == []
 
 
 def test_a_history_is_bounded():

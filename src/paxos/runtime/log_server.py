@@ -310,7 +310,7 @@ class LogServer(Embedding[M_co]):
     def _hooks(self, recovered: Recovered) -> ServerHooks[LogState[bytes], LogEvent[bytes]]:
         return ServerHooks(
             save=self._save,
-            work=recovered.archive.perform,
+            work=recovered.perform,
             handshake_to=self._log_peers.handshake_to,
             encode=lambda envelope: wire.ENVELOPE + encode_unchecked(envelope),
             new_send_queue=partial(SendQueue, self.cluster.timing),

@@ -20,7 +20,7 @@ from paxos.runtime._backup.create import snapshot_chunks
 from paxos.runtime._data_dir.earlier_database import keep_database
 from paxos.runtime._data_dir.earlier_state import has_earlier_state, keep_earlier_state
 from paxos.runtime._data_dir.results import RESULTS_FILE, ResultsFile
-from paxos.runtime._data_dir.verdict import VERDICT_FILE
+from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import LogClient
 from paxos.state_machine.snapshots import decode_description
@@ -80,6 +80,7 @@ async def _install(
     store: LogStore, data_dir: Path, info: SnapshotInfo, chunks: Iterable[bytes]
 ) -> bool:
     """Replace the node's state, and return the result of `_set_state_aside`."""
+    verdict_file = VerdictFile(data_dir, store.owner.incarnation)
     incoming = store.receive_snapshot(info)
     remaining = iter(chunks)
     try:
@@ -87,13 +88,12 @@ async def _install(
         while (chunk := await asyncio.to_thread(next, remaining, None)) is not None:
             incoming.add(incoming.wanted, chunk)
         was_copied = _set_state_aside(store, data_dir)
+        verdict_file.end_runs(0)
     except BaseException:
         incoming.give_up()
         raise
     store.install(incoming)
-    with Directory(real_disk(), data_dir) as directory:  # only now is the verdict outdated
-        directory.discard(VERDICT_FILE)
-        directory.sync()
+    verdict_file.remove()  # only now is the verdict outdated
     return was_copied
 
 

@@ -107,11 +107,19 @@ class CheckedReplay:
         if receipts is not None:
             receipts.before_commit = self._before_commit
 
+    def before_install(self) -> None:
+        """Keep a restart from mistaking a peer's snapshot for what this database has run."""
+        if self._has_database:
+            with suppress(StorageError):  # the running node retries its own write
+                self.verdict_file.end_runs(0)
+
     def _before_commit(self) -> None:
+        """Keep a restart from mistaking the commands of this process for those of the last one."""
         start = self.observer.first_executed
         if start is None:  # that entry is still being applied
             start = self._replica.applied_below
-        self.verdict_file.end_earlier_runs(start)
+        with suppress(StorageError):  # a lack of file descriptors must not stop the node
+            self.verdict_file.end_earlier_runs(start)
 
     async def record_large_state(self, disk_thread: DiskThread) -> None:
         """After a clean stop, read a state that is too large for one step of the event loop."""

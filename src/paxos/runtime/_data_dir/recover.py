@@ -36,6 +36,7 @@ from paxos.state_machine.replica import Make, Replica
 from paxos.state_machine.sessions import SessionLimits
 from paxos.state_machine.snapshots import CHUNK_BYTES
 from paxos.store.archive import Archive
+from paxos.store.disk_tasks import DiskTask, InstallFetched
 from paxos.store.log_store import LogStore
 
 log = logging.getLogger("paxos.runtime")
@@ -67,6 +68,12 @@ class Recovered:
     memory: MemoryLimit
     checked_replay: CheckedReplay
     crash_watch: CrashWatch | None
+
+    def perform(self, task: DiskTask) -> object:
+        """Run a disk task. This call blocks."""
+        if isinstance(task, InstallFetched):
+            self.checked_replay.before_install()
+        return self.archive.perform(task)
 
     def commit(self) -> None:
         """Before a clean stop, commit the machine's own storage, so that no command runs again."""

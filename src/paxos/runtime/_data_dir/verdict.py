@@ -1,5 +1,6 @@
 """The file with a node's verdict, and the runs that built its database. Old releases ignore it."""
 
+import re
 from contextlib import suppress
 from pathlib import Path
 from threading import RLock
@@ -10,13 +11,13 @@ from msgspec import msgpack
 from paxos.codec.decision import UNREADABLE
 from paxos.codec.decoders import msgpack_decoder
 from paxos.durable.disk import Directory, Disk, real_disk
-from paxos.durable.errors import StorageError
 from paxos.engine._divergence.verdict import NodeHistory, Run
 from paxos.runtime._data_dir.small_files import read_small_file, write_small_file
 
 VERDICT_FILE: Final = "verdict"
 VERSION: Final = 1
 
+_NAME: Final = re.compile(rf"{VERDICT_FILE}(\.until-[0-9]+)?")
 _contents = msgpack_decoder(tuple[str, NodeHistory])
 
 
@@ -29,45 +30,83 @@ class VerdictFile:
         self._disk = disk or real_disk()
         self._lock = RLock()  # a database commits on the event loop, not on the disk thread
         self.at_start = self.read()
-        self._have_earlier_runs_ended = not self.at_start.runs
+        self._has_own_run = False
+        self._ended_at: int | None = None
 
     def read(self) -> NodeHistory:
         """Return the history. It is empty if the file is missing, damaged, or of another node."""
-        data = read_small_file(self._disk, self.data_dir / VERDICT_FILE, VERSION)
+        with Directory(self._disk, self.data_dir) as directory:
+            name = min(_names_in(directory), default=VERDICT_FILE)
+        data = read_small_file(self._disk, self.data_dir / name, VERSION)
         with suppress(*UNREADABLE):
             incarnation, history = _contents.decode(data)
             if incarnation == self._incarnation:
-                return history
+                return _ended(history, _end_of(name))
         return NodeHistory()
 
     def write(self, history: NodeHistory) -> None:
         """Save the history atomically, in a directory that the caller has locked."""
-        data = msgpack.encode((self._incarnation, history))
         with self._lock:
+            has_own_run = self._has_own_run or history.runs != self.at_start.runs
+            if not has_own_run:  # this write may have been queued before `end_runs`
+                history = _ended(history, self._ended_at)
+            data = msgpack.encode((self._incarnation, history))
             write_small_file(self._disk, self.data_dir / VERDICT_FILE, VERSION, data)
-            if history.runs != self.at_start.runs:
-                self._have_earlier_runs_ended = True
+            self._has_own_run = has_own_run
+            with Directory(self._disk, self.data_dir) as directory:
+                _remove_outdated(directory)
 
     def end_earlier_runs(self, slot: int) -> None:
-        """Before a commit, record that this process has run the entries from this slot on.
+        """Call `end_runs` once, unless the run of this process has been saved."""
+        if self._credits_earlier_runs:  # avoids the lock, which is held during a sync
+            with self._lock:
+                if self._credits_earlier_runs:
+                    self.end_runs(slot)
 
-        Otherwise, a restart would credit them to the process that was running when they were new.
-        This raises no `StorageError`, because a node must be able to run on a full disk.
+    def end_runs(self, slot: int) -> None:
+        """Stop crediting the saved runs with the entries from this slot on.
+
+        The slot goes into the file's name, because a full disk would refuse a write.
         """
-        if self._have_earlier_runs_ended:
-            return
-        with self._lock, suppress(StorageError):
-            if not self._have_earlier_runs_ended:  # the disk thread may have just written the run
-                self._write_or_remove(self.read().with_run(Run(slot)))
-                self._have_earlier_runs_ended = True
-
-    def _write_or_remove(self, history: NodeHistory) -> None:
-        """It is safe to forget the runs, but not a verdict."""
-        try:
-            self.write(history)
-        except StorageError:
-            if history.verdict is not None:
-                raise
-            with Directory(self._disk, self.data_dir) as directory:
-                directory.remove(VERDICT_FILE)
+        with self._lock, Directory(self._disk, self.data_dir) as directory:
+            if self.read().runs:
+                name = _remove_outdated(directory)
+                end = _end_of(name)
+                if end is None or slot < end:
+                    directory.rename(name, f"{VERDICT_FILE}.until-{slot}")
                 directory.sync()
+            self._ended_at = slot
+
+    def remove(self) -> None:
+        """Forget the history."""
+        with Directory(self._disk, self.data_dir) as directory:
+            directory.discard(_remove_outdated(directory))
+            directory.sync()
+
+    @property
+    def _credits_earlier_runs(self) -> bool:
+        return bool(self.at_start.runs) and not self._has_own_run and self._ended_at is None
+
+
+def _names_in(directory: Directory) -> list[str]:
+    return [name for name in directory.names() if _NAME.fullmatch(name)]
+
+
+def _remove_outdated(directory: Directory) -> str:
+    """Remove the renamed files that a write has replaced. Return the name of the current one."""
+    current, *outdated = _names_in(directory) or [VERDICT_FILE]
+    for name in outdated:
+        directory.remove(name)
+        directory.sync()
+    return current
+
+
+def _end_of(name: str) -> int | None:
+    _, _, slot = name.partition("-")
+    return int(slot) if slot else None
+
+
+def _ended(history: NodeHistory, slot: int | None) -> NodeHistory:
+    if slot is None or not history.runs:
+        return history
+    return history.with_run(Run(slot))
