@@ -4,6 +4,7 @@ import asyncio
 import shutil
 import sqlite3
 from contextlib import closing
+from unittest.mock import patch
 
 import pytest
 
@@ -21,6 +22,7 @@ from divergence.tills import (
     two_against_one,
     until_compared,
 )
+from paxos.durable.errors import DiskError
 from paxos.engine._divergence.sampler import SMALL_BYTES
 from paxos.engine.events import JobDone
 from paxos.objects import with_objects
@@ -222,7 +224,7 @@ def test_starts_that_fail_after_a_rebuild_leave_two_databases_at_most(tmp_path):
 @pytest.mark.long
 @pytest.mark.parametrize("by_hand", [False, True], ids=["replacement", "repair"])
 @with_threads
-async def test_a_database_claims_no_first_run_once_a_copy_is_installed(
+async def test_a_database_claims_no_later_entry_once_a_copy_is_installed(
     tmp_path, monkeypatch, by_hand
 ):
     install = LogStore.install
@@ -244,4 +246,34 @@ async def test_a_database_claims_no_first_run_once_a_copy_is_installed(
         else:
             await nodes.start("C", Book)
         await until(lambda: histories)
-    assert histories[0].first_runs() == ()
+    history = histories[0]
+    assert all(span.last <= history.verdict.cause.last for span in history.first_runs())
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_refused_install_resumes_although_the_results_are_lost(tmp_path):
+    async with two_against_one(tmp_path, Book, SkimmingBook) as nodes:
+        await until_compared(nodes, PAY)
+        await nodes.kill_all("C")
+        drop_unsynced_results(tmp_path / "C")
+        with patch.object(InstallFetched, "__call__", side_effect=TaskRefusedError) as install:
+            await nodes.start("C", Book)
+            await until(lambda: install.called)
+            await nodes.kill_all("C")
+        await nodes.start("C", Book)
+        await nodes.settle()
+        assert (total(nodes, "C"), nodes.alarms()) == (5, "")
+
+
+@pytest.mark.long
+@with_threads
+async def test_a_repair_does_not_need_to_read_the_verdict(tmp_path):
+    async with two_against_one(tmp_path, Book, SkimmingBook) as nodes:
+        await nodes.call(PAY)
+        await nodes.stop("C")
+        error = DiskError(tmp_path / "C" / "verdict", "read failed")
+        with patch.object(VerdictFile, "read", side_effect=error):
+            await repair(nodes.log.cluster, tmp_path / "C", "A", timeout=30)
+        await nodes.start("C", Book)
+        assert total(nodes, "C") == 5

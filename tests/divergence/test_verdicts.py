@@ -39,7 +39,7 @@ from paxos.quorum import Quorums
 from paxos.runtime import LogClient, RefusedError, create_backup, create_store
 from paxos.runtime._backup.repair import repair
 from paxos.runtime._data_dir import recover
-from paxos.runtime._data_dir.verdict import VERDICT_FILE, VerdictFile
+from paxos.runtime._data_dir.verdict import VERDICT_FILE, VerdictFile, remove_verdict_file
 from paxos.state_machine import Since, command
 from paxos.state_machine._checksums import Key, checksums_of, part_names
 from runtime.event_loop import in_event_loop, until, with_threads
@@ -132,7 +132,7 @@ def test_a_renamed_file_that_a_crash_has_left_does_not_count(tmp_path, saved):
 
 def test_a_renamed_file_can_be_removed(tmp_path, saved):
     saved.end_runs(0)
-    saved.remove()
+    remove_verdict_file(tmp_path)
     assert list(tmp_path.iterdir()) == []
 
 

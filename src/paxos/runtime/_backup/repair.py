@@ -7,11 +7,12 @@ it does when it fetches a snapshot to catch up.
 import asyncio
 import secrets
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from paxos.durable.disk import Directory, real_disk
-from paxos.durable.errors import LockedError
+from paxos.durable.errors import LockedError, StorageError
 from paxos.engine._divergence.record import RecordOwner
 from paxos.engine.rpc import LogStatus
 from paxos.engine.snapshot_taking import info_of
@@ -20,7 +21,7 @@ from paxos.runtime._backup.create import snapshot_chunks
 from paxos.runtime._data_dir.earlier_database import keep_database
 from paxos.runtime._data_dir.earlier_state import has_earlier_state, keep_earlier_state
 from paxos.runtime._data_dir.results import RESULTS_FILE, ResultsFile
-from paxos.runtime._data_dir.verdict import VerdictFile
+from paxos.runtime._data_dir.verdict import VerdictFile, remove_verdict_file
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import LogClient
 from paxos.state_machine.snapshots import decode_description
@@ -80,7 +81,6 @@ async def _install(
     store: LogStore, data_dir: Path, info: SnapshotInfo, chunks: Iterable[bytes]
 ) -> bool:
     """Replace the node's state, and return the result of `_set_state_aside`."""
-    verdict_file = VerdictFile(data_dir, store.owner.incarnation)
     incoming = store.receive_snapshot(info)
     remaining = iter(chunks)
     try:
@@ -88,12 +88,13 @@ async def _install(
         while (chunk := await asyncio.to_thread(next, remaining, None)) is not None:
             incoming.add(incoming.wanted, chunk)
         was_copied = _set_state_aside(store, data_dir)
-        verdict_file.end_runs(0)
+        with suppress(StorageError):  # a repair must work even if that file is unreadable
+            VerdictFile(data_dir, store.owner.incarnation).end_runs(0)
     except BaseException:
         incoming.give_up()
         raise
     store.install(incoming)
-    verdict_file.remove()  # only now is the verdict outdated
+    remove_verdict_file(data_dir)  # only now is the verdict outdated
     return was_copied
 
 

@@ -108,10 +108,12 @@ class CheckedReplay:
             receipts.before_commit = self._before_commit
 
     def before_install(self) -> None:
-        """Keep a restart from mistaking a peer's snapshot for what this database has run."""
+        """Keep a restarted node from claiming that it ran the entries in a peer's snapshot."""
         if self._has_database:
-            with suppress(StorageError):  # the running node retries its own write
-                self.verdict_file.end_runs(0)
+            with suppress(StorageError):  # the history is rewritten after the install
+                # An interrupted replacement resumes only if the run of its cause is known.
+                verdict = self.verdict_file.read().verdict
+                self.verdict_file.end_runs(0 if verdict is None else verdict.cause.last + 1)
 
     def _before_commit(self) -> None:
         """Keep a restart from mistaking the commands of this process for those of the last one."""

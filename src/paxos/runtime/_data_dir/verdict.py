@@ -36,7 +36,7 @@ class VerdictFile:
     def read(self) -> NodeHistory:
         """Return the history. It is empty if the file is missing, damaged, or of another node."""
         with Directory(self._disk, self.data_dir) as directory:
-            name = min(_names_in(directory), default=VERDICT_FILE)
+            name = _names_in(directory)[0]
         data = read_small_file(self._disk, self.data_dir / name, VERSION)
         with suppress(*UNREADABLE):
             incarnation, history = _contents.decode(data)
@@ -48,7 +48,7 @@ class VerdictFile:
         """Save the history atomically, in a directory that the caller has locked."""
         with self._lock:
             has_own_run = self._has_own_run or history.runs != self.at_start.runs
-            if not has_own_run:  # this write may have been queued before `end_runs`
+            if not has_own_run:  # this write may have been queued before `end_earlier_runs`
                 history = _ended(history, self._ended_at)
             data = msgpack.encode((self._incarnation, history))
             write_small_file(self._disk, self.data_dir / VERDICT_FILE, VERSION, data)
@@ -57,7 +57,7 @@ class VerdictFile:
                 _remove_outdated(directory)
 
     def end_earlier_runs(self, slot: int) -> None:
-        """Call `end_runs` once, unless the run of this process has been saved."""
+        """End the runs of earlier processes, unless this one has saved its own."""
         if self._credits_earlier_runs:  # avoids the lock, which is held during a sync
             with self._lock:
                 if self._credits_earlier_runs:
@@ -70,35 +70,36 @@ class VerdictFile:
         """
         with self._lock, Directory(self._disk, self.data_dir) as directory:
             if self.read().runs:
-                name = _remove_outdated(directory)
+                _remove_outdated(directory)
+                name = _names_in(directory)[0]
                 end = _end_of(name)
                 if end is None or slot < end:
                     directory.rename(name, f"{VERDICT_FILE}.until-{slot}")
                 directory.sync()
             self._ended_at = slot
 
-    def remove(self) -> None:
-        """Forget the history."""
-        with Directory(self._disk, self.data_dir) as directory:
-            directory.discard(_remove_outdated(directory))
-            directory.sync()
-
     @property
     def _credits_earlier_runs(self) -> bool:
         return bool(self.at_start.runs) and not self._has_own_run and self._ended_at is None
 
 
+def remove_verdict_file(data_dir: Path) -> None:
+    """Forget the history, even if it is unreadable."""
+    with Directory(real_disk(), data_dir) as directory:
+        _remove_outdated(directory)
+        directory.discard(_names_in(directory)[0])
+        directory.sync()
+
+
 def _names_in(directory: Directory) -> list[str]:
-    return [name for name in directory.names() if _NAME.fullmatch(name)]
+    """Return the file's current name, and then outdated ones. The plain name is the newest."""
+    return sorted(filter(_NAME.fullmatch, directory.names())) or [VERDICT_FILE]
 
 
-def _remove_outdated(directory: Directory) -> str:
-    """Remove the renamed files that a write has replaced. Return the name of the current one."""
-    current, *outdated = _names_in(directory) or [VERDICT_FILE]
-    for name in outdated:
+def _remove_outdated(directory: Directory) -> None:
+    for name in _names_in(directory)[1:]:
         directory.remove(name)
         directory.sync()
-    return current
 
 
 def _end_of(name: str) -> int | None:
