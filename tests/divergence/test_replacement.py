@@ -271,6 +271,7 @@ async def test_a_refused_install_resumes_although_the_results_are_lost(tmp_path)
 async def test_a_repair_does_not_need_to_read_the_verdict(tmp_path):
     async with two_against_one(tmp_path, Book, SkimmingBook) as nodes:
         await nodes.call(PAY)
+        await until(lambda: stored_verdict(nodes, "C"))
         await nodes.stop("C")
         error = DiskError(tmp_path / "C" / "verdict", "read failed")
         with patch.object(VerdictFile, "read", side_effect=error):
