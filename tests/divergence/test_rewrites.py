@@ -801,6 +801,49 @@ async def test_a_replay_of_an_entry_does_not_replace_the_database_that_ran_it(
         assert nodes.alarms() == "ABC"
 
 
+async def renew_after_a_backup(nodes, machine):
+    await nodes.start("A", machine)
+    await nodes.call(machine.make.expire.call())
+    await take_snapshots(nodes)
+    await nodes.call(machine.make.renew.call("basic"))
+    await asyncio.sleep(1.5)  # of virtual time, in which the database commits
+    assert not _storage_upkeep.is_partial(nodes.servers["A"]._store.snapshot)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("end", ["stop", "kill"])
+@in_event_loop
+async def test_a_deploy_just_after_a_backup_runs_no_command_again(tmp_path, shop, end):
+    old = shop(SQLITE, LARGE)
+    async with deployment(tmp_path, "A") as nodes:
+        await renew_after_a_backup(nodes, old)
+        await (nodes.stop() if end == "stop" else nodes.kill_all())
+        await nodes.start("A", shop(SQLITE, LARGE, REWRITES["state"]))
+        assert await stored(nodes, old) == ["900"]
+
+
+def delete_database(data_dir):
+    shutil.rmtree(data_dir / "database")
+
+
+def overwrite_database(data_dir):
+    for file in (data_dir / "database").glob("state-*"):
+        file.write_bytes(b"garbage" * 1000)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("damage", [lose_commits, delete_database, overwrite_database])
+@in_event_loop
+async def test_the_copy_of_a_backup_replaces_a_database_that_lacks_commands(tmp_path, shop, damage):
+    machine = shop(SQLITE)
+    async with deployment(tmp_path, "A") as nodes:
+        await renew_after_a_backup(nodes, machine)
+        await nodes.kill_all()
+        damage(tmp_path / "A")
+        await nodes.start("A", machine)
+        assert await stored(nodes, machine) == ["900"]
+
+
 async def lose_a_renewal_on_the_followers(nodes, machine, *, migrates):
     """Simulate a power failure after which only the database of A has the call."""
     await nodes.elect("A")

@@ -558,6 +558,12 @@ class SQLiteStorage(ScriptedStorage):
             connection.execute("begin")
         self._loaded = path
 
+    def keep_if_ahead(self, commands: int) -> None:
+        query = "select 1 from _paxos where owner = ? and commands > ?"
+        with suppress(sqlite3.Error), closing(connect(self._files.current(), "ro")) as present:
+            if present.execute(query, (self._place.owner, commands)).fetchall():
+                self._loaded = None  # `open` removes the copy
+
     @contextmanager
     def _local_errors(self) -> Generator[None]:
         try:

@@ -12,7 +12,6 @@ from operations.swarm.clients import Clients
 from operations.swarm.features import ACTIONS, FEATURES
 from operations.swarm.site import NEEDS_OBJECTS
 from paxos import PaxosError
-from paxos.engine._storage_upkeep import is_partial
 from paxos.runtime import LogClient
 from paxos.runtime._backup.repair import repair
 
@@ -36,12 +35,6 @@ def _check_sessions(node):
     for name, value in vars(sessions).items():
         if name != "_detailed":  # the details of errors are not replicated
             assert getattr(loaded, name) == value, f"wrong replica: a snapshot changes {name}"
-
-
-def _restarts_from_copy(node):
-    """A start loads the copy of a database that a backup has left, and so drops later commits."""
-    snapshot = node.server._store.snapshot
-    return snapshot is not None and not is_partial(snapshot)
 
 
 class Operator:
@@ -178,7 +171,7 @@ class Operator:
 
     async def _restart_with(self, node, release, way):
         old_release = node.release
-        is_committed = self.has_caught_up(node) and not _restarts_from_copy(node)
+        is_committed = self.has_caught_up(node)
         await self.end(node, way=way)
         # With neither a record nor a peer, an old bug looks like an edit that would lose a row.
         is_recent = self.site.now() < self.clients.bug_hit_at + RECORD_SECONDS

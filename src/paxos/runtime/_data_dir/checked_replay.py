@@ -18,20 +18,23 @@ from paxos.engine._divergence.observer import Observer
 from paxos.engine._divergence.record import RecordOwner, RunRecord, Sample
 from paxos.engine._divergence.replay import ReplayCheck
 from paxos.engine._divergence.rewrites import Refusing, Rewrite
+from paxos.engine._storage_upkeep import is_partial
 from paxos.engine.catch_up import catch_up
 from paxos.log.entries import Entry
 from paxos.messages import Proposal
 from paxos.runtime._data_dir.earlier_state import has_earlier_state, keep_earlier_state
+from paxos.runtime._data_dir.own_copy import is_own_copy, record_own_copy
 from paxos.runtime._data_dir.results import ResultsFile
 from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.runtime._driver.disk_thread import DiskThread, on_the_loop
-from paxos.runtime._driver.loading import apply_in_steps, restore
+from paxos.runtime._driver.loading import apply_in_steps, restored
 from paxos.state_machine._checksums import Checksummer
 from paxos.state_machine._composite import OWN, own_machine
 from paxos.state_machine._disk.stored import disk_machine_in, durable_receipts
 from paxos.state_machine.errors import MachineError
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.snapshots import MAX_COMPARED, Description
+from paxos.store.disk_tasks import DiskTask, FinishSnapshot, InstallFetched
 from paxos.store.log_store import LogStore
 from paxos.store.task_results import Chunks
 
@@ -85,8 +88,16 @@ class CheckedReplay:
             raise self._check.rewrites.error(rewrite, self._node_id, is_everywhere=False) from error
 
     def _restore(self, replica: Replica[Any], description: Description, chunks: Chunks) -> None:
-        restore(replica, description, chunks)
+        loaded = restored(replica, description, chunks)
+        receipts = durable_receipts(loaded.machine)
+        if receipts is not None and self._has_own_copy():
+            receipts.storage.keep_if_ahead(receipts.applied)
+        on_the_loop(partial(replica.install, loaded))
         self._watch_commits()  # of the new machine
+
+    def _has_own_copy(self) -> bool:
+        snapshot = self._store.snapshot
+        return snapshot is not None and is_own_copy(self._data_dir, snapshot)
 
     def _apply(self, replica: Replica[Any], entries: Iterable[Entry[bytes]]) -> None:
         """Apply entries, and pause at the slot of the last clean stop to compare a large state."""
@@ -107,13 +118,21 @@ class CheckedReplay:
         if receipts is not None:
             receipts.before_commit = self._before_commit
 
-    def before_install(self) -> None:
+    def before_task(self, task: DiskTask) -> None:
+        """Record where a copy of a database comes from, before a task installs it."""
+        if not self._has_database:
+            return
+        if isinstance(task, InstallFetched):
+            self._before_install()
+        elif isinstance(task, FinishSnapshot) and not is_partial(task.info):
+            record_own_copy(self._data_dir, task.info)
+
+    def _before_install(self) -> None:
         """Keep a restarted node from claiming that it ran the entries in a peer's snapshot."""
-        if self._has_database:
-            with suppress(StorageError):  # the history is rewritten after the install
-                # An interrupted replacement resumes only if the run of its cause is known.
-                verdict = self.verdict_file.read().verdict
-                self.verdict_file.end_runs(0 if verdict is None else verdict.cause.last + 1)
+        with suppress(StorageError):  # the history is rewritten after the install
+            # An interrupted replacement resumes only if the run of its cause is known.
+            verdict = self.verdict_file.read().verdict
+            self.verdict_file.end_runs(0 if verdict is None else verdict.cause.last + 1)
 
     def _before_commit(self) -> None:
         """Keep a restart from mistaking the commands of this process for those of the last one."""

@@ -36,7 +36,7 @@ from paxos.state_machine.replica import Make, Replica
 from paxos.state_machine.sessions import SessionLimits
 from paxos.state_machine.snapshots import CHUNK_BYTES
 from paxos.store.archive import Archive
-from paxos.store.disk_tasks import DiskTask, InstallFetched
+from paxos.store.disk_tasks import DiskTask
 from paxos.store.log_store import LogStore
 
 log = logging.getLogger("paxos.runtime")
@@ -71,8 +71,7 @@ class Recovered:
 
     def perform(self, task: DiskTask) -> object:
         """Run a disk task. This call blocks."""
-        if isinstance(task, InstallFetched):
-            self.checked_replay.before_install()
+        self.checked_replay.before_task(task)
         return self.archive.perform(task)
 
     def commit(self) -> None:

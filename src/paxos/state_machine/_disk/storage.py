@@ -144,6 +144,10 @@ class Storage(ABC):
     def load(self, chunks: Iterable[bytes], progress: Progress) -> None:
         """Build a state from an export, next to the present one. This runs on another thread."""
 
+    @abstractmethod
+    def keep_if_ahead(self, commands: int) -> None:
+        """After `load`, choose the present state instead if it has more commands than this."""
+
     def missing_files(self) -> list[str]:
         """Return the paths of its files that were deleted. This runs on another thread."""
         return []
