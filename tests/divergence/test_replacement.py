@@ -7,8 +7,10 @@ from contextlib import closing
 from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 
 from divergence.test_replay import drop_unsynced_results
+from divergence.test_verdicts import FIXTURES
 from divergence.tills import (
     ENLARGE,
     PAY,
@@ -25,10 +27,12 @@ from divergence.tills import (
 from paxos.durable.errors import DiskError
 from paxos.engine._divergence.sampler import SMALL_BYTES
 from paxos.engine.events import JobDone
+from paxos.engine.snapshot_taking import NO_SNAPSHOT
 from paxos.objects import with_objects
 from paxos.runtime import create_backup
 from paxos.runtime._backup.repair import repair
 from paxos.runtime._data_dir.earlier_database import EARLIER_DATABASE
+from paxos.runtime._data_dir.own_copy import is_own_copy, record_own_copy
 from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.sqlite._files import Files
@@ -278,3 +282,27 @@ async def test_a_repair_does_not_need_to_read_the_verdict(tmp_path):
             await repair(nodes.log.cluster, tmp_path / "C", "A", timeout=30)
         await nodes.start("C", Book)
         assert total(nodes, "C") == 5
+
+
+@pytest.mark.long
+@with_threads
+async def test_a_repair_forgets_the_copies_of_the_old_database(tmp_path):
+    """The source's copy of the same slot would be mistaken for one of them."""
+    async with two_against_one(tmp_path, Book, SkimmingBook) as nodes:
+        await nodes.call(PAY)
+        await until(lambda: stored_verdict(nodes, "C"))
+        await create_backup(nodes.log.cluster, tmp_path / "backup", node_id="C")
+        snapshot = nodes.servers["C"]._store.snapshot
+        await nodes.stop("C")
+        assert is_own_copy(tmp_path / "C", snapshot)
+        await repair(nodes.log.cluster, tmp_path / "C", "A", timeout=30)
+        assert not is_own_copy(tmp_path / "C", snapshot)
+
+
+def test_the_record_of_a_copy_keeps_its_format(tmp_path):
+    first, second = (replace(NO_SNAPSHOT, description=text) for text in (b"first", b"second"))
+    (tmp_path / "database").mkdir()
+    record_own_copy(tmp_path, first, None)
+    record_own_copy(tmp_path, second, first)
+    written = (tmp_path / "database" / "own-copy").read_bytes().rstrip(b"\0")
+    assert written == (FIXTURES / "own-copy-1.bin").read_bytes()

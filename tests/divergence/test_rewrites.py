@@ -3,8 +3,9 @@
 import asyncio
 import os
 import shutil
+import sqlite3
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import count
 from unittest.mock import Mock, patch
 
@@ -39,6 +40,8 @@ from paxos.state_machine import CommandError, TypedStateMachine, command
 from paxos.state_machine._composite import own_machine
 from paxos.state_machine._disk.stored import durable_receipts
 from paxos.state_machine.replica import Replica, is_at_rest
+from paxos.store.disk_tasks import FinishSnapshot
+from paxos.store.task_results import TaskRefusedError
 from runtime.event_loop import in_event_loop, until, with_threads
 
 COMMON = """
@@ -822,6 +825,29 @@ async def test_a_deploy_just_after_a_backup_runs_no_command_again(tmp_path, shop
         assert await stored(nodes, old) == ["900"]
 
 
+@pytest.mark.long
+@in_event_loop
+async def test_a_failed_second_backup_runs_no_command_again(tmp_path, shop):
+    old = shop(SQLITE, LARGE)
+    async with deployment(tmp_path, "A") as nodes:
+        await renew_after_a_backup(nodes, old)
+        refusal = patch.object(FinishSnapshot, "__call__", side_effect=TaskRefusedError)
+        with refusal, pytest.raises(RefusedError):
+            await take_snapshots(nodes)
+        await nodes.restart("A", shop(SQLITE, LARGE, REWRITES["state"]))
+        assert await stored(nodes, old) == ["900"]
+
+
+def overwrite_a_table(data_dir):
+    (file,) = (data_dir / "database").glob("*.sqlite")
+    with closing(sqlite3.connect(file)) as database:
+        ((page,),) = database.execute("select rootpage from sqlite_master where name = 'rows'")
+        ((size,),) = database.execute("pragma page_size")
+    with file.open("r+b") as stream:
+        stream.seek((page - 1) * size)
+        stream.write(bytes(size))
+
+
 def delete_database(data_dir):
     shutil.rmtree(data_dir / "database")
 
@@ -832,9 +858,11 @@ def overwrite_database(data_dir):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("damage", [lose_commits, delete_database, overwrite_database])
+@pytest.mark.parametrize(
+    "damage", [lose_commits, delete_database, overwrite_database, overwrite_a_table]
+)
 @in_event_loop
-async def test_the_copy_of_a_backup_replaces_a_database_that_lacks_commands(tmp_path, shop, damage):
+async def test_the_copy_of_a_backup_replaces_a_damaged_database(tmp_path, shop, damage):
     machine = shop(SQLITE)
     async with deployment(tmp_path, "A") as nodes:
         await renew_after_a_backup(nodes, machine)

@@ -75,7 +75,7 @@ class StorageUpkeep:
     def __init__(self, requests: PendingRequests, newest: SnapshotInfo | None) -> None:
         self._requests = requests
         self.has_copy = self.is_active and newest is not None and not is_partial(newest)
-        """Whether the newest snapshot is whole. A restart would rebuild the storage from it."""
+        """Whether the newest snapshot is whole. A restart may rebuild the storage from it."""
 
         self._replace_at = -NEVER if self.has_copy else NEVER
         self._retry_at = -NEVER

@@ -561,7 +561,8 @@ class SQLiteStorage(ScriptedStorage):
     def keep_if_ahead(self, commands: int) -> None:
         query = "select 1 from _paxos where owner = ? and commands > ?"
         with suppress(sqlite3.Error), closing(connect(self._files.current(), "ro")) as present:
-            if present.execute(query, (self._place.owner, commands)).fetchall():
+            is_ahead = bool(present.execute(query, (self._place.owner, commands)).fetchall())
+            if is_ahead and present.execute("pragma quick_check(1)").fetchall() == [("ok",)]:
                 self._loaded = None  # `open` removes the copy
 
     @contextmanager

@@ -20,6 +20,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.runtime._backup.create import snapshot_chunks
 from paxos.runtime._data_dir.earlier_database import keep_database
 from paxos.runtime._data_dir.earlier_state import has_earlier_state, keep_earlier_state
+from paxos.runtime._data_dir.own_copy import forget_own_copy
 from paxos.runtime._data_dir.results import RESULTS_FILE, ResultsFile
 from paxos.runtime._data_dir.verdict import VerdictFile, remove_verdict_file
 from paxos.runtime.cluster_file import Cluster
@@ -88,6 +89,7 @@ async def _install(
         while (chunk := await asyncio.to_thread(next, remaining, None)) is not None:
             incoming.add(incoming.wanted, chunk)
         was_copied = _set_state_aside(store, data_dir)
+        forget_own_copy(data_dir)
         with suppress(StorageError):  # a repair must work even if that file is unreadable
             VerdictFile(data_dir, store.owner.incarnation).end_runs(0)
     except BaseException:

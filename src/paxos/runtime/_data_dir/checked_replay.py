@@ -23,7 +23,7 @@ from paxos.engine.catch_up import catch_up
 from paxos.log.entries import Entry
 from paxos.messages import Proposal
 from paxos.runtime._data_dir.earlier_state import has_earlier_state, keep_earlier_state
-from paxos.runtime._data_dir.own_copy import is_own_copy, record_own_copy
+from paxos.runtime._data_dir.own_copy import forget_own_copy, is_own_copy, record_own_copy
 from paxos.runtime._data_dir.results import ResultsFile
 from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.runtime._driver.disk_thread import DiskThread, on_the_loop
@@ -125,11 +125,12 @@ class CheckedReplay:
         if isinstance(task, InstallFetched):
             self._before_install()
         elif isinstance(task, FinishSnapshot) and not is_partial(task.info):
-            record_own_copy(self._data_dir, task.info)
+            record_own_copy(self._data_dir, task.info, self._store.snapshot)
 
     def _before_install(self) -> None:
         """Keep a restarted node from claiming that it ran the entries in a peer's snapshot."""
         with suppress(StorageError):  # the history is rewritten after the install
+            forget_own_copy(self._data_dir)
             # An interrupted replacement resumes only if the run of its cause is known.
             verdict = self.verdict_file.read().verdict
             self.verdict_file.end_runs(0 if verdict is None else verdict.cause.last + 1)
