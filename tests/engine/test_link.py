@@ -104,6 +104,17 @@ def test_a_retransmission_is_sent_at_once_after_the_peer_has_reconnected():
         queue.allow_repeats()
 
 
+@pytest.mark.parametrize("message", WITH_ENTRIES, ids=lambda it: type(it).__name__)
+def test_a_stall_of_the_peer_delays_no_retransmission_once_it_is_over(message):
+    queue = paced(round_trip=12.0)
+    put(queue, message, b"entry", 12.0)
+    assert deliver_all(queue, 12.0) == [b"entry"]
+    next_probe = queue.deadline
+    deliver_all(queue, next_probe)
+    put(queue, message, b"entry", next_probe)
+    assert deliver_all(queue, next_probe) == [b"entry"]
+
+
 def test_only_the_newest_report_follows_the_entries_that_it_covers():
     queue = paced()
     put(queue, WITH_ENTRIES[0], b"entry")

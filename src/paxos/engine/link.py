@@ -280,7 +280,7 @@ class SendQueue:
         if not self._probes:
             raise MalformedError("the peer acknowledged a probe that was never sent")
         probe = self._probes.popleft()
-        self.round_trip = now - probe.sent_at
+        self._set_round_trip(now - probe.sent_at)
         self._acknowledged_at = now
         self._in_flight -= probe.covers
         initial = INITIAL_WINDOW + int(MIN_RATE * min(self.round_trip, FIRST_PROBE_TIMEOUT))
@@ -296,6 +296,13 @@ class SendQueue:
         if not self._probes:
             self._probe_at = now + PROBE_INTERVAL
         return probe.sent_at
+
+    def _set_round_trip(self, seconds: float) -> None:
+        """Once a peer's stall is over, drop the delays that were based on its long round trip."""
+        max_backoff = self._timing.window * 2**MAX_REPEAT_DOUBLINGS
+        if seconds + max_backoff < self.round_trip:
+            self.allow_repeats()
+        self.round_trip = seconds
 
     def _is_repeat(self, key: Key, now: float) -> bool:
         """Whether this message is still queued, or was sent too recently to be retransmitted.
