@@ -37,6 +37,7 @@ from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.sqlite._files import Files
 from paxos.state_machine import Outbox, command
+from paxos.state_machine._disk.stored import is_ahead
 from paxos.store.disk_tasks import AddPiece, BeginFetch, BeginSnapshot, InstallFetched
 from paxos.store.log_store import LogStore
 from paxos.store.task_results import TaskRefusedError
@@ -297,6 +298,24 @@ async def test_a_repair_forgets_the_copies_of_the_old_database(tmp_path):
         assert is_own_copy(tmp_path / "C", snapshot)
         await repair(nodes.log.cluster, tmp_path / "C", "A", timeout=30)
         assert not is_own_copy(tmp_path / "C", snapshot)
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_database_that_was_ahead_of_its_log_is_still_compared(tmp_path):
+    async with two_against_one(tmp_path, Book, SkimmingBook) as nodes:
+        await nodes.elect("C")
+        async with nodes.log.client() as client:
+            await client.call(Book.ignore.call(b""))
+            nodes.servers["C"].replica.machine.open_reader().close()  # this commits
+            await nodes.kill_all()
+        await nodes.start("C", SkimmingBook)
+        assert is_ahead(nodes.servers["C"].replica.machine)
+        nodes.servers["C"]._monitor.findings()  # this takes a sample
+        await nodes.start("AB", Book)
+        await nodes.call(PAY)
+        await nodes.settle()
+        assert nodes.alarms() == "ABC"
 
 
 def test_the_record_of_a_copy_keeps_its_format(tmp_path):

@@ -8,6 +8,7 @@ from paxos.engine._divergence.record import Sample
 from paxos.engine.budget import Clock
 from paxos.state_machine._checksums import Checksummer
 from paxos.state_machine._composite import components_of
+from paxos.state_machine._disk.stored import is_ahead
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.errors import MachineError
 from paxos.state_machine.executor import SLOW
@@ -46,6 +47,8 @@ class Sampler:
         """Sample the state, unless it is too large, or an entry or snapshot is in progress."""
         replica = self._replica
         if not is_at_rest(replica):
+            return None
+        if is_ahead(replica.machine):  # the read would fail, and so count as large
             return None
         checksummer = Checksummer(replica.machine)
         for component, machine in components_of(replica.machine).items():
