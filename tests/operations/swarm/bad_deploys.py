@@ -175,10 +175,13 @@ async def edit_one_follower(operator):
             is_in_snapshot = "sqlite" not in operator.release and node.has_logged("has a snapshot")
             # A later comparison cannot tell whether the edit or the present code is the cause.
             # After a crash, the present code may run the last entries before any comparison.
+            # The same goes for a timer that fires just after the restart.
+            last_orders = list(operator.clients.orders.values())[-2:]
+            has_due_timer = any(0 < (it.delay or 0) < COMPARISON_SECONDS for it in last_orders)
             is_unlocated = (
                 "sqlite" in operator.release
                 and edit.tags in {"other_job", "other_timer"}  # they change no result
-                and (operator.has_large_state or way != "stops")
+                and (operator.has_large_state or way != "stops" or has_due_timer)
                 and not node.has_logged("have diverged")
             )
             await _go_back(operator, [node])
