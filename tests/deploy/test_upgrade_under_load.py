@@ -45,7 +45,7 @@ ALARMS = {
 }
 """The metrics that must stay at zero, however busy the host is."""
 
-EXPECTED = re.compile("bootstrapping|cannot reach|node stalled|its disk took|a slow command")
+EXPECTED = re.compile("bootstrap|cannot reach|node stalled|its disk took|a slow command")
 """The warnings of any first start or restart, and those of a busy host."""
 
 
