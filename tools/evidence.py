@@ -318,14 +318,14 @@ FEATURES = """\
 | **No checker:** `blocking`, `contrib` and `paxos-etcd` | | | | | | |
 
 "Yes" means that the checker runs the library's code for that feature, with simulated time, networks
-and syncs. A *stand-in* imitates that code, or the host's fault. What no checker runs has only
+and syncs. A *stand-in* imitates that code or a host failure. Features without a checker have only
 ordinary tests. "Load" is `tests/load`."""
 
 INTRODUCTION = f"""\
 # Evidence
 
 This page records the proofs, model checking and simulations of Plain Paxos. Each section names the
-commit that it ran on. `make verify` repeats them and rewrites the page.
+commit that it ran on, which may be an earlier release. `make verify` regenerates the page.
 [Model checking](model-checking.md) explains how to read the results. The seconds are only a guide,
 because the host may have run other work at the same time.
 
