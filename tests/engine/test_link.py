@@ -115,6 +115,23 @@ def test_a_stall_of_the_peer_delays_no_retransmission_once_it_is_over(message):
     assert deliver_all(queue, next_probe) == [b"entry"]
 
 
+@pytest.mark.parametrize("stall", [4, 5, 8, 12])
+def test_a_stall_under_steady_writes_delays_no_retransmission_once_it_is_over(stall):
+    """Several probes are in flight, so their round trips fall in small steps."""
+    queue = paced()
+    messages = [AcceptIn(slot, PROPOSAL) for slot in range(20 * stall)]
+    for slot, message in enumerate(messages):
+        put(queue, message, bytes(110), slot / 20)
+        queue.take(slot / 20)
+    while queue._probes:
+        queue.acknowledged(stall)
+        queue.take(stall)
+    deliver_all(queue, queue.deadline)
+    for message in messages:
+        put(queue, message, b"again", stall + 5)
+    assert len(deliver_all(queue, stall + 5)) == len(messages)
+
+
 def test_only_the_newest_report_follows_the_entries_that_it_covers():
     queue = paced()
     put(queue, WITH_ENTRIES[0], b"entry")

@@ -151,6 +151,9 @@ class SendQueue:
         self.round_trip = 0.0
         """The round-trip time of the latest probe, in seconds."""
 
+        self._longest_round_trip = 0.0
+        """The maximum since the peer last recovered from a stall."""
+
         self._timing = timing
         self._control: deque[bytes] = deque(maxlen=MAX_CONTROL_MESSAGES)
         self._promise: Queued | None = None
@@ -299,10 +302,12 @@ class SendQueue:
 
     def _set_round_trip(self, seconds: float) -> None:
         """Once a peer's stall is over, drop the delays that were based on its long round trip."""
-        max_backoff = self._timing.window * 2**MAX_REPEAT_DOUBLINGS
-        if seconds + max_backoff < self.round_trip:
-            self.allow_repeats()
         self.round_trip = seconds
+        self._longest_round_trip = max(self._longest_round_trip, seconds)
+        max_backoff = self._timing.window * 2**MAX_REPEAT_DOUBLINGS
+        if seconds + max_backoff < self._longest_round_trip:
+            self._longest_round_trip = seconds
+            self.allow_repeats()
 
     def _is_repeat(self, key: Key, now: float) -> bool:
         """Whether this message is still queued, or was sent too recently to be retransmitted.
