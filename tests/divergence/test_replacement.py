@@ -42,6 +42,7 @@ from paxos.store.disk_tasks import AddPiece, BeginFetch, BeginSnapshot, InstallF
 from paxos.store.log_store import LogStore
 from paxos.store.task_results import TaskRefusedError
 from runtime.event_loop import in_event_loop, until, with_threads
+from runtime.test_lack_of_descriptors import only_free_descriptors
 
 
 def kept_payments(root):
@@ -313,6 +314,19 @@ async def test_a_database_that_was_ahead_of_its_log_is_still_compared(tmp_path):
         assert is_ahead(nodes.servers["C"].replica.machine)
         nodes.servers["C"]._monitor.findings()  # this takes a sample
         await nodes.start("AB", Book)
+        await nodes.call(PAY)
+        await nodes.settle()
+        assert nodes.alarms() == "ABC"
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_database_is_still_compared_after_a_lack_of_descriptors(tmp_path):
+    async with two_against_one(tmp_path, Book, SkimmingBook) as nodes:
+        await nodes.call(Book.ignore.call(b""))
+        await nodes.settle()
+        with only_free_descriptors(0):
+            nodes.servers["C"]._monitor.findings()  # this takes a sample
         await nodes.call(PAY)
         await nodes.settle()
         assert nodes.alarms() == "ABC"

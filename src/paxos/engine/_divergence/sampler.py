@@ -8,7 +8,7 @@ from paxos.engine._divergence.record import Sample
 from paxos.engine.budget import Clock
 from paxos.state_machine._checksums import Checksummer
 from paxos.state_machine._composite import components_of
-from paxos.state_machine._disk.stored import is_ahead
+from paxos.state_machine._disk.stored import disk_machine_in, is_ahead
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.errors import MachineError
 from paxos.state_machine.executor import SLOW
@@ -48,7 +48,7 @@ class Sampler:
         replica = self._replica
         if not is_at_rest(replica):
             return None
-        if is_ahead(replica.machine):  # the read would fail, and so count as large
+        if is_ahead(replica.machine):  # the read would fail
             return None
         checksummer = Checksummer(replica.machine)
         for component, machine in components_of(replica.machine).items():
@@ -75,11 +75,16 @@ class Sampler:
     def _read(
         self, checksummer: Checksummer, component: str, machine: StateMachine, max_bytes: float
     ) -> float:
-        """Read a component, and return its size. One that fails or is slow counts as large."""
+        """Read a component, and return its size. One that fails or is slow counts as large.
+
+        A database that fails is tried again, because the host may have lacked a file descriptor.
+        """
         started = self._clock()
         try:
             checksummer.read(component, machine, max_bytes)
         except MachineError:  # the next snapshot reports it
+            if machine is disk_machine_in(self._replica.machine):
+                return self._sizes.get(component, 0)
             return inf
         size = checksummer.sizes[component]
         if self._clock() - started < SLOW:
