@@ -39,6 +39,7 @@ from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.state_machine import CommandError, TypedStateMachine, command
 from paxos.state_machine._composite import own_machine
 from paxos.state_machine._disk.stored import durable_receipts
+from paxos.state_machine.errors import MachineError
 from paxos.state_machine.replica import Replica, is_at_rest
 from paxos.store.disk_tasks import FinishSnapshot
 from paxos.store.task_results import TaskRefusedError
@@ -848,6 +849,26 @@ def overwrite_a_table(data_dir):
         stream.write(bytes(size))
 
 
+def garble_the_schema(data_dir):
+    (file,) = (data_dir / "database").glob("*.sqlite")
+    with closing(sqlite3.connect(file)) as database:
+        database.execute("pragma wal_checkpoint(truncate)")
+    file.write_bytes(file.read_bytes().replace(b"TABLE rows", b"T\xc1BLE rows"))
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_schema_that_is_not_utf_8_is_reported_as_damage(tmp_path, shop):
+    machine = shop(SQLITE)
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", machine)
+        await nodes.call(machine.make.expire.call())
+        await nodes.stop()
+        garble_the_schema(tmp_path / "A")
+        with pytest.raises(MachineError, match=r"the schema of .* is damaged"):
+            await nodes.start("A", machine)
+
+
 def delete_database(data_dir):
     shutil.rmtree(data_dir / "database")
 
@@ -859,7 +880,8 @@ def overwrite_database(data_dir):
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "damage", [lose_commits, delete_database, overwrite_database, overwrite_a_table]
+    "damage",
+    [lose_commits, delete_database, overwrite_database, overwrite_a_table, garble_the_schema],
 )
 @in_event_loop
 async def test_the_copy_of_a_backup_replaces_a_damaged_database(tmp_path, shop, damage):

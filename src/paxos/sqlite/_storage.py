@@ -158,7 +158,10 @@ class SQLiteStorage(ScriptedStorage):
         if self.is_durable:
             keep_temporary_files_in(self._files.directory)
             self._files.sync_leftover_wal(self._path)
-        self._use(self._new_guard())
+        try:
+            self._use(self._new_guard())
+        except UnicodeDecodeError as error:  # SQLite's error quotes the damaged text
+            raise MachineError(f"the schema of {self._path} is damaged. {REMEDY}") from error
 
     def _use(self, guard: Guard) -> None:
         self._guard = guard
@@ -560,7 +563,10 @@ class SQLiteStorage(ScriptedStorage):
 
     def keep_if_ahead(self, commands: int) -> None:
         query = "select 1 from _paxos where owner = ? and commands > ?"
-        with suppress(sqlite3.Error), closing(connect(self._files.current(), "ro")) as present:
+        with (
+            suppress(sqlite3.Error, UnicodeDecodeError),  # an error may quote a damaged schema
+            closing(connect(self._files.current(), "ro")) as present,
+        ):
             is_ahead = bool(present.execute(query, (self._place.owner, commands)).fetchall())
             if is_ahead and present.execute("pragma quick_check(1)").fetchall() == [("ok",)]:
                 self._loaded = None  # `open` removes the copy

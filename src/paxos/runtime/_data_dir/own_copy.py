@@ -1,7 +1,7 @@
 """Remembers which whole snapshot was copied from this node's own database.
 
-A start rebuilds the database from a peer's copy. Doing so from its own would drop later commits,
-and new code would run those commands again.
+At startup, a node rebuilds its database from a peer's copy. Rebuilding from its own copy would
+drop later commits, and new code would run those commands again.
 """
 
 from contextlib import suppress
@@ -25,7 +25,7 @@ def record_own_copy(data_dir: Path, new: SnapshotInfo, present: SnapshotInfo | N
     descriptions = new.description
     if present is not None and is_own_copy(data_dir, present):  # it stays if the install fails
         descriptions += present.description
-    with suppress(StorageError):  # a backup matters more
+    with suppress(StorageError):  # the backup must succeed anyway
         write_small_file(None, _path(data_dir), VERSION, descriptions)
 
 

@@ -146,7 +146,7 @@ class Storage(ABC):
 
     @abstractmethod
     def keep_if_ahead(self, commands: int) -> None:
-        """After `load`, discard the copy if the present state is intact and has more commands."""
+        """Keep the current state, not the loaded copy, if it is intact and has more commands."""
 
     def missing_files(self) -> list[str]:
         """Return the paths of its files that were deleted. This runs on another thread."""
