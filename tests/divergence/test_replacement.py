@@ -4,6 +4,7 @@ import asyncio
 import shutil
 import sqlite3
 from contextlib import closing
+from itertools import count
 from unittest.mock import patch
 
 import pytest
@@ -25,7 +26,7 @@ from divergence.tills import (
     until_compared,
 )
 from paxos.durable.errors import DiskError
-from paxos.engine._divergence.sampler import SMALL_BYTES
+from paxos.engine._divergence.sampler import SMALL_BYTES, Sampler
 from paxos.engine.events import JobDone
 from paxos.engine.snapshot_taking import NO_SNAPSHOT
 from paxos.objects import with_objects
@@ -37,6 +38,7 @@ from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.sqlite._files import Files
 from paxos.state_machine import Outbox, command
+from paxos.state_machine._composite import OWN
 from paxos.state_machine._disk.stored import is_ahead
 from paxos.store.disk_tasks import AddPiece, BeginFetch, BeginSnapshot, InstallFetched
 from paxos.store.log_store import LogStore
@@ -339,3 +341,17 @@ def test_the_record_of_a_copy_keeps_its_format(tmp_path):
     record_own_copy(tmp_path, second, first)
     written = (tmp_path / "database" / "own-copy").read_bytes().rstrip(b"\0")
     assert written == (FIXTURES / "own-copy-1.bin").read_bytes()
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_database_whose_reads_fail_slowly_is_no_longer_sampled(tmp_path):
+    async with two_against_one(tmp_path, Book, Book) as nodes:
+        await nodes.call(PAY)
+        await nodes.settle()
+        seconds = count()
+        sampler = Sampler(nodes.servers["C"].replica, lambda: next(seconds))
+        with only_free_descriptors(0):
+            sampler.take()
+            sampler.take()
+        assert sampler.is_larger(OWN, SMALL_BYTES)

@@ -75,18 +75,20 @@ class Sampler:
     def _read(
         self, checksummer: Checksummer, component: str, machine: StateMachine, max_bytes: float
     ) -> float:
-        """Read a component, and return its size. One that fails or is slow counts as large.
+        """Read a component, and return its size. One that is slow counts as large.
 
-        A database that fails is tried again, because the host may have lacked a file descriptor.
+        So does one that fails, except for a database, which keeps its last size: the process may
+        only have run out of file descriptors.
         """
         started = self._clock()
         try:
             checksummer.read(component, machine, max_bytes)
         except MachineError:  # the next snapshot reports it
-            if machine is disk_machine_in(self._replica.machine):
-                return self._sizes.get(component, 0)
-            return inf
-        size = checksummer.sizes[component]
+            if machine is not disk_machine_in(self._replica.machine):
+                return inf
+            size = self._sizes.get(component, 0)
+        else:
+            size = checksummer.sizes[component]
         if self._clock() - started < SLOW:
             self._slow.discard(component)
         elif component in self._slow:

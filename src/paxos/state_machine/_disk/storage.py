@@ -146,7 +146,7 @@ class Storage(ABC):
 
     @abstractmethod
     def keep_if_ahead(self, commands: int) -> None:
-        """Keep the current state, not the loaded copy, if it is intact and has more commands."""
+        """If the current state is intact and has more commands, discard the copy from `load`."""
 
     def missing_files(self) -> list[str]:
         """Return the paths of its files that were deleted. This runs on another thread."""
