@@ -178,17 +178,18 @@ async def edit_one_follower(operator):
             # The same goes for a timer that fires just after the restart.
             last_orders = list(operator.clients.orders.values())[-2:]
             has_due_timer = any(0 < (it.delay or 0) < COMPARISON_SECONDS for it in last_orders)
-            is_unlocated = (
+            is_uncompared = (
                 "sqlite" in operator.release
-                and edit.tags in {"other_job", "other_timer"}  # they change no result
                 and (operator.has_large_state or way != "stops" or has_due_timer)
                 and not node.has_logged("have diverged")
             )
             await _go_back(operator, [node])
             if "faults_in_procedures" in operator.switches:
                 await crash_soon(operator, node, syncs=50, timeout=5)
-            may_need_repair = has_rerun or is_in_snapshot or is_unlocated
-            await _recover(operator, node, source, may_need_repair=may_need_repair)
+            may_need_repair = has_rerun or is_in_snapshot
+            await _recover(
+                operator, node, source, may_need_repair=may_need_repair, is_uncompared=is_uncompared
+            )
 
 
 @action("peers !message_network", weight=1.5)
@@ -235,8 +236,17 @@ async def roll_out_edit(operator):
         await _recover(operator, first, correct)
 
 
-async def _recover(operator, node, source, *, may_need_repair=True):
-    """Wait until a node that runs the right code again has recovered, or else repair it."""
+def _differs_only_in_state(node):
+    """Either the edit changed no result, or a crash has undone the calls whose results differed."""
+    divergence = node.server and node.server._monitor.findings().divergence
+    return bool(divergence) and not divergence.difference.in_results
+
+
+async def _recover(operator, node, source, *, may_need_repair=True, is_uncompared=False):
+    """Wait until a node that runs the right code again has recovered, or else repair it.
+
+    `is_uncompared` means that its database may have run further entries before any comparison.
+    """
 
     def is_well():
         if not (node.is_ready and operator.has_caught_up(node)):
@@ -249,6 +259,8 @@ async def _recover(operator, node, source, *, may_need_repair=True):
     if is_well():
         node.may_refuse = False
         return
+    if is_uncompared and _differs_only_in_state(node):
+        may_need_repair = True
     if node.refusal:
         assert "paxos repair" in node.refusal, f"no remedy: {node.refusal}"
     if node.refusal or operator.has_alarm():
