@@ -37,6 +37,7 @@ async def replay_with_edits(operator):
     await operator.until(lambda: operator.has_caught_up(node), f"{node} has caught up")
     await asyncio.sleep(RECORD_SECONDS)
     replica = node.server.replica
+    has_all_results = not node.has_logged("cannot record results")
     way = "kills" if operator.chance(0.9 if is_sampled else 0.5) else "stops"
     await operator.end(node, way=way)
 
@@ -47,7 +48,8 @@ async def replay_with_edits(operator):
         refusal, replayed = _replay(operator, node, edit.tags, replica.applied_below)
         if number in replayed:
             assert refusal, f"rewritten: {node} {way}, and then accepts {edit.tags}"
-            assert edit.cause in refusal, f"wrong answer: {edit.tags} is refused with: {refusal}"
+            cause = edit.cause if has_all_results else ""
+            assert cause in refusal, f"wrong answer: {edit.tags} is refused with: {refusal}"
             operator.performed[f"refused {edit.tags} after {way}"] += 1
         elif not any(edit.changes(orders[each]) for each in replayed):
             assert not refusal, f"needless refusal: {refusal}"
