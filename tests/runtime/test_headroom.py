@@ -201,11 +201,41 @@ async def test_cached_results_count_until_a_short_leader_closes_idle_sessions(fu
         assert [await worker.counter("calls").add() for worker in workers] == [1, 2, 3, 4, 5]
 
 
+def without_votes(service, envelope, real=LogService._on_envelope):
+    return not isinstance(envelope.message, AcceptedIn) and real(service, envelope)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("delay", [0.01, 0.1, 0.3])
+@pytest.mark.parametrize("restarts_all", [False, True])
+@in_event_loop
+async def test_writes_that_wait_for_an_election_are_checked_again(monkeypatch, restarts_all, delay):
+    cluster = AsyncLocalCluster()
+    cluster._own_settings = replace(cluster._own_settings, object_bytes=len(VALUE))
+    async with cluster, cluster.connect("gone") as gone, AsyncExitStack() as stack:
+        # With this many, some write reaches the next leader.
+        writers = [await stack.enter_async_context(cluster.connect(f"w{i}")) for i in range(8)]
+        for client in (gone, *writers):
+            await client.counter("sessions").add()
+        victims = "ABC" if restarts_all else await cluster.leader()
+        with monkeypatch.context() as patch:
+            patch.setattr(LogService, "_on_envelope", without_votes)
+            inherited = asyncio.create_task(gone.dict[int, bytes]("values").set(0, VALUE))
+            await asyncio.sleep(0.2)
+            cluster.cut("gone")
+            await cluster.crash(*victims)
+        if restarts_all:
+            await cluster.start(*victims)
+        await asyncio.sleep(delay)
+        writes = [writer.dict[int, bytes]("values").set(1, VALUE) for writer in writers]
+        await asyncio.gather(*writes, return_exceptions=True)
+        cluster.heal()
+        await inherited
+        assert await gone.dict[int, bytes]("values").size() == 1
+
+
 @in_event_loop
 async def test_a_new_leader_counts_the_writes_that_it_inherits(monkeypatch):
-    def without_votes(service, envelope, real=LogService._on_envelope):
-        return not isinstance(envelope.message, AcceptedIn) and real(service, envelope)
-
     cluster = AsyncLocalCluster()
     cluster._own_settings = replace(cluster._own_settings, object_bytes=len(VALUE))
     async with cluster, cluster.connect("gone") as gone:

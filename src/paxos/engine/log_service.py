@@ -585,13 +585,25 @@ class LogService(Generic[M]):
         self._thrifty.observe(envelope, before, machine.node, now)
         if isinstance(message, Heartbeat) and not self.leads:
             self._redirect_overdue_queries()
-        if isinstance(message, PromiseFrom):
-            first = max(before.log.chosen_below, before.log.proposer.next_slot)
-            self._inherited.add(range(first, self.node.log.slots.end))
+        if isinstance(message, (PromiseFrom, Decisions)):
+            self._inherit(message, before)
         # Most replies are only counted, and need no call of `ready`.
         if isinstance(message, HeartbeatAnswer):  # it may start a ballot, which must be saved
             return machine.node.log is not before.log or machine.outputs > 0
         return not isinstance(message, Confirmed) or machine.outputs > 0
+
+    def _inherit(self, message: LogMessage[bytes], before: LogNode[bytes]) -> None:
+        """Account for the entries that this node takes over from earlier leaders."""
+        log = self.node.log
+        next_slot = before.log.proposer.next_slot
+        if isinstance(message, PromiseFrom):
+            first = max(before.log.chosen_below, next_slot)
+            self._inherited.add(range(first, log.slots.end))
+        if log.leads and (not before.log.leads or log.proposer.next_slot > next_slot):
+            self.quota.inherit()
+            # Waiting commands were admitted without counting those entries. Their clients retry.
+            if self.quota.is_full():
+                self._admission.refuse_all()
 
     def _avoids_leading(self, message: HeartbeatAnswer | TakeOver) -> bool:
         if not self._may_lead:

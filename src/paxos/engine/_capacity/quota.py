@@ -111,6 +111,13 @@ class Quota:
         self._measure()
         return max(self._used - self._inherited, 0)
 
+    def is_full(self) -> bool:
+        """Whether the state and the inherited and pending writes leave no room."""
+        if not self.limit:
+            return False
+        used = self._used_with_pending()
+        return (self._is_metered and used >= self.limit) or self._is_short()
+
     def denial(self, call: Submit) -> Denial | None:
         """Return None if there is room for this call."""
         if not self.limit:
