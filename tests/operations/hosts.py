@@ -177,9 +177,12 @@ class LogsByName:
 
     def __init__(self):
         self._chosen = {}
+        self._initial_ids = {}
 
     def record(self, node, slot, entry):
         name = node.settings.name
+        if name not in self._initial_ids:
+            self._initial_ids[name] = node.settings.addresses.keys() - node.settings.joining
         chosen = self._chosen.setdefault((name, slot), entry)
         assert chosen == entry, f"split brain: two entries in slot {slot} of {name}"
 
@@ -195,7 +198,8 @@ class LogsByName:
         for (name, slot), entry in sorted(self._chosen.items()):
             if name == cluster_name and isinstance(entry, Change):
                 member_ids = {member.node_id for member in entry.configuration.members}
-                if not changes or changes[-1][1] != member_ids:
+                previous_ids = changes[-1][1] if changes else self._initial_ids[name]
+                if member_ids != previous_ids:
                     changes.append((slot, member_ids))
         return changes
 

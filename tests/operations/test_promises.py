@@ -7,7 +7,7 @@ from operations.sequences import run_procedure
 from operations.test_procedures import found
 from paxos.engine._capacity.quota import Quota
 from paxos.objects.combined import with_objects
-from paxos.runtime import LogClient, LogServer, UnknownOutcomeError, UnreachableError
+from paxos.runtime import LogClient, LogServer, RefusedError, UnknownOutcomeError, UnreachableError
 from paxos.runtime._backup import format as backup_format
 from paxos.runtime._backup import merge
 from paxos.runtime._member_wait import MemberWait
@@ -83,3 +83,13 @@ def test_a_backup_that_a_power_cut_removes_is_found(monkeypatch):
     monkeypatch.setattr(backup_format, "sync_directory", lambda _: None)
     with pytest.raises(backup_format.BackupError, match="No such file"):
         perform("back_up")
+
+
+def test_a_refusal_of_a_chosen_membership_change_is_found(monkeypatch):
+    async def change_and_refuse(*arguments, change=LogClient.change_members, **options):
+        await change(*arguments, **options)
+        raise RefusedError("no")
+
+    monkeypatch.setattr(LogClient, "change_members", change_and_refuse)
+    with pytest.raises(AssertionError, match="a refused membership change was chosen"):
+        perform("add")
