@@ -113,7 +113,7 @@ ROLLBACKS = tuple(
     for copies, writes, restarts in ((1, 2, 2), (1, 3, 1), (2, 2, 1))
 )
 
-FIRST_SEED = 19_000_000
+FIRST_SEED = 20_000_000
 """Add a million for each release or fix: the bugs that earlier seeds find are already fixed."""
 
 SIMULATIONS = (
@@ -134,8 +134,8 @@ SIMULATIONS_OF_LOGS = tuple(
 
 SEQUENCE_SEEDS = 2000
 SEQUENCE_KINDS = {
-    "sequences {} {}": FIRST_SEED + 400_000,
-    "sequences {} {} --message-network": FIRST_SEED + 400_000,
+    "sequences {} {}": FIRST_SEED + 200_000,
+    "sequences {} {} --message-network": FIRST_SEED + 200_000,
     "mistakes {} {}": FIRST_SEED + 300_000,
 }
 """The first seed of each command in tests/operations.
@@ -160,7 +160,7 @@ SWEPT_TESTS = (
 SWEEPS = tuple(f"{test} {FIRST_SEED} {SWEEP_SEEDS}" for test in SWEPT_TESTS)
 """Results are cached by command, so each command must contain its seeds."""
 
-FIRST_SWARM_SEED = FIRST_SEED + 960_000
+FIRST_SWARM_SEED = FIRST_SEED + 400_000
 SWARM_SEEDS = 2000
 SWARM = tuple(
     f"operations.swarm {first} {first + SLICE}"
