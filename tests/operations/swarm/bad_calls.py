@@ -126,6 +126,8 @@ async def set_clock_ahead(operator):
     node.clock_offset -= YEAR
     await operator.check_replicas()
     _check_time(operator)
+    # Until it has reported the correction, another wrong clock would form a majority with it.
+    await asyncio.sleep(COMPARISON_SECONDS)
 
 
 def _check_time(operator):
