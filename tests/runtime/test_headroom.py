@@ -234,6 +234,37 @@ async def test_writes_that_wait_for_an_election_are_checked_again(monkeypatch, r
         assert await gone.dict[int, bytes]("values").size() == 1
 
 
+@pytest.mark.parametrize("resource", ["disk", "memory"])
+@in_event_loop
+async def test_an_election_without_headroom_fails_writes_but_not_deletes(monkeypatch, resource):
+    monkeypatch.setattr(headroom_driver, "free_space_of", lambda _: 1 << 40)
+    monkeypatch.setattr(headroom_driver, "free_pages", lambda _: 1 << 40)
+    # With this seed, the clients reconnect to the node that wins the election.
+    async with AsyncLocalCluster(seed=2) as cluster, AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(cluster.connect(f"w{i}")) for i in range(9)]
+        for key, client in enumerate(clients):
+            await client.dict[int, int]("small").set(key, key)
+        gone, *writers = clients
+        await fill(cluster)
+        monkeypatch.setattr(footprint, f"{resource}_room", lambda *_, **__: len(VALUE))
+        await asyncio.sleep(snapshot_schedule.ROUTINE_INTERVAL + 1)
+        monkeypatch.setattr(headroom_driver.HeadroomDriver, "check", lambda _: None)
+        with monkeypatch.context() as patch:
+            patch.setattr(LogService, "_on_envelope", without_votes)
+            inherited = asyncio.create_task(gone.queue[bytes]("jobs").put(2 * VALUE))
+            await asyncio.sleep(0.2)
+            cluster.cut("w0")
+            await cluster.crash(await cluster.leader())
+        await asyncio.sleep(0.01)
+        writes = [writer.queue[bytes]("jobs").put(b"") for writer in writers]
+        deletes = [writer.dict[int, int]("small").pop(key) for key, writer in enumerate(writers)]
+        results = await asyncio.gather(*writes, *deletes, return_exceptions=True)
+        cluster.heal()
+        await inherited
+        assert {type(error) for error in results[: len(writes)]} == {ClusterFullError}
+        assert results[len(writes) :] == list(range(len(deletes)))
+
+
 @in_event_loop
 async def test_a_new_leader_counts_the_writes_that_it_inherits(monkeypatch):
     cluster = AsyncLocalCluster()
