@@ -213,7 +213,6 @@ async def test_writes_that_wait_for_an_election_are_checked_again(monkeypatch, r
     cluster = AsyncLocalCluster()
     cluster._own_settings = replace(cluster._own_settings, object_bytes=len(VALUE))
     async with cluster, cluster.connect("gone") as gone, AsyncExitStack() as stack:
-        # With this many, some write reaches the next leader.
         writers = [await stack.enter_async_context(cluster.connect(f"w{i}")) for i in range(8)]
         for client in (gone, *writers):
             await client.counter("sessions").add()
@@ -234,13 +233,14 @@ async def test_writes_that_wait_for_an_election_are_checked_again(monkeypatch, r
         assert await gone.dict[int, bytes]("values").size() == 1
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(6))  # clients do not always wait on the node that wins
 @pytest.mark.parametrize("resource", ["disk", "memory"])
 @in_event_loop
-async def test_an_election_without_headroom_fails_writes_but_not_deletes(monkeypatch, resource):
+async def test_a_failover_without_room_fails_writes_but_not_deletes(monkeypatch, resource, seed):
     monkeypatch.setattr(headroom_driver, "free_space_of", lambda _: 1 << 40)
     monkeypatch.setattr(headroom_driver, "free_pages", lambda _: 1 << 40)
-    # With this seed, the clients reconnect to the node that wins the election.
-    async with AsyncLocalCluster(seed=2) as cluster, AsyncExitStack() as stack:
+    async with AsyncLocalCluster(seed=seed) as cluster, AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(cluster.connect(f"w{i}")) for i in range(9)]
         for key, client in enumerate(clients):
             await client.dict[int, int]("small").set(key, key)
