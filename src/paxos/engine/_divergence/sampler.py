@@ -75,10 +75,10 @@ class Sampler:
     def _read(
         self, checksummer: Checksummer, component: str, machine: StateMachine, max_bytes: float
     ) -> float:
-        """Read a component, and return its size. One that is slow counts as large.
+        """Read a component, and return its size. A slow or failed read counts as large.
 
-        So does one that fails, except for a database, which keeps its last size: the process may
-        only have run out of file descriptors.
+        If a database read fails quickly, keep the previous size: the process may just be out of
+        file descriptors.
         """
         started = self._clock()
         try:
