@@ -134,8 +134,8 @@ SIMULATIONS_OF_LOGS = tuple(
 
 SEQUENCE_SEEDS = 2000
 SEQUENCE_KINDS = {
-    "sequences {} {}": FIRST_SEED + 200_000,
-    "sequences {} {} --message-network": FIRST_SEED + 200_000,
+    "sequences {} {}": FIRST_SEED + 210_000,
+    "sequences {} {} --message-network": FIRST_SEED + 210_000,
     "mistakes {} {}": FIRST_SEED + 300_000,
 }
 """The first seed of each command in tests/operations.

@@ -181,8 +181,9 @@ class LogsByName:
 
     def record(self, node, slot, entry):
         name = node.settings.name
-        if name not in self._initial_ids:
-            self._initial_ids[name] = node.settings.addresses.keys() - node.settings.joining
+        if node.server and name not in self._initial_ids:
+            initial = node.server.node.log.configurations.at(slot)  # the settings may be wrong
+            self._initial_ids[name] = {member.node_id for member in initial.members}
         chosen = self._chosen.setdefault((name, slot), entry)
         assert chosen == entry, f"split brain: two entries in slot {slot} of {name}"
 

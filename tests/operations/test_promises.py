@@ -7,7 +7,14 @@ from operations.sequences import run_procedure
 from operations.test_procedures import found
 from paxos.engine._capacity.quota import Quota
 from paxos.objects.combined import with_objects
-from paxos.runtime import LogClient, LogServer, RefusedError, UnknownOutcomeError, UnreachableError
+from paxos.runtime import (
+    LogClient,
+    LogServer,
+    RefusedError,
+    UnknownOutcomeError,
+    UnreachableError,
+    create_store,
+)
 from paxos.runtime._backup import format as backup_format
 from paxos.runtime._backup import merge
 from paxos.runtime._member_wait import MemberWait
@@ -93,3 +100,19 @@ def test_a_refusal_of_a_chosen_membership_change_is_found(monkeypatch):
     monkeypatch.setattr(LogClient, "change_members", change_and_refuse)
     with pytest.raises(AssertionError, match="a refused membership change was chosen"):
         perform("add")
+
+
+def test_a_removal_is_seen_even_if_the_settings_already_omit_the_node():
+    async def procedure(operator):
+        site = operator.site
+        operator.members = [site.new_node("A", 1), site.new_node("B", 2)]
+        for node in operator.members:
+            create_store(operator.settings(), node.name, node.path)
+            operator.start(node, site.settings(operator.cluster_name, [node]))
+        await operator.check_available()
+        leader = await operator._leader()
+        (follower,) = (node for node in operator.members if node is not leader)
+        await operator.leave(follower)
+        assert [ids for _, ids in site.logs.changes(operator.cluster_name)] == [{leader.name}]
+
+    run_procedure(procedure)
