@@ -108,7 +108,8 @@ def test_a_removal_is_seen_even_if_the_settings_already_omit_the_node():
         operator.members = [site.new_node("A", 1), site.new_node("B", 2)]
         for node in operator.members:
             create_store(operator.settings(), node.name, node.path)
-            operator.start(node, site.settings(operator.cluster_name, [node]))
+            settings_without_peer = site.settings(operator.cluster_name, [node])
+            operator.start(node, settings_without_peer)
         await operator.check_available()
         leader = await operator._leader()
         (follower,) = (node for node in operator.members if node is not leader)
