@@ -22,8 +22,17 @@ decoder_lock = _thread.RLock()
 MAX_FORK_DELAY = 2.0
 """Seconds for which a fork waits for `delaying_forks`. A disk may hang forever."""
 
+FORK_HEAD_START = 0.1
+"""Seconds for which a new block of `delaying_forks` lets a waiting fork go first."""
+
 _delays: set[_thread.RLock] = set()
 """For each block of `delaying_forks` that is running, a lock that its thread holds."""
+
+_waiting_forks: dict[_thread.RLock, float] = {}
+"""A lock that the forking thread holds while it waits for those blocks, and when it began to wait.
+
+`decoder_lock` admits one forking thread at a time, so a child inherits no other thread's entry.
+"""
 
 _forking_thread = threading.local()
 """Has the attribute `signal_mask`, the mask to restore, while a fork has SIGTERM blocked."""
@@ -37,8 +46,9 @@ class ParentOnlyHandler:
 def delaying_forks() -> Generator[None]:
     """Make the forks of other threads wait, while this block has an unrecorded descriptor.
 
-    Unlike `fork_lock`, this holds up nothing else, so the block may wait for a disk.
+    Unlike `fork_lock`, such blocks do not exclude each other, so one may wait for a disk.
     """
+    _yield_to_fork()
     delay = _thread.RLock()
     with delay:
         try:
@@ -49,25 +59,45 @@ def delaying_forks() -> Generator[None]:
             _delays.discard(delay)
 
 
+def _yield_to_fork() -> None:
+    """Let a waiting fork go first, or a series of blocks would starve it."""
+    for fork, waiting_since in _waiting_forks.copy().items():
+        timeout = FORK_HEAD_START
+        if _delays:  # a running block may hang, so all new ones share one head start
+            timeout -= time.monotonic() - waiting_since
+        _wait_for_release(fork, max(timeout, 0))
+
+
+def _wait_for_turn() -> None:
+    """Register this fork as waiting until no other thread delays it."""
+    fork = _thread.RLock()
+    with fork:
+        try:
+            _waiting_forks[fork] = time.monotonic()
+            _wait_for_delays()
+        finally:
+            _waiting_forks.pop(fork, None)
+
+
 def _wait_for_delays() -> None:
     """Wait until no other thread delays forks. The caller holds `fork_lock`, before and after."""
     deadline = time.monotonic() + MAX_FORK_DELAY
-    while running := [delay for delay in _delays.copy() if not _has_ended(delay, timeout=0)]:
+    while running := [delay for delay in _delays.copy() if not _wait_for_release(delay, timeout=0)]:
         timeout = deadline - time.monotonic()
         if timeout <= 0:
             return
         try:
             fork_lock.release()
-            _has_ended(running[0], timeout)
+            _wait_for_release(running[0], timeout)
         finally:
             fork_lock.acquire()
 
 
-def _has_ended(delay: _thread.RLock, timeout: float) -> bool:
-    """Wait for a block of `delaying_forks`. One of this thread counts as ended."""
-    if not delay.acquire(timeout=timeout):
+def _wait_for_release(lock: _thread.RLock, timeout: float) -> bool:
+    """Wait until no other thread holds the lock. Return False on timeout."""
+    if not lock.acquire(timeout=timeout):
         return False
-    delay.release()
+    lock.release()
     return True
 
 
@@ -147,7 +177,7 @@ def _reset_sigterm() -> None:
 
 if CAN_FORK:
     # The hooks before a fork run in reverse order, so this one has the locks.
-    os.register_at_fork(before=_wait_for_delays, after_in_child=_delays.clear)
+    os.register_at_fork(before=_wait_for_turn, after_in_child=_delays.clear)
     # A lock's own methods are the hooks, because a signal handler cannot interrupt them.
     for _lock in (fork_lock, decoder_lock):
         os.register_at_fork(

@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -98,3 +99,80 @@ def test_a_hung_disk_does_not_hang_a_fork(monkeypatch):
         thread.start()
         thread.join(25)
         assert not thread.is_alive()
+
+
+@pytest.fixture
+def waits(monkeypatch):
+    """A semaphore that is released whenever a fork or a block begins to wait."""
+    waits = threading.Semaphore(0)
+    wait_for_release = _forks._wait_for_release
+
+    def report_waiting(lock, timeout):
+        if timeout:
+            waits.release()
+        return wait_for_release(lock, timeout)
+
+    monkeypatch.setattr(_forks, "_wait_for_release", report_waiting)
+    return waits
+
+
+@pytest.fixture
+def start_fork(monkeypatch, waits):
+    """Provide a function that starts a fork on another thread, and blocks until the fork waits.
+
+    The function returns a future for the result of calling `probe` in the child.
+    """
+
+    def fork(probe):
+        if not (child := os.fork()):
+            os._exit(probe())
+        _, status = os.waitpid(child, 0)
+        return os.waitstatus_to_exitcode(status)
+
+    def start(probe):
+        in_child = pool.submit(fork, probe)
+        assert waits.acquire(timeout=25)
+        return in_child
+
+    monkeypatch.setattr(_forks, "MAX_FORK_DELAY", 20)
+    with ThreadPoolExecutor(1) as pool:
+        yield start
+
+
+def run_block(has_run):
+    with _forks.delaying_forks():
+        has_run.set()
+
+
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_a_waiting_fork_goes_before_the_next_block(start_fork, monkeypatch):
+    monkeypatch.setattr(_forks, "FORK_HEAD_START", 20)
+    second_block = threading.Event()
+    with _forks.delaying_forks():
+        in_child = start_fork(second_block.is_set)
+    run_block(second_block)
+    assert not in_child.result()
+
+
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_a_waiting_fork_goes_before_an_overlapping_block(start_fork, waits, monkeypatch):
+    monkeypatch.setattr(_forks, "FORK_HEAD_START", 20)
+    second_block = threading.Event()
+    thread = threading.Thread(target=run_block, args=[second_block])
+    with _forks.delaying_forks():
+        in_child = start_fork(second_block.is_set)
+        thread.start()
+        assert waits.acquire(timeout=25)
+    thread.join()
+    assert not in_child.result()
+
+
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_other_blocks_run_while_a_fork_waits_for_a_hung_one(start_fork):
+    second_block = threading.Event()
+    with _forks.delaying_forks():
+        in_child = start_fork(second_block.is_set)
+        thread = threading.Thread(target=run_block, args=[second_block])
+        thread.start()
+        thread.join()
+    assert in_child.result()
