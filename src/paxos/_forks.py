@@ -29,7 +29,7 @@ _delays: set[_thread.RLock] = set()
 """For each block of `delaying_forks` that is running, a lock that its thread holds."""
 
 _waiting_forks: dict[_thread.RLock, float] = {}
-"""A lock that the forking thread holds while it waits for those blocks, and when it began to wait.
+"""Maps the lock that a waiting fork holds to the time at which it began to wait.
 
 `decoder_lock` admits one forking thread at a time, so a child inherits no other thread's entry.
 """
@@ -60,7 +60,7 @@ def delaying_forks() -> Generator[None]:
 
 
 def _yield_to_fork() -> None:
-    """Let a waiting fork go first, or a series of blocks would starve it."""
+    """Let a waiting fork go first, so that a series of blocks does not starve it."""
     for fork, waiting_since in _waiting_forks.copy().items():
         timeout = FORK_HEAD_START
         if _delays:  # a running block may hang, so all new ones share one head start

@@ -1,16 +1,42 @@
 """Finds definitions in the source of a module, and describes them alike in every Python."""
 
+import _thread
 import ast
 import linecache
 import warnings
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import groupby
 from types import CodeType
 from typing import Any, Final, TypeAlias, cast
 
+from paxos._forks import call_in_children
+
 Function: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
 
 _IGNORED_FIELDS: Final = frozenset({"ctx", "kind", "type_comment", "returns"})
+
+_PARSE_RETRIES: Final = 3
+
+_parser_lock = _thread.RLock()
+
+
+def _replace_lock() -> None:
+    """The thread that held the lock at a fork does not exist in the child."""
+    global _parser_lock  # noqa: PLW0603 - a lock cannot be reset
+    _parser_lock = _thread.RLock()
+
+
+call_in_children(_replace_lock)
+
+
+def parse(text: str) -> ast.Module:
+    """Call `ast.parse`, working around a race between threads in CPython 3.11 (gh-106905)."""
+    with _parser_lock:
+        for _ in range(_PARSE_RETRIES):
+            with suppress(SystemError):  # the application's threads do not take the lock
+                return ast.parse(text)
+        return ast.parse(text)
 
 
 class Source:
@@ -30,8 +56,9 @@ class Source:
         linecache.checkcache(path)
         text = "".join(linecache.getlines(path, namespace))
         try:
-            with warnings.catch_warnings(action="ignore"):  # its import has shown them
-                tree = ast.parse(text)
+            # Importing the file has shown its warnings. `catch_warnings` is not thread-safe.
+            with _parser_lock, warnings.catch_warnings(action="ignore"):
+                tree = parse(text)
         except (SyntaxError, ValueError):  # the file was replaced after its import
             return
         self._index(tree, scope="")

@@ -12,6 +12,7 @@ from typing import Any, Final
 from paxos._legacy.names import get_hook
 from paxos.errors import MisuseError
 from paxos.state_machine._effects import effect_attributes
+from paxos.state_machine._syntax import parse
 from paxos.state_machine._typed.heaps import HEAP_FUNCTIONS
 
 CHANGING: Final = {
@@ -170,7 +171,7 @@ def _module_variables(function: FunctionType) -> set[str]:
 
 def _source_of(function: Callable[..., object]) -> ast.Module:
     try:
-        return ast.parse(dedent(getsource(function)))
+        return parse(dedent(getsource(function)))
     except (OSError, TypeError, SyntaxError):  # code typed in the REPL has no source
         return ast.Module([], [])
 
