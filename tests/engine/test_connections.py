@@ -113,13 +113,13 @@ class Node(PeerWorld):
         self.saves.append(when)
 
 
-@pytest.mark.parametrize(("in_origin", "supported"), list(product([0, 6, 7], repeat=2)))
+@pytest.mark.parametrize(("in_origin", "supported"), list(product([0, 6, 7, 8], repeat=2)))
 def test_a_peer_is_refused_if_it_would_ignore_the_rules_of_the_origin(in_origin, supported):
     node = Node()
     origin = ActivateVersion(BOOTSTRAP + in_origin * MAX_POSITION, 1)
     node.replica.apply(node.replica.applied_below, Commands((encode_request(origin),)))
     peer = replace(node.peer, version=version_of(supported, 1))
-    if (in_origin, supported) == (7, 6):
+    if (in_origin, supported) in {(7, 6), (8, 6), (8, 7)}:
         with pytest.raises(MalformedError, match="B has an older release"):
             node.gate.admit(peer)
     else:

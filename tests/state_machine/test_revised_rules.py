@@ -1,4 +1,4 @@
-"""When a user's machine follows the rules of version 7 of the objects."""
+"""When a user's machine follows the rules of versions 7 and 8 of the objects."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from paxos.objects import with_objects
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import StateMachine, TypedStateMachine, command
 from paxos.state_machine._effects import effects_of
-from paxos.state_machine._revised_rules import has_revised_rules
+from paxos.state_machine._revised_rules import has_revised_rules, has_version_8
 from paxos.state_machine._typed.versions import BOOTSTRAP, version_of
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import (
@@ -42,17 +42,19 @@ each_class = pytest.mark.parametrize("cls", [InMemory, OnDisk])
 @each_class
 def test_a_plain_instance_has_the_rules(cls):
     assert cls().is_revised()
+    assert has_version_8(cls())
 
 
 @each_class
 def test_a_log_without_objects_lacks_them(cls):
     assert not has_revised_rules(Replica(cls).machine)
+    assert not has_version_8(Replica(cls).machine)
 
 
 @each_class
-@pytest.mark.parametrize("objects", [0, 6, 7])
+@pytest.mark.parametrize("objects", [0, 6, 7, 8])
 @pytest.mark.parametrize("is_origin", [False, True])
-def test_they_begin_with_version_7_also_after_a_snapshot(cls, objects, is_origin):
+def test_they_begin_with_their_version_also_after_a_snapshot(cls, objects, is_origin):
     version = BOOTSTRAP + objects * MAX_POSITION if is_origin else version_of(objects, 1)
     replica = Replica(with_objects(cls))
     replica.apply(0, Commands((encode_request(ActivateVersion(version, 0)),)))
@@ -60,8 +62,9 @@ def test_they_begin_with_version_7_also_after_a_snapshot(cls, objects, is_origin
     chunks = list(snapshot)
     restored = Replica(with_objects(cls))
     restored.restore(snapshot.description, chunks)
-    assert has_revised_rules(replica.machine.own) == (objects == 7)
-    assert has_revised_rules(restored.machine.own) == (objects == 7)
+    for machine in (replica.machine.own, restored.machine.own):
+        assert has_revised_rules(machine) == (objects >= 7)
+        assert has_version_8(machine) == (objects >= 8)
 
 
 @each_class
@@ -104,3 +107,7 @@ def test_a_typed_machine_inside_another_machine_keeps_the_rules_of_its_log():
     request = ClientRequest(opened.session, 1, 1, b"")
     (outcome,) = replica.apply(1, Commands((encode_request(request),)))
     assert outcome.answer.endswith(b"TypeError")
+
+
+def test_a_typed_machine_inside_another_machine_lacks_version_8():
+    assert not has_version_8(Replica(Wrapper).machine.inner)

@@ -23,7 +23,7 @@ class Objects(Lifecycle, FailedCallStore, QueueAdminStore, TransactionStore, Top
     A command with `since` requires that version on all nodes. Its first use activates the version.
     """
 
-    version: ClassVar[int] = 7
+    version: ClassVar[int] = 8
     _may_use_heapq: ClassVar[bool] = False
 
     def topics_of(self, query: bytes) -> list[Topic] | None:

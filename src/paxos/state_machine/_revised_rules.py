@@ -7,6 +7,8 @@ A log follows these rules once it has activated that version, or recorded it in 
 that only ever ran without objects has no version on which its nodes could agree, so it never does.
 Neither does a machine inside a user's wrapper, which the replica cannot reach.
 An instance outside of a replica, as in a unit test, always does.
+
+Version 8 revises further rules, and begins in the same way. Ask `has_version_8`, or the journal.
 """
 
 from typing import Final
@@ -21,6 +23,7 @@ from paxos.state_machine.application import StateMachine, TypedStateMachine, cha
 from paxos.state_machine.sessions import Origin
 
 REVISED_RULES: Final = 7
+VERSION_8: Final = 8
 
 
 def has_revised_rules(machine: StateMachine) -> bool:
@@ -29,14 +32,21 @@ def has_revised_rules(machine: StateMachine) -> bool:
     return journal is not None and journal.has_revised_rules
 
 
+def has_version_8(machine: StateMachine) -> bool:
+    """Whether the rules of version 8 apply to what this typed machine runs now."""
+    journal = journal_of(machine)
+    return journal is not None and journal.has_version_8
+
+
 def would_miss_rules(peer_version: int, machine: StateMachine, origin: Origin | None) -> bool:
     """Whether a peer lacks the rules of this log, which has no activation that would stop it."""
     if package_of(type(own_machine(machine))) == "paxos":  # the rules change no built-in command
         return False
     supported, _ = parts_of(peer_version)
     active, _ = parts_of(machine.active_version)
-    is_only_in_origin = active < REVISED_RULES <= objects_version_of(machine, origin)
-    return is_only_in_origin and 0 < supported < REVISED_RULES
+    followed = objects_version_of(machine, origin)
+    is_only_in_origin = followed >= REVISED_RULES and active < followed
+    return is_only_in_origin and 0 < supported < followed
 
 
 def incidents_of(machine: StateMachine) -> Incidents:
@@ -56,7 +66,9 @@ def follow_log(
         return
     changes = changes_of(own)
     journal = changes.journal
-    journal.has_revised_rules = objects_version_of(machine, origin) >= REVISED_RULES
+    followed = objects_version_of(machine, origin)
+    journal.has_revised_rules = followed >= REVISED_RULES
+    journal.has_version_8 = followed >= VERSION_8
     journal.incidents = incidents or Incidents()
     # Under the earlier rules, a command may catch `TooEarlyError`. If it does not, the executor
     # reruns it. A `Savepoint` could not repeat that.

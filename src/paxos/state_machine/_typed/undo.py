@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeAlias, TypeVar
 from paxos.errors import MisuseError
 from paxos.state_machine._incidents import Incidents
 from paxos.state_machine._typed.item_index import ItemIndex
-from paxos.state_machine._typed.running_rules import runs_commands
+from paxos.state_machine._typed.running_rules import is_in_replica, runs_commands
 from paxos.state_machine.errors import CommandError, MachineError, Reach, TooEarlyError, reach_of
 
 if TYPE_CHECKING:
@@ -109,6 +109,9 @@ class Journal:
 
         self.has_revised_rules = True
         """False while the log may have nodes that lack them: see `_revised_rules`."""
+
+        self.has_version_8 = not is_in_replica()
+        """Likewise for version 8. It stays false if a user's wrapper hides the machine."""
 
         self.has_restored_heap = False
         """Whether that check has changed the effect of a command. `is_disputed` resets it."""

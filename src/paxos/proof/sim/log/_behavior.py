@@ -48,6 +48,7 @@ BEHAVIORS = {
     ),
 }
 BEHAVIORS[3] = BEHAVIORS[2]._replace(objects=7, headroom=True, fills_gaps=True)
+BEHAVIORS[4] = BEHAVIORS[3]._replace(objects=8)
 
 CURRENT_BEHAVIOR = max(BEHAVIORS)
 """The row that has no stand-ins."""
