@@ -1,0 +1,49 @@
+"""The calls of a run, and the record of those that a client saw succeed."""
+
+from contextlib import suppress
+from itertools import count
+
+from operations.deploys.app import till_of
+from paxos import PaxosError
+from paxos.state_machine import CommandError
+
+
+class Clients:
+    def __init__(self, site, connection):
+        self.acknowledged = {}
+        """The price of each sale, as the client read it back at once. None if it could not."""
+
+        self._site = site
+        self._connection = connection
+        self._till = till_of(site.plan.state, site.plan.edit, "old")
+        self._numbers = count(1)
+
+    async def sell(self, item, timeout):
+        """Return whether the call is acknowledged."""
+        number = next(self._numbers)
+        try:
+            await self._connection.call(self._till.sell.call(number, item), timeout=timeout)
+        except (CommandError, PaxosError) as error:
+            self._site.note(f"  sale {number} ({item}) fails: {error!r}")
+            return False
+        self.acknowledged[number] = None
+        with suppress(PaxosError):
+            # The node that has just answered also answers a stale read.
+            sales = await self._connection.ask(self._till.sales.call(), stale=True, timeout=1)
+            self.acknowledged[number] = sales.get(number)
+        self._site.note(f"  sale {number} ({item}) succeeds, for {self.acknowledged[number]}")
+        return True
+
+    def missing_on(self, node):
+        """Return the acknowledged sales that a running node lacks, or has with another price."""
+        sales = node.sales
+        return {
+            number
+            for number, cents in self.acknowledged.items()
+            if number not in sales or cents not in {None, sales[number]}
+        }
+
+    def give_up(self, numbers):
+        for number in sorted(numbers):
+            self._site.note(f"  give up sale {number}")
+            del self.acknowledged[number]

@@ -1,0 +1,24 @@
+"""What the operator understands of a node's error, or of the error of `paxos status`."""
+
+import re
+
+
+def offers_earlier_code(text):
+    return bool(re.search(r"old code|ran last", text))
+
+
+def offers_repair(text):
+    return "paxos repair" in text
+
+
+def offers_acknowledgment(text):
+    return "paxos acknowledge" in text
+
+
+def offers_snapshots(text):
+    """Whether the deploy is said to work once each node has taken a snapshot."""
+    return "paxos backup --node" in text
+
+
+def is_alarm(logged_error):
+    return bool(re.search(r"diverged|outvot|rewrite", logged_error))

@@ -1,0 +1,94 @@
+"""The steps of a plan, with calls in all gaps. Nobody looks at the alarms yet."""
+
+import asyncio
+from functools import partial
+
+from operations.deploys.app import EDITS, ORDINARY_ITEM
+from operations.deploys.site import START_SECONDS, DeployError
+from operations.hosts import TIMEOUT
+from operations.swarm.operator import COMPARISON_SECONDS, RECORD_SECONDS
+from paxos.runtime import LogClient, create_backup
+
+CALL_SECONDS = 5.0
+"""Enough for an election, and less than a node waits for a confirmation."""
+
+
+async def take_snapshot(site, node):
+    backup = partial(create_backup, site.cluster, site.new_path(), node_id=node.name)
+    await site.insist(f"paxos backup --node {node}", partial(backup, timeout=TIMEOUT))
+
+
+async def check_status(site, clients):
+    """While a node serves without an acknowledged call, `paxos status` must fail."""
+    serving = list(filter(site.has_caught_up, site.nodes))
+    if serving != site.nodes:
+        return
+    missing = {node.name: clients.missing_on(node) for node in serving}
+    if not any(missing.values()) or await site.status_error():
+        return
+    if set.intersection(*missing.values()):
+        raise DeployError("a call is undone, and status succeeds", f"missing sales: {missing}")
+    raise DeployError("nodes disagree, and status succeeds", f"missing sales: {missing}")
+
+
+class Rollout:
+    def __init__(self, site, clients):
+        self._site = site
+        self._clients = clients
+        self._plan = site.plan
+        self._is_revealed = False
+
+    async def run(self):
+        site = self._site
+        plan = self._plan
+        await self._start_cluster()
+        if plan.odd != "same":
+            await self._gap("early")
+            await self._make_odd(*site.named(plan.odd[-1]))
+        await self._gap("ready")
+        await self._deploy("deploy", plan.deploy_steps, "edited")
+        if plan.odd.startswith("lag") and plan.odd[-1] not in "".join(plan.deploy_steps):
+            lagging = site.named(plan.odd[-1])
+            await site.restart(lagging, "old")
+            await site.until_decided(lagging)
+        await self._deploy("after", plan.later_steps, "next" if plan.afterward == "next" else "old")
+
+    async def _start_cluster(self):
+        site = self._site
+        await site.restart(site.nodes, "old")
+        await site.until_decided(site.nodes)
+        first = site.nodes[0]
+        if not first.server.leads:
+            async with LogClient(site.cluster) as client:
+                await site.insist("paxos transfer A", partial(client.transfer_leadership, "A"))
+        assert await site.happens(lambda: first.server.leads, START_SECONDS), "A does not lead"
+
+    async def _make_odd(self, node):
+        if self._plan.odd.startswith("snapshot"):
+            await take_snapshot(self._site, node)
+        else:
+            await self._site.end(node, self._plan.end)
+
+    async def _deploy(self, phase, steps, release):
+        for number, names in enumerate(steps, start=1):
+            nodes = self._site.named(names)
+            await self._site.restart(nodes, release, self._plan.end)
+            await asyncio.gather(
+                self._call(f"{phase}{number}wait"), self._site.until_decided(nodes)
+            )
+            await self._gap(f"{phase}{number}done")
+
+    async def _call(self, gap):
+        self._site.note(gap)
+        items = [ORDINARY_ITEM]
+        if gap in {self._plan.first, self._plan.second}:
+            items.append(EDITS[self._plan.edit].item)
+            self._is_revealed = True
+        for item in items:
+            await self._clients.sell(item, CALL_SECONDS)
+
+    async def _gap(self, gap):
+        await self._call(gap)
+        if self._plan.pace == "calm":
+            await asyncio.sleep(COMPARISON_SECONDS if self._is_revealed else RECORD_SECONDS)
+            await check_status(self._site, self._clients)
