@@ -99,6 +99,34 @@ def a_child_continues_in_the_middle_of_a_batch(cluster):
     finish()
 
 
+def a_mirror_stays_current_in_children(cluster):
+    flags = cluster.dict[str, int]("flags")
+    flags.set("parent", 1)
+    mirror = flags.mirror()
+
+    def wait_until_it_has(key):
+        while not (mirror.is_connected and key in mirror):
+            time.sleep(0.01)
+
+    def in_grandchild():
+        flags.set("grandchild", 3)
+        wait_until_it_has("grandchild")
+
+    def follow():
+        assert mirror["parent"] == 1  # this reconnects
+        flags.set("child", 2)
+        wait_until_it_has("child")
+        wait_for(in_child(in_grandchild))
+
+    def close_first():
+        cluster.close()
+        assert (mirror["parent"], mirror.is_connected) == (1, False)
+
+    wait_for(in_child(follow), in_child(close_first), in_child(lambda: None))
+    wait_until_it_has("grandchild")
+    assert mirror == {"parent": 1, "child": 2, "grandchild": 3}
+
+
 def children_have_their_own_sessions(cluster):
     hits = cluster.counter("hits")
     hits.add()

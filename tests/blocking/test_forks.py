@@ -11,6 +11,7 @@ import pytest
 
 from paxos import blocking
 from paxos.cli import main
+from paxos.objects._mirror import follower
 from paxos.runtime import Address
 from paxos.runtime._net import dial
 from paxos.state_machine import TypedStateMachine, command, query
@@ -20,6 +21,7 @@ PROGRAM = Path(__file__).with_name("forking.py")
 SCENARIOS = [
     "objects_from_before_the_fork_work",
     "a_child_continues_in_the_middle_of_a_batch",
+    "a_mirror_stays_current_in_children",
     "children_have_their_own_sessions",
     "a_child_inherits_no_lock_job_or_key",
     "a_child_cannot_settle_the_handles_of_its_parent",
@@ -65,6 +67,18 @@ def test_a_client_reconnects_in_the_child(file):
         assert hits.add() == 1
         assert status_of_child(lambda: hits.add() == 2) == 0
         assert hits.add() == 3
+
+
+def test_the_first_read_of_a_mirror_in_a_child_catches_up(file, monkeypatch):
+    def reads_a_later_write():
+        with blocking.connect(file) as other:
+            other.dict[str, bool]("flags").set("beta", True)
+        return mirror.get("beta") is True
+
+    monkeypatch.setattr(follower, "RESUME_TIMEOUT", 60)  # the host may be busy
+    with blocking.join(file, "A") as cluster:
+        mirror = cluster.dict[str, bool]("flags").mirror()
+        assert status_of_child(reads_a_later_write) == 0
 
 
 def test_a_child_holds_locks_under_its_own_pid_with_the_session_ttl_of_its_parent(file):

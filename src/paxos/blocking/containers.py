@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast,
 
 from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible
+from paxos.blocking._mirrors import ForkCheck
 from paxos.blocking.base import Blocking, BlockingMaker
 from paxos.blocking.handles import ReceivedJob, wait_for_job, wait_for_jobs
 from paxos.blocking.portal import ThreadBlock
@@ -23,6 +24,7 @@ from paxos.errors import MisuseError
 from paxos.objects import base as async_base
 from paxos.objects import cluster as async_cluster
 from paxos.objects import containers
+from paxos.objects._mirror.mapping import Mirror
 from paxos.objects._values.decoding import DecodeError, OnError, report
 from paxos.objects._values.serializers import Timeout
 from paxos.objects.cached import cached_property
@@ -306,6 +308,11 @@ class Dict(SharedObject, Generic[K, V]):
     ) -> Generator[Changed[K, V], None, None]:
         """Yield every current entry, and then every change, in order."""
         return self._watch(prefix, timeout, on_error)
+
+    def mirror(self, *, prefix: str | bytes | None = None) -> Mirror[K, V]:
+        """Return a read-only, local copy that is complete, and stays current."""
+        follower = self._wait(self._inner._start_follower(prefix))
+        return Mirror(self.name, self._inner._coders, follower, ForkCheck(self._portal, follower))
 
     def wait_for_change(
         self, seen: Mapping[K, V | None], *, timeout: Timeout = None

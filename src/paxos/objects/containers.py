@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from datetime import timedelta
+from functools import partial
 from typing import Any, ClassVar, Generic, TypeVar, overload
 
 from msgspec.inspect import BoolType, BytesType, IntType, StrType
@@ -15,6 +16,8 @@ from paxos.objects._deadlines import no_change_error, one_deadline, waiting_for_
 from paxos.objects._fallbacks import OlderNodeError
 from paxos.objects._leases.ephemeral_keys import KeyWrite
 from paxos.objects._machine.state import digest_of, fingerprint
+from paxos.objects._mirror.follower import Follower
+from paxos.objects._mirror.mapping import Mirror
 from paxos.objects._transactions.driver import unknown_fields_of
 from paxos.objects._values.decoding import (
     DecodeError,
@@ -472,6 +475,25 @@ class Dict(SharedObject, Generic[K, V]):
                 By default, the first one is raised, which ends the watch.
         """
         return readable(self._updates(prefix, timeout), on_error)
+
+    async def mirror(self, *, prefix: str | bytes | None = None) -> Mirror[K, V]:
+        """Return a read-only, local copy that is complete, and stays current.
+
+        It lags slightly behind, even behind your own writes. During an outage, it keeps its
+        contents, and then catches up. It stops when the cluster is closed, or when nothing refers
+        to it.
+
+        Args:
+            prefix: Only keys that start with this, which must be `str` or `bytes`. The node
+                filters them, so no others are sent.
+        """
+        follower = await self._start_follower(prefix)
+        return Mirror(self.name, self._coders, follower)
+
+    async def _start_follower(self, prefix: str | bytes | None) -> Follower:
+        follower = Follower(self.name, self._cluster, partial(self._reader, prefix), self._perform)
+        await follower.start()
+        return follower
 
     async def wait_for_change(
         self, seen: Mapping[K, V | None], *, timeout: Timeout = None

@@ -1,4 +1,4 @@
-"""Copy and watch an object of any size in small steps, without I/O.
+"""Copy, watch or mirror an object of any size in small steps, without I/O.
 
 The methods of `ObjectReader` are generators. Their driver handles what they yield:
 
@@ -14,8 +14,11 @@ from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 
 from paxos.errors import FaultError
 from paxos.objects._fallbacks import UNSUPPORTED
+from paxos.objects._machine.state import ITEM_BYTES, size_of_all
+from paxos.objects._mirror.entries import LocalEntries
 from paxos.objects.machine import Objects
 from paxos.objects.records import Page, RawChange, Watched
+from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES
 from paxos.state_machine.application import Call
 
 RETRY_DELAY: Final = 0.1
@@ -30,6 +33,8 @@ MAX_BACKLOG: Final = 100_000
 BATCH: Final = 500
 """How many entries a client handles in one step of its event loop."""
 
+NO_OBJECT: Final = "\0no object"
+"""A page of a missing object is the cheapest way to learn the number of the latest change."""
 
 T = TypeVar("T")
 Entries: TypeAlias = dict[bytes, bytes]
@@ -45,7 +50,7 @@ class MissedError(FaultError):
 
 
 class ObjectReader:
-    """Reads one object, for one copy or one watch."""
+    """Reads one object, for one copy, watch or mirror."""
 
     def __init__(self, name: str, kind: str, prefix: bytes = b"") -> None:
         self._name = name
@@ -57,10 +62,10 @@ class ObjectReader:
         self._backlog: list[RawChange] = []
         """The changes received since the entries were read."""
 
-    def copy(self) -> Steps[Entries]:
-        """Return a consistent copy of all entries."""
+    def copy(self, *, follows: bool = False) -> Steps[Entries]:
+        """Return a consistent copy of all entries. If `follows` is true, collect later changes."""
         for attempt in range(MAX_TRIES):
-            entries = yield from self._read(attempt, follows=False)
+            entries = yield from self._read(attempt, follows=follows)
             if entries is not None:
                 return entries
         raise MissedError(f"{self._name!r} changes faster than it can be read: try again later")
@@ -95,6 +100,33 @@ class ObjectReader:
             changes = yield Watched(self._name, self._kind, self._number, self._prefix)
             if changes:
                 self._number = changes[-1].number
+
+    def mirror(self, local: LocalEntries) -> Steps[NoReturn]:
+        """Keep `local` current. It has caught up whenever this yields a long poll."""
+        if local.number is not None:
+            self._number = local.number
+            yield from self._publish_changes(local)
+        while True:
+            entries = yield from self.copy(follows=True)
+            number = self._backlog[0].number - 1 if self._backlog else self._number
+            local.replace(entries, number)
+            yield from self._publish_changes(local)
+            yield RETRY_DELAY
+
+    def _publish_changes(self, local: LocalEntries) -> Steps[None]:
+        """Apply the backlog, and then each new change, until some have been dropped."""
+        changes = yield from self._follow()
+        while changes is not None:
+            if _may_be_cut_short(changes):  # it may end in the middle of a transaction
+                latest: Page = yield Objects.page.call(NO_OBJECT, "", 0, 0)
+                is_complete = yield from self._follow_through(latest.number)
+                if not is_complete:
+                    return
+                self._rewind_to(latest.number)
+            local.apply(self._backlog, self._number)
+            self._backlog = []
+            changes = yield Watched(self._name, self._kind, self._number, self._prefix)
+            self._collect(changes)
 
     def _read(self, attempt: int, *, follows: bool) -> Steps[Entries | None]:
         """Read from a view on the node. If `follows` is true, also collect later changes."""
@@ -132,13 +164,11 @@ class ObjectReader:
         self._backlog = []
         while page is not None:
             pages.append(page)
-            while self._number < page.number:  # collect the changes up to this page
-                changes = yield from self._follow()
-                if changes is None:
-                    return None
-                if not changes:
-                    break
+            is_complete = yield from self._follow_through(page.number)
+            if not is_complete:
+                return None
             if page.start == 0:  # this was the last page
+                self._rewind_to(page.number)
                 return (yield from self._merge(pages))
             page = yield Objects.page.call(self._name, self._kind, page.start, self._number)
         return None
@@ -164,10 +194,35 @@ class ObjectReader:
             return None
         changes: list[RawChange] | None
         changes = yield Objects.since.call(self._name, self._kind, self._number, self._prefix)
+        self._collect(changes)
+        return changes
+
+    def _collect(self, changes: list[RawChange] | None) -> None:
         if changes:
             self._backlog += changes
             self._number = changes[-1].number
-        return changes
+
+    def _follow_through(self, number: int) -> Steps[bool]:
+        """Collect the changes up to this one, and perhaps more. Return False if some are gone."""
+        while self._number < number:
+            changes = yield from self._follow()
+            if changes is None:
+                return False
+            if not changes:
+                break
+        return True
+
+    def _rewind_to(self, number: int) -> None:
+        """Forget the changes after this one, because they may be only a part of a command."""
+        while self._backlog and self._backlog[-1].number > number:
+            self._backlog.pop()
+        self._number = min(self._number, number)
+
+
+def _may_be_cut_short(changes: list[RawChange]) -> bool:
+    """Whether a reply is so large that the node may have had no room for the next change."""
+    room = Objects.page_bytes - size_of_all(changes)
+    return bool(changes) and room < ITEM_BYTES + LARGEST_COMMAND_BYTES
 
 
 def batches(items: Iterable[T]) -> Iterator[list[T] | None]:

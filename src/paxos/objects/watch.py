@@ -1,9 +1,10 @@
 """Long polls for the watchers of one client. One poll serves many watchers."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import Context
 from itertools import accumulate, chain
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
@@ -45,6 +46,7 @@ class ChangePoller:
         self._is_closed = False
         self._merge_at = -NEVER
         self._small_polls: dict[asyncio.Task[None], None] = {}
+        self._watchers: dict[asyncio.Task[None], None] = {}
 
     def check_open(self) -> None:
         """Raise `MisuseError` after `close`."""
@@ -59,14 +61,23 @@ class ChangePoller:
         self._poll_soon()
         return await waiter
 
+    def start_watcher(self, run: Callable[[], Coroutine[Any, Any, None]]) -> asyncio.Task[None]:
+        """Run a watcher in the background, until `close`. It gets no context variables."""
+        self.check_open()
+        watcher = asyncio.create_task(run(), context=Context())
+        self._watchers[watcher] = None
+        watcher.add_done_callback(self._watchers.pop)
+        return watcher
+
     async def close(self, delay: float = 0.0) -> None:
         """Stop polling, and raise `MisuseError` in all waiters after `delay` seconds."""
         self._is_closed = True
         polls = dict(self._polls)
-        for poll in polls:
-            poll.cancel()
+        tasks = [*polls, *self._watchers]
+        for task in tasks:
+            task.cancel()
         fail_after(delay, [*chain(self._pending, *polls.values())], MisuseError(CLOSED))
-        await asyncio.gather(*polls, return_exceptions=True)
+        await asyncio.gather(*tasks, return_exceptions=True)
 
     def _poll_soon(self) -> None:
         """Schedule one poll for all watchers that arrive in this iteration of the event loop."""

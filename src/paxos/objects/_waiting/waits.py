@@ -21,6 +21,7 @@ from paxos.objects._values.serializers import Timeout, check_seconds
 from paxos.objects._waiting.query_polls import QueryPolls, fail, wake
 from paxos.objects._waiting.semaphore import FifoSemaphore
 from paxos.objects.machine import Objects
+from paxos.objects.reader import NO_OBJECT
 from paxos.objects.records import Watched
 from paxos.objects.watch import CLOSED, ChangePoller, Changes
 from paxos.state_machine.application import Call
@@ -41,9 +42,6 @@ MAX_STARTS: Final = 512
 
 CLOSE_DELAY: Final = 0.5
 """Seconds in which a program that has left the cluster's block can still cancel its waiters."""
-
-NO_OBJECT: Final = "\0no object"
-"""A page of a missing object is the cheapest way to learn the number of the latest change."""
 
 
 class Subject(NamedTuple):
