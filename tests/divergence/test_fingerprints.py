@@ -1,5 +1,6 @@
 """A fingerprint changes with the code that a command runs, and with nothing else."""
 
+import ast
 import sys
 from importlib import import_module
 from unittest.mock import patch
@@ -195,3 +196,80 @@ def test_a_fingerprint_covers_just_what_a_command_imports_and_uses(tmp_path, use
 @pytest.mark.parametrize("is_loaded", [False, True])
 def test_a_fingerprint_is_the_same_before_and_after_an_import(tmp_path, is_loaded):
     assert late_fingerprint(tmp_path, LATE_USES[0], is_loaded=is_loaded) == 2786835254
+
+
+LIBRARY_USES = {
+    "module": ("pricing.py", "import pricing", "pricing.fee()"),
+    "package": ("pricing/__init__.py", "from pricing import fee", "fee()"),
+    "namespace package": ("pricing/fees.py", "from pricing.fees import fee", "fee()"),
+    "late import": ("pricing/__init__.py", "", "from pricing import fee; fee()"),
+}
+
+
+def beside_library(directory, kind, *, fee=1, tax=1, listed=None, recorded=()):
+    """Install a library next to the application, as `pip install --target` does."""
+    file, imports, use = LIBRARY_USES[kind]
+    files = {
+        file: f"def fee(): return {fee}",
+        "pricing-1.dist-info/RECORD": f"{listed or file},sha256=x,1\n",
+        "till.py": f"from paxos.state_machine import *\n{imports}\n"
+        f"class Till(TypedStateMachine):\n @command\n def buy(self) -> int: {use}; return {tax}",
+    }
+    for name, text in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
+    with patch.object(sys, "path", [str(directory), *sys.path]), patch.dict(sys.modules):
+        return fingerprints_of(import_module("till").Till(), recorded)
+
+
+@pytest.mark.parametrize("kind", LIBRARY_USES)
+def test_a_library_counts_as_one_wherever_it_is_installed(tmp_path, kind):
+    upgraded = beside_library(tmp_path / "vendor", kind, fee=2)
+    assert upgraded == beside_library(tmp_path / "site-packages", kind)
+
+
+@pytest.mark.parametrize("kind", LIBRARY_USES)
+def test_a_file_that_no_installer_lists_belongs_to_the_application(tmp_path, kind):
+    before = beside_library(tmp_path / "old", kind, listed="other.py")
+    assert beside_library(tmp_path / "new", kind, listed="other.py", fee=2) != before
+
+
+@pytest.mark.parametrize("kind", LIBRARY_USES)
+def test_a_recorded_fingerprint_that_covers_a_library_keeps_its_meaning(tmp_path, kind):
+    released = beside_library(tmp_path / "released", kind, listed="other.py")
+    edited = beside_library(tmp_path / "edited", kind, tax=2, recorded=[released])
+    assert edited != released
+    assert beside_library(tmp_path / "library", kind, fee=2, recorded=[released]) != released
+    assert beside_library(tmp_path / "same", kind, recorded=[released]) == released
+    assert beside_library(tmp_path / "back", kind, recorded=[released, edited]) == released
+
+
+RECORDS = """
+class Record{n}(Base):
+    def check(self):
+        import shop_prices
+        return self.child.validate() + shop_prices.discount() + {n}
+"""
+
+
+def class_with_records(count):
+    source = "from paxos.state_machine import *\nimport shop_prices\n"
+    source += "class Base:\n def validate(self): return self.check()\n"
+    source += "".join(RECORDS.format(n=n) for n in range(count))
+    source += "class Shop(TypedStateMachine):\n"
+    command = " @command\n def buy{n}(self) -> int: return Record{n}().validate() + x.check()\n"
+    return source + "".join(command.format(n=n) for n in range(count))
+
+
+def test_inherited_methods_are_followed_as_in_every_release(tmp_path):
+    found = fingerprints(tmp_path / "shop", SHOP, class_with_records(2))
+    assert found == {"buy0": 4160876490, "buy1": 537146696}
+
+
+def test_each_definition_is_analyzed_once_for_all_commands(tmp_path):
+    walks = []
+    for count in 3, 30:
+        with patch.object(ast, "walk", wraps=ast.walk) as walk:
+            fingerprints(tmp_path / str(count), SHOP, class_with_records(count))
+        walks.append(walk.call_count)
+    assert 0 < walks[1] <= 10 * walks[0]

@@ -5,12 +5,14 @@ only source files are read, which gives the same result before and after the imp
 """
 
 import ast
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Container, Sequence
+from functools import cache
 from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import find_spec, resolve_name
-from typing import Any, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from paxos.state_machine._syntax import Source, describe, imports_in
+from paxos.state_machine._user_code import UserCode
 
 _Path: TypeAlias = tuple[str, ...]
 """The parts of a name such as `shop.prices.TAX`."""
@@ -27,51 +29,66 @@ class _Module(NamedTuple):
         return self.name if self.directories else self.name.rpartition(".")[0]
 
 
+class ModuleReader:
+    """Finds and analyzes each module and definition once, for all commands of a class."""
+
+    def __init__(self, code: UserCode) -> None:
+        self.describe = cache(describe)
+        self.paths_in = cache(_paths_in)
+        self.imported_names = cache(_imported_names)
+        self._code = code
+        self._modules: dict[str, _Module | None] = {}
+
+    def find(self, name: str, parent: _Module | None) -> _Module | None:
+        """Return a top-level module or a submodule, if it is the user's."""
+        full_name = name if parent is None else f"{parent.name}.{name}"
+        if full_name not in self._modules:
+            self._modules[full_name] = self._read(name, full_name, parent)
+        return self._modules[full_name]
+
+    def _read(self, name: str, full_name: str, parent: _Module | None) -> _Module | None:
+        spec = _find_top(name) if parent is None else PathFinder.find_spec(name, parent.directories)
+        if spec is None:
+            return None
+        namespace = {"__name__": full_name, "__file__": spec.origin}
+        if not self._code.contains(namespace):
+            return None
+        directories = list(spec.submodule_search_locations or ())
+        return _Module(full_name, self._code.source_of(namespace), directories)
+
+
 class LateImports:
     """Adds to the texts of one fingerprint."""
 
     def __init__(
-        self,
-        texts: set[str],
-        source_of: Callable[[dict[str, Any]], Source | None],
-        machine_classes: Container[str],
+        self, texts: set[str], reader: ModuleReader, machine_classes: Container[str]
     ) -> None:
-        """`source_of` takes the variables of a module, and returns None unless it is the user's.
-
-        The classes of the machine are left out, or each command would reach all others.
-        """
+        """The classes of the machine are left out, or each command would reach all others."""
         self._texts = texts
-        self._source_of = source_of
+        self._reader = reader
         self._machine_classes = machine_classes
         self._seen: set[tuple[str, str]] = set()
         self._resolving: set[tuple[str, str]] = set()
 
     def follow(self, tree: ast.AST, package: str) -> None:
         """Add what this code in this package imports and names."""
-        imports = [found for node in ast.walk(tree) for found in imports_in(node)]
-        for name, origin in imports:
-            for path in _paths_in(tree):
-                if path[0] == name:
-                    self._add_import(origin, package, path[1:])
+        for origin, attributes in self._reader.imported_names(tree):
+            self._add_import(origin, package, attributes)
 
     def _add_import(self, origin: str, package: str, attributes: _Path) -> None:
         try:
-            top, *rest = resolve_name(origin, package).split(".")
-            spec = find_spec(top)  # this imports nothing for a name without dots
-        except (ImportError, ValueError):  # a relative import outside of a package, or `__main__`
+            parts = resolve_name(origin, package).split(".")
+        except (ImportError, ValueError):  # a relative import outside of a package
             return
-        self._add_module(top, spec, (*rest, *attributes))
+        self._add_module((*parts, *attributes), parent=None)
 
-    def _add_module(self, name: str, spec: ModuleSpec | None, path: _Path) -> None:
-        if spec is None or not path:
-            return
-        source = self._source_of({"__name__": name, "__file__": spec.origin})
-        if source is None:
-            return
-        module = _Module(name, source, list(spec.submodule_search_locations or ()))
-        self._add_variable(module, path)
-        submodule = PathFinder.find_spec(path[0], module.directories)
-        self._add_module(f"{name}.{path[0]}", submodule, path[1:])
+    def _add_module(self, path: _Path, parent: _Module | None) -> None:
+        """Add what a path names in the module with which it begins."""
+        name, rest = path[0], path[1:]
+        module = self._reader.find(name, parent) if rest else None
+        if module is not None:
+            self._add_variable(module, rest)
+            self._add_module(rest, parent=module)
 
     def _add_variable(self, module: _Module, path: _Path) -> None:
         name = path[0]
@@ -88,10 +105,24 @@ class LateImports:
 
     def _add_definitions(self, module: _Module, name: str, trees: Sequence[ast.AST]) -> None:
         for tree in trees:
-            self._texts.add(f"{name}={describe(tree)}")
+            self._texts.add(f"{name}={self._reader.describe(tree)}")
             self.follow(tree, module.package)
-            for path in _paths_in(tree):
+            for path in self._reader.paths_in(tree):
                 self._add_variable(module, path)
+
+
+def _find_top(name: str) -> ModuleSpec | None:
+    try:
+        return find_spec(name)  # this imports nothing for a name without dots
+    except (ImportError, ValueError):  # such as for `__main__`
+        return None
+
+
+def _imported_names(tree: ast.AST) -> list[tuple[str, _Path]]:
+    """Return the origin of each name that this code imports, with the attributes that it uses."""
+    imports = [found for node in ast.walk(tree) for found in imports_in(node)]
+    paths = _paths_in(tree) if imports else []
+    return [(origin, path[1:]) for name, origin in imports for path in paths if path[0] == name]
 
 
 def _paths_in(tree: ast.AST) -> list[_Path]:

@@ -17,7 +17,7 @@ from paxos.durable.disk import Directory, real_disk
 from paxos.engine._divergence.findings import Difference
 from paxos.runtime._backup.create import limits_of
 from paxos.runtime._backup.merge import merge
-from paxos.runtime._backup.recorded import check_replay
+from paxos.runtime._backup.recorded import check_replay, record_of
 from paxos.runtime._backup.rehearsal import (
     UNTYPED,
     Recorder,
@@ -172,7 +172,7 @@ class _Runner:
             commands=[UNTYPED] if is_untyped else names,
             signatures={method.name: signature_of(method.arguments, version) for method in methods},
             interface=interface_of(machine),
-            fingerprints=fingerprints_of(machine),
+            fingerprints=fingerprints_of(machine, self._recorded_fingerprints()),
             applied_below=replica.applied_below,
             runs=runs,
             state=checksums_of(machine),
@@ -186,6 +186,10 @@ class _Runner:
         if self._job.has_old_class or has_newer_version:
             report.stages = self._rehearse(replica, empty)
         return report, has_newer_version
+
+    def _recorded_fingerprints(self) -> list[Fingerprints]:
+        code = record_of(self._survivor).code
+        return [] if code is None else [deploy.fingerprints for deploy in code.deploys]
 
     def try_newest_version(self) -> Activation:
         """Run the pending migrations, and rehearse after them."""
