@@ -18,6 +18,7 @@ from paxos.state_machine._effects import (
     SetTimer,
     effect_attributes,
     effects_of,
+    in_fixed_order,
 )
 from paxos.state_machine._typed.undo import Changes
 from paxos.state_machine.application import TypedStateMachine
@@ -103,7 +104,10 @@ class EffectHost:
         return checksum
 
     def _apply_recorded(self) -> None:
-        for effect in self._recorded:
+        effects = self._recorded
+        if effects and self._journal.has_version_8:
+            effects = in_fixed_order(effects)
+        for effect in effects:
             change(self._objects, self._apply, effect)
             self._checksum = checksum_of_effect(effect, self._checksum)
 

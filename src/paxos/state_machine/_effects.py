@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from operator import attrgetter
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from paxos.errors import MisuseError
@@ -43,6 +44,31 @@ class PutJob(NamedTuple):
 
 
 Effect: TypeAlias = SetTimer | CancelTimer | PutJob
+
+
+def in_fixed_order(effects: list[Effect]) -> list[Effect]:
+    """Reorder the effects of a command, so that swapping two unrelated ones changes no state.
+
+    The jobs of one outbox keep their order, and so do timers with the same delay. Of several
+    effects on one timer, only the last one matters.
+    """
+    if len(effects) <= 1:
+        return effects
+    jobs: list[PutJob] = []
+    timers: dict[tuple[str, bytes], SetTimer | CancelTimer] = {}
+    for effect in effects:
+        if isinstance(effect, PutJob):
+            jobs.append(effect)
+        else:
+            timers.pop((effect.attribute, effect.key), None)
+            timers[effect.attribute, effect.key] = effect
+    canceled = [timer for timer in timers.values() if isinstance(timer, CancelTimer)]
+    started = [timer for timer in timers.values() if isinstance(timer, SetTimer)]
+    return [
+        *sorted(canceled),
+        *sorted(started, key=attrgetter("delay_ms")),
+        *sorted(jobs, key=attrgetter("attribute")),
+    ]
 
 
 class Host(Protocol):
