@@ -83,7 +83,6 @@ ERRORS = {
     "large integer": (lambda: SoldOutError("tea", 1 << 70), SoldOutError),
     "str needs a list": (lambda: ClosedError([9]), ClosedError),
     "str needs too much": (lambda: ClosedError([9] * 300), ShopError),
-    "repr needs too much": (lambda: TakenError([Seat(9)] * 300), ShopError),
 }
 """What a node raises, and the class that the caller gets."""
 
@@ -140,6 +139,22 @@ WITH_ATTRIBUTES = [
 def test_an_attribute_keeps_its_type_and_value(error):
     details = describe_error(error, CommandError, str(error))
     assert repr(rebuild_error(details, CommandError, str(error))) == repr(error)
+
+
+@pytest.mark.parametrize("seats", [[Seat(9)] * 300, "9" * 2000, 1 << 70, object()], ids=type)
+def test_a_dataclass_keeps_its_class_and_a_repr_if_a_field_is_not_sent(seats):
+    details = describe_error(TakenError(seats), CommandError, "taken")
+    error = rebuild_error(details, CommandError, "taken")
+    assert isinstance(error, TakenError)
+    assert repr(error) == "TakenError('taken')"
+    assert not hasattr(error, "seats")
+
+
+def test_a_missing_field_does_not_affect_later_errors():
+    for seats in [Seat(9)] * 300, [Seat(9)]:
+        details = describe_error(TakenError(seats), CommandError, "taken")
+        error = rebuild_error(details, CommandError, "taken")
+    assert type(error) is TakenError
 
 
 def test_the_class_of_an_error_changes_no_digest_and_no_outcome():

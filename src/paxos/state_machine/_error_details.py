@@ -9,6 +9,7 @@ the network, and calls no `__init__`, whose parameters it could only guess.
 
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import lru_cache
 from types import NoneType
 from typing import Final, NamedTuple, TypeAlias
 
@@ -111,16 +112,41 @@ def rebuild_error(description: bytes, base: type[Exception], message: str) -> Ex
             for attribute, tagged in details.other_attributes.items():
                 with suppress(Exception):
                     vars(error)[attribute] = rebuild_attribute(cls, attribute, tagged)
-            repr(error)
             if str(error) == message:
-                return error
+                return _with_working_repr(error)
     return None
+
+
+def _with_working_repr(error: Exception) -> Exception:
+    """The `repr` of a dataclass needs every field. A subclass does without the missing ones."""
+    try:
+        repr(error)
+    except Exception:  # noqa: BLE001 - it is the user's code
+        with suppress(Exception):  # the class may forbid subclasses
+            error.__class__ = _incomplete(type(error))
+    return error
+
+
+@lru_cache(maxsize=256)
+def _incomplete(cls: type[Exception]) -> type[Exception]:
+    members = {
+        "__module__": cls.__module__,
+        "__qualname__": cls.__qualname__,
+        "__slots__": (),
+        "__repr__": _repr_of_incomplete,
+    }
+    return type(cls.__name__, (cls,), members)
+
+
+def _repr_of_incomplete(error: Exception) -> str:
+    return f"{type(error).__name__}({str(error)!r})"
 
 
 def _subclasses(base: type[Exception]) -> Iterator[type[Exception]]:
     for cls in base.__subclasses__():
-        yield cls
-        yield from _subclasses(cls)
+        if vars(cls).get("__repr__") is not _repr_of_incomplete:
+            yield cls
+            yield from _subclasses(cls)
 
 
 def _find(wanted: _ClassName, known: list[type[Exception]]) -> type[Exception] | None:
