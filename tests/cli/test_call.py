@@ -7,9 +7,11 @@ import sys
 import pytest
 
 from deploy.test_manual import set_up_access
+from paxos import MisuseError
 from paxos.cli import main
-from paxos.cli._call import _parse, _print_result
+from paxos.cli._call import _parse, _parse_call, _print_result
 from paxos.cli.output import Output
+from paxos.state_machine import TypedStateMachine, command
 from support.hosts import ADMIN, Hosts
 
 SHOP = """
@@ -99,7 +101,7 @@ def shop_file(tmp_path, monkeypatch):
         ("shop.py:Inventory add tea --stale", "omit --stale"),
         ("shop.py:Inventory send", "the signature is send(parcel: Parcel)"),
         ("shop.py:Other hold 90", "90 seconds are PT90S"),
-        ("shop.py:Inventory add dry-run=true", "has no parameter dry-run"),
+        ("shop.py:Inventory add tea co-unt=2", "has no parameter co-unt"),
         ('shop.py:Other place {"cuont":5}', "unknown field `cuont`"),
         ('shop.py:Other place [{"1":{"cuont":5}}]', "unknown field `cuont`"),
         ("shop.py:Other place {} 2030-01-31", "a date and a time, as in"),
@@ -194,3 +196,23 @@ def test_a_result_that_json_cannot_hold_is_printed_as_a_string(capsys):
 def test_a_machine_of_bytes_runs_too(hosts):
     start(hosts, "shop.py:Echo")
     assert "machine  Echo" in hosts.run("paxos backup echo.backup; paxos inspect echo.backup")
+
+
+class Site(TypedStateMachine):
+    @command
+    def configure(self, header: str = "", dry_run: bool = False) -> None:
+        pass
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["max-age=3600", "x-header-name=1", "--force=yes", "a.b=c", "/?header=1", "=", "dry run="],
+)
+def test_a_string_with_an_equals_sign_is_passed_if_it_resembles_no_parameter(text):
+    assert _parse_call(Site.configure, [text]) == Site.configure.call(text)
+
+
+@pytest.mark.parametrize("name", ["dry-run", "--dry-run", "Dry-Run", "dry-rnu", "-header", "dry"])
+def test_a_misspelled_parameter_is_not_passed_as_a_string(name):
+    with pytest.raises(MisuseError, match=f"has no parameter {name}"):
+        _parse_call(Site.configure, [f"{name}=true"])

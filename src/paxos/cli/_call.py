@@ -4,9 +4,10 @@ import argparse
 import json
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import redirect_stdout
 from datetime import datetime, timedelta
+from difflib import get_close_matches
 from inspect import formatannotation, getmembers
 from typing import Any, Final, get_args, get_type_hints
 
@@ -27,8 +28,8 @@ from paxos.state_machine._typed.unknown_fields import unknown_field_check
 from paxos.state_machine.application import AnyMethod, Call, MachineMethod, TypedStateMachine
 from paxos.state_machine.errors import CommandError, notes_of
 
-_NAME: Final = re.compile(r"-*[^\W\d][\w-]*")
-"""What may be meant as a parameter's name, even if it is spelled like an option."""
+_SIMILARITY: Final = 0.8
+"""How closely a word with hyphens must resemble a parameter to count as its name, from 0 to 1."""
 
 _PYTHON_CONSTANTS: Final = {"True": "true", "False": "false", "None": "null"}
 
@@ -80,7 +81,7 @@ def _parse_call(method: AnyMethod, words: Sequence[str]) -> Call[Any]:
     named: dict[str, str] = {}
     for word in words:
         name, equals, text = word.partition("=")
-        if not equals or not _NAME.fullmatch(name):
+        if not equals or not _looks_like_parameter(name, signature.parameters):
             positional.append(word)
         elif name not in signature.parameters:  # a misspelled name must not be sent as a string
             raise MisuseError(
@@ -97,6 +98,17 @@ def _parse_call(method: AnyMethod, words: Sequence[str]) -> Call[Any]:
         raise MisuseError(f"invalid arguments ({error}): the signature is {described}") from None
     types = get_type_hints(method.function)
     return method.call(**{name: _parse(name, text, types[name]) for name, text in texts.items()})
+
+
+def _looks_like_parameter(name: str, parameters: Iterable[str]) -> bool:
+    """Whether this is an identifier, or one of the parameters spelled like an option."""
+    if name.isidentifier():
+        return True
+    identifier = name.lstrip("-").replace("-", "_").lower()
+    if not identifier.isidentifier():
+        return False
+    known = [parameter.lower() for parameter in parameters]
+    return bool(get_close_matches(identifier, known, cutoff=_SIMILARITY))
 
 
 def _parse(name: str, text: str, annotation: Any) -> object:
