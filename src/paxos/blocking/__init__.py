@@ -23,9 +23,11 @@ from datetime import timedelta
 from functools import partial
 from inspect import iscoroutine
 from pathlib import Path
+from types import TracebackType
 from typing import TypeVar
 
 from paxos._legacy.names import compatible
+from paxos.blocking import _termination
 from paxos.blocking.base import Blocking, Connected
 from paxos.blocking.containers import (
     Counter,
@@ -220,6 +222,17 @@ class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectClus
     asynchronous = async_cluster.ObjectCluster
     _inner: async_cluster.ObjectCluster
 
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        try:
+            super().__exit__(kind, error, traceback)
+        finally:
+            _termination.forget_closed()
+
     def transact(
         self,
         function: Callable[[Transaction], R],
@@ -411,13 +424,16 @@ def join(
 ) -> ObjectCluster:
     """Run a node on a background thread, and use the objects of its cluster.
 
-    See `paxos.objects.join` for the arguments and errors. No signal handler is installed. On
-    the first start, this blocks until all initial members are running.
+    See `paxos.objects.join` for the arguments and errors. On the first start, this blocks until all
+    initial members are running.
+
+    If you call this in the main thread and have no handler for SIGTERM, that signal first stops the
+    node, for up to 10 seconds. It then ends the process as usual, and releases no lock.
 
     Returns:
         The open cluster. Use it in a `with` block, or call its `close` method to stop the node.
     """
-    return ObjectCluster.opened(
+    opened = ObjectCluster.opened(
         async_cluster.join(
             cluster,
             node,
@@ -428,6 +444,8 @@ def join(
             network=network,
         )
     )
+    _termination.register(opened)
+    return opened
 
 
 # These old names are in `__all__`, so type checkers must see them.

@@ -4,7 +4,7 @@ import asyncio
 import random
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from datetime import timedelta
 from functools import partial
 from inspect import isawaitable
@@ -34,7 +34,7 @@ from paxos.objects.machine import Objects
 from paxos.objects.named_locks import Election, ReadWriteLock
 from paxos.objects.queues import QueueOptions, receive_from, receive_many_from
 from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, semaphore_of
-from paxos.objects.signals import cancel_on_sigterm
+from paxos.objects.signals import cancel_on_sigterm, stopping_on_request
 from paxos.objects.ticking import Ticker, ticking
 from paxos.objects.watch import ChangePoller
 from paxos.runtime._driver.cleanup import run_to_completion
@@ -557,14 +557,16 @@ async def running_node(
     that hold locks outlive the block, and lose their locks as in an outage.
     """
     combined = with_objects(machine)
-    async with (
-        runtime.serve_log(settings, directory, combined, node_id=node, **serving) as server,
-        server.client(rng=rng) as client,
-    ):
+    starting = runtime.serve_log(settings, directory, combined, node_id=node, **serving)
+    async with AsyncExitStack() as node_stack:
+        server = await node_stack.enter_async_context(starting)
+        client = server.client(rng=rng)
         opened = ObjectCluster(settings, client, server, timeout, session_ttl)
         async with (
+            client,
             ticking(server) as opened.ticker,
             _closing(opened, cancel_holders=cancel_holders),
+            stopping_on_request(node_stack),
         ):
             yield opened
 

@@ -10,8 +10,8 @@ import asyncio
 import logging
 import signal
 import sys
-from collections.abc import Callable, Generator
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncGenerator, Callable, Generator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, Final
 
@@ -49,6 +49,39 @@ def cancel_on_sigterm() -> Generator[None]:
         raise
     finally:
         handler.leave(task)
+
+
+def set_terminator(terminate: Callable[[], object] | None) -> None:
+    """Let a function end the process on SIGTERM, after the blocks of `cancel_on_sigterm`.
+
+    None removes it. This installs no handler outside the main thread, or over the application's.
+    """
+    handler = signal.getsignal(signal.SIGTERM) if terminate is None else _install_handler()
+    if isinstance(handler, _Handler):
+        handler.terminate = terminate
+        handler.uninstall_if_unused()
+
+
+class StopOnlyNode(Exception):  # noqa: N818 - a request, not an error
+    """Raised in the block of `join`: stop the node, and leave the client as it is, forever."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+
+@asynccontextmanager
+async def stopping_on_request(node: AsyncExitStack) -> AsyncGenerator[None]:
+    """Handle `StopOnlyNode`. Closing the stack stops the node."""
+    try:
+        yield
+    except StopOnlyNode as request:
+        try:
+            await node.aclose()
+        except Exception:
+            log.exception("the node did not stop cleanly on SIGTERM")
+        request.done.set_result(None)
+        await asyncio.get_running_loop().create_future()  # the process is about to end
 
 
 def callers_error() -> BaseException | None:
@@ -147,14 +180,19 @@ class _Handler(ParentOnlyHandler):
         self.tasks: list[asyncio.Task[Any]] = []
         """The task of each block."""
 
+        self.terminate: Callable[[], object] | None = None
+        """See `set_terminator`."""
+
         self.was_called = False
         self._cancels_before: dict[asyncio.Task[Any], int] = {}
         """`cancelling()` of each task at the signal. A failed task group may leave it above 0."""
 
     def __call__(self, *_: object) -> None:
         running = self._running()
-        if self.was_called or not running:
+        if self.was_called:
             _end_process()
+        if not running:
+            self._terminate()
         self.was_called = True
         self._cancels_before = {task: task.cancelling() for task in running}
         loop = running[0].get_loop()
@@ -185,9 +223,20 @@ class _Handler(ParentOnlyHandler):
         self.tasks.remove(task)
         if self.was_called and not self._running():
             _flush_output()
-            _end_process()
-        if not self.tasks and signal.getsignal(signal.SIGTERM) is self:
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            self._terminate()
+        self.uninstall_if_unused()
+
+    def uninstall_if_unused(self) -> None:
+        """Restore the default action, unless a block or a terminator needs this handler."""
+        is_used = bool(self.tasks) or self.terminate is not None
+        if not is_used and signal.getsignal(signal.SIGTERM) is self:
+            with suppress(ValueError):  # raised outside the main thread
+                signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+    def _terminate(self) -> None:
+        if self.terminate is not None:
+            self.terminate()
+        _end_process()
 
 
 def _install_handler() -> _Handler | None:
