@@ -20,5 +20,11 @@ def offers_snapshots(text):
     return "paxos backup --node" in text
 
 
+def automatic_repair_in(logged):
+    """Return the words with which a node reports one. They only help to group the failures."""
+    found = re.search(r"replay has repaired|replaces its database", logged)
+    return found[0] if found else ""
+
+
 def is_alarm(logged_error):
     return bool(re.search(r"diverged|outvot|rewrite", logged_error))

@@ -83,7 +83,8 @@ class Operator:
         if not missing:
             raise DeployError("no node starts", site.nodes[0].refusal)
         if lost := set.intersection(*missing.values()):
-            raise DeployError("a call is undone on all nodes", f"no node has the sales {lost}")
+            kind = f"a call is undone on all nodes ({site.last_repair})"
+            raise DeployError(kind, f"no node has the sales {lost}")
 
         def cost(node):
             repairs = sum(other.sales != node.sales for other in missing)

@@ -18,17 +18,22 @@ async def take_snapshot(site, node):
     await site.insist(f"paxos backup --node {node}", partial(backup, timeout=TIMEOUT))
 
 
-async def check_status(site, clients):
-    """While a node serves without an acknowledged call, `paxos status` must fail."""
-    serving = list(filter(site.has_caught_up, site.nodes))
-    if serving != site.nodes:
+async def check_status(site, clients, *, may_disagree=False):
+    """While a node serves without an acknowledged call, `paxos status` must fail.
+
+    With `may_disagree`, run it only if all nodes lack a call, because it makes them compare.
+    """
+    if not all(map(site.has_caught_up, site.nodes)):
         return
-    missing = {node.name: clients.missing_on(node) for node in serving}
-    if not any(missing.values()) or await site.status_error():
-        return
+    missing = {node.name: clients.missing_on(node) for node in site.nodes}
     if set.intersection(*missing.values()):
-        raise DeployError("a call is undone, and status succeeds", f"missing sales: {missing}")
-    raise DeployError("nodes disagree, and status succeeds", f"missing sales: {missing}")
+        kind = f"a call is undone, and status succeeds ({site.last_repair})"
+    elif any(missing.values()) and not may_disagree:
+        kind = "nodes disagree, and status succeeds"
+    else:
+        return
+    if not await site.status_error():
+        raise DeployError(kind, f"missing sales: {missing}")
 
 
 class Rollout:
@@ -89,6 +94,7 @@ class Rollout:
 
     async def _gap(self, gap):
         await self._call(gap)
-        if self._plan.pace == "calm":
+        is_hasty = self._plan.pace == "hasty"
+        if not is_hasty:
             await asyncio.sleep(COMPARISON_SECONDS if self._is_revealed else RECORD_SECONDS)
-            await check_status(self._site, self._clients)
+        await check_status(self._site, self._clients, may_disagree=is_hasty)

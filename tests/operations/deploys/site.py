@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 from operations.deploys.app import till_of
-from operations.deploys.messages import is_alarm
+from operations.deploys.messages import automatic_repair_in, is_alarm
 from operations.hosts import TIMEOUT, LogsByName, Node, Site
 from operations.swarm import threads
 from paxos import PaxosError, Timing
@@ -75,6 +75,7 @@ class TillSite(Site):
         self.history = []
         self.refusals = []
         self.alarms = []
+        self.last_repair = "no node has reported a repair"
         self.disks.before_sync = lambda: None
         # Heartbeats would otherwise be most of the work.
         self._timing = Timing(0.4, 1.0, seed=rng.getrandbits(32))
@@ -93,6 +94,9 @@ class TillSite(Site):
         if record.exc_info:
             text += f": {record.exc_info[1]!r}"
         self.note(f"      [{current_host().name}] {record.levelname} {text}")
+        if words := automatic_repair_in(text):
+            (node,) = self.named(current_host().name)
+            self.last_repair = f'"{words}" with the {node.release} code'
         if record.levelno >= logging.ERROR and is_alarm(text):
             self.alarms.append(text)
         elif record.levelno >= logging.ERROR and record.name == "asyncio":

@@ -18,6 +18,9 @@ from operations.swarm.sweep import _cpu_seconds
 
 EXAMPLES = 3
 
+EVENTS = ("exits", "paxos repair", "paxos acknowledge", "give up")
+"""The summary counts the passed runs with such a step, to show what they have exercised."""
+
 
 def _plan(name):
     try:
@@ -70,7 +73,7 @@ def _select(arguments):
 
 
 def _try_plan(arguments, plan):
-    """Return the kind of a plan's failure, or None."""
+    """Return the kind of a plan's failure, or else its events."""
     try:
         history = run_plan(plan, arguments.seed)
     except DeployError as error:
@@ -79,10 +82,11 @@ def _try_plan(arguments, plan):
         if arguments.verbose and error.__cause__:
             traceback.print_exception(error.__cause__)
         print(f"FAILED {plan}: {str(error)[:250]}", file=sys.stderr, flush=True)
-        return error.kind
+        return error.kind, []
     if arguments.verbose:
         print(plan, *history, sep="\n", file=sys.stderr)
-    return None
+    steps = [line.partition(":")[0] for line in history]  # without the text of a message
+    return None, [event for event in EVENTS if any(event in step for step in steps)]
 
 
 def _print_kind(kind, plans):
@@ -102,13 +106,16 @@ def main():
         return 0
     results = map_seeds(partial(_try_plan, arguments), plans, arguments.workers or None)
     kinds = defaultdict(list)
-    for plan, kind in zip(plans, results, strict=True):
+    performed = Counter()
+    for plan, (kind, events) in zip(plans, results, strict=True):
+        performed.update(events)
         if kind is not None:
             kinds[kind].append(plan)
     failures = [str(plan) for group in kinds.values() for plan in group]
     if arguments.json:
-        print(json.dumps({"runs": len(plans), "failures": failures}))
+        print(json.dumps({"runs": len(plans), "failures": failures, "performed": performed}))
     else:
+        print(f"passed runs with such a step: {dict(performed)}")
         for kind, group in sorted(kinds.items()):
             _print_kind(kind, group)
         print(f"{len(plans)} runs, {len(failures)} failed, {_cpu_seconds():.0f} CPU seconds")
