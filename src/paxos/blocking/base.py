@@ -11,6 +11,7 @@ from inspect import iscoroutinefunction, isfunction
 from types import TracebackType
 from typing import Any, Generic, Never, Self, TypeVar
 
+from paxos.blocking._watches import Watch
 from paxos.blocking.loop_thread import CLOSED, ClosedError, LoopThread
 from paxos.blocking.portal import KeepAlive, Portal, ThreadBlock
 from paxos.errors import MisuseError
@@ -95,22 +96,13 @@ class Blocking(Generic[A]):
 
     def _iterate(self, inner: AsyncGenerator[T, None]) -> Generator[T, None, None]:
         """Iterate over an asynchronous generator from the calling thread."""
-
-        async def next_item() -> T:
-            return await anext(inner)
-
-        try:
-            while True:
-                yield self._portal.run(next_item())
-        except StopAsyncIteration:
-            return
-        finally:  # the garbage collector may run this in any thread
-            self._portal.soon(inner.aclose())
+        return Watch(self._portal, inner, lambda item: [item])
 
     def _while_open(self, items: Iterable[T]) -> Generator[T, None, None]:
         """Yield items that have already arrived, and raise `ClosedError` after `close`."""
         for item in items:
             if self._portal.is_closing:
+                self._portal.end_thread_at_exit()
                 raise ClosedError(CLOSED)
             yield item
 

@@ -9,7 +9,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping
-from contextlib import closing
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast, get_args, overload
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast,
 from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible
 from paxos.blocking._mirrors import ForkCheck
+from paxos.blocking._watches import Watch
 from paxos.blocking.base import Blocking, BlockingMaker
 from paxos.blocking.handles import ReceivedJob, wait_for_job, wait_for_jobs
 from paxos.blocking.portal import ThreadBlock
@@ -99,14 +99,16 @@ class SharedObject(Named[async_base.SharedObject]):
         self, prefix: str | bytes | None, timeout: Timeout, on_error: OnError = None
     ) -> Generator[Any, None, None]:
         """Yield the changes. Each batch takes one round trip to the event loop's thread."""
-        async_batches = timed(self._inner._batches(prefix, timeout), timeout, self._inner._cluster)
-        with closing(self._iterate(async_batches)) as batches:
-            for batch in batches:
-                for change in self._while_open(batch):
-                    if isinstance(change, DecodeError):
-                        report(change, on_error)
-                    else:
-                        yield change
+
+        def readable(batch: Iterable[Any]) -> Iterator[Any]:
+            for change in batch:
+                if isinstance(change, DecodeError):
+                    report(change, on_error)
+                else:
+                    yield change
+
+        batches = timed(self._inner._batches(prefix, timeout), timeout, self._inner._cluster)
+        return Watch(self._portal, batches, readable)
 
     def _copy(self, copy: Callable[..., Coroutine[Any, Any, D]], on_error: OnError) -> D:
         """Run `copy`. `on_error` runs in the calling thread, so it can use the cluster."""
@@ -433,11 +435,12 @@ class Queue(SharedObject, Generic[V]):
 
     def take(self, *, timeout: Timeout = None) -> ThreadBlock[V]:
         """Return a context manager that waits for the first item and holds it for the block."""
-        return self._block(self._inner.take(timeout=timeout))
+        return ThreadBlock(self._portal, self._inner.take(timeout=timeout), is_job=True)
 
     def take_with_attempt(self, *, timeout: Timeout = None) -> ThreadBlock[tuple[V, int]]:
         """Hold an item for a block that gets `(item, attempt)`. The first attempt is 1."""
-        return self._block(self._inner.take_with_attempt(timeout=timeout))
+        inner = self._inner.take_with_attempt(timeout=timeout)
+        return ThreadBlock(self._portal, inner, is_job=True)
 
     def receive(self, *, timeout: Timeout = None) -> ReceivedJob[V]:
         """Wait for the first item, and return it as a job that you acknowledge later."""

@@ -28,6 +28,12 @@ FORKED = "this call or test cluster belongs to the process from which this one w
 class ClosedError(MisuseError):
     """The cluster is closed, or the call was started by the parent of this forked process."""
 
+    is_expected = False
+    """Whether it only ends a watch, so that a thread that does not catch it prints no traceback.
+
+    :meta private:
+    """
+
 
 class Gate(Protocol):
     """The owner of a group of calls. New calls are refused once it is closing."""

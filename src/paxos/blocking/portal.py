@@ -22,12 +22,15 @@ import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
 from contextvars import Context
+from functools import wraps
+from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, Never, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Never, ParamSpec, TypeVar
 
 from paxos.blocking.forks import reconnected
 from paxos.blocking.loop_thread import ClosedError, LoopThread
 from paxos.blocking.task_block import TaskBlock
+from paxos.errors import MisuseError
 from paxos.objects._leases.holds import CALLING_THREAD
 from paxos.objects.cluster import ObjectCluster
 from paxos.objects.contexts import OpenBlocks
@@ -35,6 +38,8 @@ from paxos.objects.lock_handle import LockLostError
 from paxos.objects.signals import CALLERS_ERROR
 from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks
 
+P = ParamSpec("P")
+R = TypeVar("R")
 T = TypeVar("T")
 
 IDLE_CHECK_INTERVAL: Final = 0.1
@@ -72,6 +77,9 @@ class Portal:
         """The thread that entered each block. Only the loop's thread changes this."""
 
         self._is_closed = False
+        self._is_exiting = False
+        """Whether the interpreter is exiting, and has closed the cluster for that reason."""
+
         self._is_deferred = False
         """Whether the first call has yet to start the thread."""
 
@@ -91,7 +99,7 @@ class Portal:
 
     def open(self) -> ObjectCluster:
         """Open the cluster. If this raises, call `abort`."""
-        atexit.register(self.abort)
+        atexit.register(self._exit)
         if self._owns_thread:
             self._thread.kept += [self.root, self._blocks]
             self._thread.start()
@@ -100,7 +108,11 @@ class Portal:
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Return the result of a coroutine. Raises `ClosedError` once the cluster is closing."""
-        return self._thread_for(coroutine).run(coroutine, self)
+        try:
+            return self._thread_for(coroutine).run(coroutine, self)
+        except ClosedError:
+            self.end_thread_at_exit()
+            raise
 
     async def run_async(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Like `run`, for a task of another event loop."""
@@ -148,7 +160,7 @@ class Portal:
         # Set these two last, because other threads test them without the lock.
         self._thread = thread
         self._is_deferred = False
-        atexit.register(self.abort)  # `multiprocessing` may have dropped the parent's handlers
+        atexit.register(self._exit)  # `multiprocessing` may have dropped the parent's handlers
 
     def run_cleanup(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Like `run`, but this never reconnects, and still works while the cluster is closing."""
@@ -266,6 +278,15 @@ class Portal:
             self.note_closing_error(getattr(sys, "last_value", None))  # the uncaught exception
         self._close(None, lambda _: False)
 
+    def _exit(self) -> None:
+        self._is_exiting = True
+        self.abort()
+
+    def end_thread_at_exit(self) -> None:
+        """If the interpreter is exiting, end a daemon thread silently, as it is about to do."""
+        if self._is_exiting and threading.current_thread().daemon:
+            raise SystemExit
+
     def note_closing_error(self, error: BaseException | None) -> None:
         """Record the exception, if any, during which the cluster is closed."""
         if self._cluster is not None:
@@ -313,7 +334,7 @@ class Portal:
         if self._owns_thread:
             self._thread.close()
         self._is_closed = True
-        atexit.unregister(self.abort)
+        atexit.unregister(self._exit)
 
 
 class ThreadBlock(AbstractContextManager[T], Generic[T]):
@@ -322,14 +343,36 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
     It is reusable, and several threads can enter it concurrently. A thread cannot be cancelled when
     its lock or item is lost. Instead, `check` raises `LockLostError`, and so does the exit of the
     block.
+
+    That of a lock is also a decorator, which holds the lock during each call of a function.
     """
 
-    def __init__(self, thread: Portal, inner: AbstractAsyncContextManager[T]) -> None:
+    def __init__(
+        self, thread: Portal, inner: AbstractAsyncContextManager[T], *, is_job: bool = False
+    ) -> None:
         """Wrap an asynchronous context manager. Only the library calls this."""
         self._portal = thread
         self._keep_alive = thread.keep_alive()
         self._inner = inner
+        self._is_job = is_job
         self._entered = OpenBlocks[TaskBlock[T]]()
+
+    def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
+        """Return a function that runs `function` inside this block."""
+        if self._is_job:
+            raise MisuseError("a decorator would drop the job: write `with queue.take() as job:`")
+        if _runs_after_its_call(function):
+            raise MisuseError(
+                "a generator or an async function would run after the lock is released: "
+                "take the lock inside it"
+            )
+
+        @wraps(function)
+        def locked(*args: P.args, **kwargs: P.kwargs) -> R:
+            with self:
+                return function(*args, **kwargs)
+
+        return locked
 
     def __enter__(self) -> T:
         block = TaskBlock(self._inner)
@@ -356,6 +399,7 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
             if block is None:  # an interrupt came first
                 block = self._entered.innermost(threading.get_ident())
             self._discard(block)
+            self._portal.end_thread_at_exit()
 
     def _discard(self, block: TaskBlock[T]) -> None:
         self._entered.remove(block)
@@ -392,6 +436,11 @@ def _forwardable(error: BaseException | None) -> BaseException | None:
     ended = BlockEndedError(repr(error))
     ended.__cause__ = error  # `take` checks whether a signal caused it
     return ended
+
+
+def _runs_after_its_call(function: object) -> bool:
+    kinds = iscoroutinefunction, isgeneratorfunction, isasyncgenfunction
+    return any(is_of_kind(function) for is_of_kind in kinds)
 
 
 def _is_alive(thread: threading.Thread) -> bool:

@@ -38,13 +38,21 @@ class HeldLock:
     _what: str = field(default="the lock", repr=False, compare=False)
     _process: int = field(default_factory=os.getpid, repr=False, compare=False)
 
+    @property
+    def is_lost(self) -> bool:
+        """Whether `check` would raise. This sends nothing, and is safe to read from any thread."""
+        return self._has_ended()
+
+    def _has_ended(self) -> bool:
+        return self._is_lost() or os.getpid() != self._process
+
     def check(self) -> None:
         """Raise `LockLostError` if the lock has been lost, or this is a forked child.
 
         This sends nothing, and is safe to call from any thread. Call it where a cancellation cannot
         reach you: in a thread, or after a long computation.
         """
-        if self._is_lost() or os.getpid() != self._process:
+        if self._has_ended():
             raise self.lost()
 
     def lost(self) -> LockLostError:

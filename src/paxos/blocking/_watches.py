@@ -1,0 +1,114 @@
+"""The generator that a blocking `watch` returns. Any thread may close it."""
+
+import asyncio
+import threading
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable
+from typing import Any, Generic, TypeVar
+
+from paxos.blocking.loop_thread import CLOSED, ClosedError
+from paxos.blocking.portal import KeepAlive, Portal
+
+T = TypeVar("T")
+B = TypeVar("B")
+"""What one round trip to the event loop's thread returns: an item, or a batch of them."""
+
+
+class Watch(Generator[T, None, None]):
+    """Iterates over an asynchronous generator from the calling thread."""
+
+    def __init__(
+        self, portal: Portal, batches: AsyncGenerator[B, None], unpack: Callable[[B], Iterable[T]]
+    ) -> None:
+        """Yield the items of each batch. `unpack` runs in the calling thread."""
+        self._source = _Source(portal, batches)
+        self._items = self._source.items(unpack)
+
+    def send(self, value: None, /) -> T:
+        """Return the next item."""
+        if self._source.is_stopped:
+            raise StopIteration
+        return self._items.send(value)
+
+    def throw(self, *error: Any) -> T:
+        """End the watch with an exception."""
+        return self._items.throw(*error)
+
+    def close(self) -> None:
+        """End the watch. A thread that is waiting for the next item leaves its loop normally."""
+        # Not `self._items.close()`, which fails while another thread runs that generator.
+        self._source.stop()
+
+
+class _Source(Generic[B]):
+    """The state of a `Watch`. It is separate, so that no cycle delays freeing an abandoned one."""
+
+    def __init__(self, portal: Portal, batches: AsyncGenerator[B, None]) -> None:
+        self.is_stopped = False
+        self._portal = portal
+        self._keep_alive: KeepAlive | None = portal.keep_alive()
+        self._batches = batches
+        self._began_open = not portal.is_closing
+        self._waiter: asyncio.Task[Any] | None = None
+
+    def items(self, unpack: Callable[[B], Iterable[T]]) -> Generator[T, None, None]:
+        try:
+            while True:
+                batch = self._portal.run(self._next_batch())
+                for item in unpack(batch):
+                    if self._portal.is_closing:
+                        raise ClosedError(CLOSED)
+                    yield item
+        except StopAsyncIteration:
+            return
+        except ClosedError as error:
+            if self.is_stopped:  # the cancellation of the call
+                return
+            self._portal.end_thread_at_exit()
+            if self._began_open:
+                _hide_if_uncaught(error)
+            raise
+        finally:  # the garbage collector may run this in any thread
+            self.stop()
+
+    def stop(self) -> None:
+        if not self.is_stopped:
+            self.is_stopped = True
+            self._portal.soon(self._close())
+            self._keep_alive = None
+
+    async def _next_batch(self) -> B:
+        if self.is_stopped:
+            raise StopAsyncIteration
+        self._waiter = asyncio.current_task()
+        try:
+            return await anext(self._batches)
+        finally:
+            self._waiter = None
+
+    async def _close(self) -> None:
+        waiter = self._waiter
+        if waiter is None:
+            await self._batches.aclose()
+        elif waiter.get_loop() is asyncio.get_running_loop():  # not that of a fork's parent
+            waiter.cancel()
+
+
+class _QuietHook:
+    """A `threading.excepthook` that prints nothing for a watch that has ended with its cluster."""
+
+    def __init__(self, previous: Callable[[threading.ExceptHookArgs], object]) -> None:
+        self._previous = previous
+
+    def __call__(self, uncaught: threading.ExceptHookArgs) -> None:
+        error = uncaught.exc_value
+        if not (isinstance(error, ClosedError) and error.is_expected):
+            self._previous(uncaught)
+
+
+def _hide_if_uncaught(error: ClosedError) -> None:
+    """Let this error end a thread silently. The program can still catch it."""
+    if threading.current_thread() is threading.main_thread():
+        return
+    error.is_expected = True
+    if not isinstance(threading.excepthook, _QuietHook):
+        threading.excepthook = _QuietHook(threading.excepthook)
