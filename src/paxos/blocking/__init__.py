@@ -53,6 +53,7 @@ from paxos.blocking.portal import ThreadBlock
 from paxos.objects import client, named_locks
 from paxos.objects import cluster as async_cluster
 from paxos.objects._leases import locks
+from paxos.objects._mirror.mapping import Mirror
 from paxos.objects._transactions.driver import Attempt
 from paxos.objects._values.serializers import Timeout
 from paxos.objects.cached import cached_property
@@ -115,6 +116,7 @@ __all__ = [
     "LockInfo",
     "LockLostError",
     "MachineError",
+    "Mirror",
     "MisuseError",
     "ObjectClient",
     "ObjectCluster",

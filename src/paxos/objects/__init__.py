@@ -34,6 +34,7 @@ from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, QueueS
 from paxos.objects.ticking import ticking
 
 if TYPE_CHECKING:
+    from paxos.objects._mirror.mapping import Mirror
     from paxos.objects.cluster import ObjectCluster, Transaction, connect, join
     from paxos.objects.containers import Changed, Counter, Dict, Queue, Set
     from paxos.objects.errors import *
@@ -65,6 +66,7 @@ __all__ = [
     "LockInfo",
     "LockLostError",
     "MachineError",
+    "Mirror",
     "MisuseError",
     "ObjectCluster",
     "ObjectInfo",
