@@ -155,9 +155,13 @@ def sync_file(path: Path) -> None:
 
 
 def connect(path: Path, mode: str, timeout: float = 5.0) -> sqlite3.Connection:
-    """Open a connection without implicit transactions. `mode` is "ro", "rw" or "rwc"."""
+    """Open a connection without implicit transactions. `mode` is "ro", "rw" or "rwc".
+
+    The library never calls `sqlite3.connect`, which tracers replace. Their proxies would bypass the
+    guard, and the functions of `sqlite3` do not accept them.
+    """
     uri = f"{path.absolute().as_uri()}?mode={mode}"
-    return sqlite3.connect(
+    return sqlite3.Connection(
         uri, timeout=timeout, isolation_level=None, check_same_thread=False, uri=True
     )
 

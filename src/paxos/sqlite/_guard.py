@@ -658,7 +658,7 @@ class Guard:
         if reason:
             self.refuse(reason)
         if self._builtins is None:
-            self._builtins = sqlite3.connect(":memory:", check_same_thread=False)
+            self._builtins = sqlite3.Connection(":memory:", check_same_thread=False)
         marks = ", ".join("?" * len(arguments))
         (result,) = self._builtins.execute(f'select "{name}"({marks})', arguments).fetchone()
         return result

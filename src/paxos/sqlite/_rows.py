@@ -103,7 +103,7 @@ def dump(connection: sqlite3.Connection, migrations: list[bytes]) -> Iterator[by
 @lru_cache(maxsize=4)
 def _check_definitions(definitions: tuple[tuple[str, str], ...]) -> None:
     """Raise `MachineError` if another program has added something that a load cannot create."""
-    with closing(sqlite3.connect(":memory:")) as scratch:
+    with closing(sqlite3.Connection(":memory:")) as scratch:
         begin_load(scratch)
         for name, sql in definitions:
             if sql.startswith("CREATE VIRTUAL"):
@@ -223,7 +223,7 @@ def try_copy(connection: sqlite3.Connection, table: str) -> None:
     connection.text_factory = _decode_text
     try:
         with (
-            closing(sqlite3.connect(":memory:")) as scratch,
+            closing(sqlite3.Connection(":memory:")) as scratch,
             closing(_dump_table(connection, table)) as chunks,
         ):
             begin_load(scratch)

@@ -175,7 +175,7 @@ class SQLiteStorage(ScriptedStorage):
 
     def _new_scratch(self) -> Guard:
         """Return a guard of an empty database in one of SQLite's temporary files."""
-        return Guard(sqlite3.connect("", isolation_level=None), self._path, self._context)
+        return Guard(sqlite3.Connection("", isolation_level=None), self._path, self._context)
 
     def _reconnect(self) -> None:
         close_earlier = self._close

@@ -12,7 +12,7 @@ def keep_temporary_files_in(directory: Path) -> None:
     SQLite has one such setting for the whole process. It unlinks each file right after creating
     it, and falls back to its usual directories if this one disappears.
     """
-    with closing(sqlite3.connect(":memory:")) as connection:
+    with closing(sqlite3.Connection(":memory:")) as connection:
         chosen = [path for (path,) in connection.execute("pragma temp_store_directory")]
         chosen.append(os.environ.get("SQLITE_TMPDIR", ""))
         if any(os.access(path, os.W_OK) for path in chosen):

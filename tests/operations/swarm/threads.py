@@ -56,20 +56,23 @@ def run_coroutine_threadsafe(coroutine, _loop=None):
 async def beside_the_nodes(program, meanwhile):
     """Run a blocking program, and await `meanwhile(name)` before each `open` and `connect`."""
 
-    def interleaved(function):
+    def interleaved(function, name):
         def call(*arguments, **options):
             if isinstance(threading.current_thread(), _Thread):
-                run_coroutine_threadsafe(meanwhile(function.__name__)).result()
+                run_coroutine_threadsafe(meanwhile(name)).result()
             return function(*arguments, **options)
 
         return call
+
+    class Connection(sqlite3.Connection):
+        __init__ = interleaved(sqlite3.Connection.__init__, "connect")
 
     def sleep(seconds):
         run_coroutine_threadsafe(asyncio.sleep(seconds)).result()
 
     with (
-        patch.object(os, "open", interleaved(os.open)),
-        patch.object(sqlite3, "connect", interleaved(sqlite3.connect)),
+        patch.object(os, "open", interleaved(os.open, "open")),
+        patch.object(sqlite3, "Connection", Connection),
         patch.object(time, "sleep", sleep),
     ):
         return await to_thread(program)

@@ -21,13 +21,13 @@ def pinned(database: Path) -> Generator[Callable[[str], None]]:
 
     def copy_to(path: str) -> None:
         try:
-            with closing(sqlite3.connect(path)) as target:
+            with closing(sqlite3.Connection(path)) as target:
                 source.backup(target)
         except sqlite3.Error as error:
             raise BackupError(f"cannot copy {database} to TMPDIR: {error}") from error
 
     try:
-        source = sqlite3.connect(f"{database.absolute().as_uri()}?mode=ro", uri=True)
+        source = sqlite3.Connection(f"{database.absolute().as_uri()}?mode=ro", uri=True)
     except sqlite3.Error as error:
         raise BackupError(f"cannot open {database}: {error}") from error
     with closing(source):
