@@ -11,7 +11,7 @@ from paxos.state_machine import CommandError
 class Clients:
     def __init__(self, site, connection):
         self.acknowledged = {}
-        """The price of each sale, as the client read it back at once. None if it could not."""
+        """The price of each sale, as the client read it back at once. None if it did not."""
 
         self._site = site
         self._connection = connection
@@ -19,20 +19,28 @@ class Clients:
         self._numbers = count(1)
 
     async def sell(self, item, timeout):
-        """Return whether the call is acknowledged."""
+        """Make a call, and read its price back. Return whether the call is acknowledged."""
+        number = await self.sell_unseen(item, timeout)
+        if number is None:
+            return False
+        with suppress(PaxosError):
+            # The node that has just answered also answers a stale read.
+            sales = await self._connection.ask(self._till.sales.call(), stale=True, timeout=1)
+            self.acknowledged[number] = sales.get(number)
+            self._site.note(f"  sale {number} has cost {sales.get(number)}")
+        return True
+
+    async def sell_unseen(self, item, timeout):
+        """Make a call. If it is acknowledged, return its number."""
         number = next(self._numbers)
         try:
             await self._connection.call(self._till.sell.call(number, item), timeout=timeout)
         except (CommandError, PaxosError) as error:
             self._site.note(f"  sale {number} ({item}) fails: {error!r}")
-            return False
+            return None
+        self._site.note(f"  sale {number} ({item}) succeeds")
         self.acknowledged[number] = None
-        with suppress(PaxosError):
-            # The node that has just answered also answers a stale read.
-            sales = await self._connection.ask(self._till.sales.call(), stale=True, timeout=1)
-            self.acknowledged[number] = sales.get(number)
-        self._site.note(f"  sale {number} ({item}) succeeds, for {self.acknowledged[number]}")
-        return True
+        return number
 
     def missing_on(self, node):
         """Return the acknowledged sales that a running node lacks, or has with another price."""

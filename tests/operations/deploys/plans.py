@@ -26,7 +26,7 @@ ROWS = {
     "deploy": ("A", "B", "AB", "BA", "BC", "ABC", "BAC", "BCA", "together", "alone"),
     "odd": ("same", "snapshotA", "snapshotB", "snapshotC", "lagB", "lagC"),
     "end": ("stop", "kill"),
-    "pace": ("calm", "hasty"),
+    "pace": ("calm", "hasty", "busy"),
     "afterward": ("nothing", "back", "backtogether", "next"),
     "first": GAPS,
     "second": ("no", *GAPS[1:]),
@@ -46,7 +46,7 @@ class Plan(NamedTuple):
 
     end: str
     pace: str
-    """Whether the nodes have time to record and compare a call before the next step."""
+    """The next step waits until nodes have compared a call, or for its answer, or not at all."""
 
     afterward: str
     first: str

@@ -12,6 +12,10 @@ from paxos.runtime import LogClient, create_backup
 CALL_SECONDS = 5.0
 """Enough for an election, and less than a node waits for a confirmation."""
 
+BUSY_CALLS = 5
+BUSY_INTERVAL = 0.0004
+"""A call takes a few of these, so the next step finds one at each stage."""
+
 
 async def take_snapshot(site, node):
     backup = partial(create_backup, site.cluster, site.new_path(), node_id=node.name)
@@ -32,7 +36,10 @@ async def check_status(site, clients, *, may_disagree=False):
         kind = "nodes disagree, and status succeeds"
     else:
         return
-    if not await site.status_error():
+    if await site.status_error():
+        return
+    # An automatic repair may have ended meanwhile.
+    if any(clients.missing_on(node) for node in site.nodes if node.server):
         raise DeployError(kind, f"missing sales: {missing}")
 
 
@@ -42,8 +49,13 @@ class Rollout:
         self._clients = clients
         self._plan = site.plan
         self._is_revealed = False
+        self._pending = asyncio.TaskGroup()
 
     async def run(self):
+        async with self._pending:
+            await self._take_steps()
+
+    async def _take_steps(self):
         site = self._site
         plan = self._plan
         await self._start_cluster()
@@ -85,16 +97,21 @@ class Rollout:
 
     async def _call(self, gap):
         self._site.note(gap)
-        items = [ORDINARY_ITEM]
-        if gap in {self._plan.first, self._plan.second}:
-            items.append(EDITS[self._plan.edit].item)
-            self._is_revealed = True
-        for item in items:
+        await self._clients.sell(ORDINARY_ITEM, CALL_SECONDS)
+        if gap not in {self._plan.first, self._plan.second}:
+            return
+        self._is_revealed = True
+        item = EDITS[self._plan.edit].item
+        if self._plan.pace != "busy":
             await self._clients.sell(item, CALL_SECONDS)
+            return
+        for _ in range(BUSY_CALLS):
+            self._pending.create_task(self._clients.sell_unseen(item, CALL_SECONDS))
+            await asyncio.sleep(BUSY_INTERVAL)
 
     async def _gap(self, gap):
         await self._call(gap)
-        is_hasty = self._plan.pace == "hasty"
-        if not is_hasty:
+        is_calm = self._plan.pace == "calm"
+        if is_calm:
             await asyncio.sleep(COMPARISON_SECONDS if self._is_revealed else RECORD_SECONDS)
-        await check_status(self._site, self._clients, may_disagree=is_hasty)
+        await check_status(self._site, self._clients, may_disagree=not is_calm)

@@ -46,7 +46,7 @@ class TillNode(Node):
     """The releases with which it has been ready, from the earliest."""
 
     refusal: str = ""
-    """Why it has exited last, since somebody other than the supervisor started it."""
+    """Why it has exited. This stays while the supervisor tries again, until a start succeeds."""
 
     restart: asyncio.Handle | None = None
 
@@ -119,6 +119,7 @@ class TillSite(Site):
         try:
             async with serve_log(settings, path, till, node_id=node.name, **options) as server:
                 process.server = server
+                node.refusal = ""
                 await process.must_stop.wait()
         except PaxosError as error:
             if not process.host.is_up:
@@ -161,10 +162,8 @@ class TillSite(Site):
 
     def _observe_readiness(self):
         for node in self.nodes:
-            if node.is_ready:
-                node.refusal = ""
-                if node.releases_run[-1:] != [node.release]:
-                    node.releases_run.append(node.release)
+            if node.is_ready and node.releases_run[-1:] != [node.release]:
+                node.releases_run.append(node.release)
 
     async def happens(self, condition, seconds):
         """Return whether a condition becomes true in time."""
