@@ -1,4 +1,4 @@
-"""Which members a stopping leader asks to take over, and for how long."""
+"""Which members a leader asks to take over, and for how long."""
 
 from engine.cluster import TIMING, Cluster
 from paxos.engine.leader_transfer import MAX_SUCCESSORS, LeaderTransfer
@@ -13,8 +13,8 @@ def test_a_few_members_are_asked_in_turn_and_each_gets_one_election_timeout():
     now = cluster.now
     machine = LogMachine(cluster["A"].node, now)
     transfer = LeaderTransfer(machine, connected="BCDE")
-    transfer.begin(now, leads=True, stops=True)
-    transfer.begin(now, leads=True, stops=True)  # a second signal changes nothing
+    transfer.stop(now, leads=True)
+    transfer.stop(now, leads=True)  # a second signal changes nothing
     asked = []
     for _ in range(MAX_SUCCESSORS):
         (request,) = machine.ready().send
@@ -27,3 +27,31 @@ def test_a_few_members_are_asked_in_turn_and_each_gets_one_election_timeout():
     assert machine.ready().send == ()
     assert transfer.may_stop
     assert transfer.due == NEVER
+
+
+def asked_by_hand_overs(times, unfit=()):
+    """Return whom A asks at each multiple of the election timeout. B has stopped answering."""
+    cluster = Cluster("ABCD").elect()
+    cluster.silent = {"B"}
+    cluster.run(TIMING.interval)
+    machine = LogMachine(cluster["A"].node, cluster.now)
+    transfer = LeaderTransfer(machine, connected="BCD")
+    asked = []
+    for time in times:
+        has_asked = transfer.hand_over(cluster.now + 1.01 * time * TIMING.window, unfit)
+        asked.append("".join(request.recipient for request in machine.ready().send))
+        assert has_asked == bool(asked[-1])
+    return asked
+
+
+def test_a_hand_over_asks_the_best_member_that_it_has_not_tried():
+    assert asked_by_hand_overs(range(5)) == ["C", "D", "B", "C", "D"]
+
+
+def test_a_hand_over_asks_at_most_once_per_election_timeout():
+    assert asked_by_hand_overs([0, 0, 0.9, 1]) == ["C", "", "", "D"]
+
+
+def test_a_hand_over_never_asks_an_unfit_member():
+    assert asked_by_hand_overs(range(2), unfit="BC") == ["D", "D"]
+    assert asked_by_hand_overs(range(2), unfit="BCD") == ["", ""]
