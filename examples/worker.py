@@ -6,33 +6,25 @@ Run `python worker.py` with `PAXOS_CLUSTER` set to the URL of a cluster.
 import asyncio
 import logging
 
-from paxos.objects import LockLostError, connect
+from paxos.objects import FaultError, connect
 
 
-async def run_job(command: list[str]) -> None:
-    """Run a program. Raise if it fails, and kill it if this task is cancelled."""
-    process = await asyncio.create_subprocess_exec(*command)
-    try:
-        if await process.wait():
-            raise RuntimeError(f"exit status {process.returncode}")
-    finally:
-        if process.returncode is None:
-            process.kill()
-            await process.wait()
+async def send_mail(address: str, text: str) -> None:
+    """Replace this with a call to your mail server."""
+    print(f"To: {address}\n{text}", flush=True)
 
 
 async def main() -> None:
     """Work on one job at a time, until SIGTERM or Ctrl-C."""
     async with connect(session_ttl=5) as cluster:
-        jobs = cluster.queue[list[str]](
+        jobs = cluster.queue[tuple[str, str]](
             "jobs", max_attempts=3, retry_delay=1, dead_letters="jobs-failed"
         )
         while True:
             try:
-                async with jobs.take_with_attempt() as (job, attempt):
-                    print(f"attempt {attempt}: {job}", flush=True)
-                    await run_job(job)
-            except (RuntimeError, OSError, LockLostError) as error:
+                async with jobs.take() as (address, text):
+                    await send_mail(address, text)
+            except (OSError, FaultError) as error:
                 logging.getLogger("worker").warning("job failed: %s", error)
 
 
