@@ -49,13 +49,20 @@ def pytest_pycollect_makeitem(collector: pytest.Collector, name: str, obj: objec
 
 @pytest.fixture
 def paxos_cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
-    """Three real nodes in this process, in virtual time, and their shared objects."""
+    """Three real nodes in this process, in virtual time, and their shared objects.
+
+    With the marker `paxos_cluster(listen=True)`, they run in real time, and `$PAXOS_CLUSTER` is
+    their URL. So an application's own `connect()` reaches them.
+    """
     from paxos.testing import LocalCluster  # noqa: PLC0415 - see the module docstring
 
     marker = request.node.get_closest_marker("paxos_cluster")
     args = () if marker is None else marker.args
     kwargs = {} if marker is None else dict(marker.kwargs)
     kwargs.setdefault("seed", request.config.getoption("--paxos-seed"))
-    with LocalCluster(*args, **kwargs) as cluster:
+    with LocalCluster(*args, **kwargs) as cluster, pytest.MonkeyPatch.context() as patch:
+        if kwargs.get("listen"):
+            patch.setenv("PAXOS_CLUSTER", cluster.url)
+            patch.delenv("PAXOS_TOKEN", raising=False)  # it belongs to another cluster
         print(f"To reproduce this cluster's run: --paxos-seed {cluster.seed}")  # noqa: T201 - pytest shows it if the test fails
         yield cluster

@@ -51,6 +51,7 @@ from paxos.runtime.cluster_file import (
 from paxos.runtime.log_client import DEFAULT_TIMEOUT
 from paxos.state_machine.application import StateMachine, TypedStateMachine
 from paxos.store import create_log_store
+from paxos.testing._gateway import Gateway
 from paxos.testing._replica_check import ReplicaCheck
 from paxos.testing.virtual_network import HOST, Host, NetworkInterface, VirtualNetwork, on
 from paxos.testing.virtual_threads import CALL_TIMEOUT, VirtualDiskThread, VirtualThread
@@ -83,6 +84,8 @@ class AsyncLocalCluster(ObjectCluster):
         seed: The seed of all random numbers. By default, each cluster picks a new one.
         value_bytes: The maximum size of a value, as in `paxos.runtime.Cluster`.
         snapshot_entries: Entries between snapshots, as in `paxos.runtime.Cluster`.
+        listen: Also accept clients on free ports of 127.0.0.1, so that an application can
+            `connect` to `url`. The cluster then runs in real time, as those clients do.
     """
 
     def __init__(
@@ -93,6 +96,7 @@ class AsyncLocalCluster(ObjectCluster):
         seed: int | None = None,
         value_bytes: int = DEFAULT_VALUE_BYTES,
         snapshot_entries: int = DEFAULT_SNAPSHOT_ENTRIES,
+        listen: bool = False,
     ) -> None:
         self.seed = random.SystemRandom().getrandbits(32) if seed is None else seed
         """The seed. Pass it to another cluster to reproduce this run."""
@@ -111,6 +115,7 @@ class AsyncLocalCluster(ObjectCluster):
             is_log=True,
             accept_changed_replay=True,  # `check_replicas` reports it
         )
+        self._listens = listen
         self._machine = machine
         self._deployed: dict[str, type[StateMachine]] = {}
         """The class with which each node has last started."""
@@ -147,12 +152,27 @@ class AsyncLocalCluster(ObjectCluster):
         self._network = network or VirtualNetwork(loop).attach()
         self._network.rng = self._rng("network")
         self._unix_offset = time.time() - loop.time()
-        for node in self.nodes:
-            self._create_store(node)
-        await self.start(*self.nodes)
+        try:
+            if self._listens:
+                await self._open_ports()
+            for node in self.nodes:
+                self._create_store(node)
+            await self.start(*self.nodes)
+        except BaseException:
+            await self._client_stack.aclose()
+            raise
         connected = await self._client_stack.enter_async_context(self.connect("test"))
         super().__init__(self._own_settings, connected.client)
         return self
+
+    async def _open_ports(self) -> None:
+        """Give the nodes real addresses, whose clients are on the host "app"."""
+        gateway = Gateway(self.nodes)
+        self._client_stack.push_async_callback(gateway.close)
+        self._own_settings = replace(self._own_settings, addresses=gateway.addresses)
+        host = Host("app")
+        self._hosts[host.name] = host
+        await gateway.start(NetworkInterface(self._network, host))
 
     def _settings_of(self, host: Host) -> Cluster:
         """Return the settings of a node or client, which carry its access to the network."""
@@ -429,6 +449,18 @@ class AsyncLocalCluster(ObjectCluster):
 
     # Clients.
 
+    @property
+    def url(self) -> str:
+        """The URL for `connect`, with `listen=True`. `cut("app")` cuts off its clients."""
+        if not self._listens:
+            raise MisuseError(
+                "this test cluster has no ports: pass listen=True to it, as in "
+                "@pytest.mark.paxos_cluster(listen=True)"
+            )
+        settings = self._own_settings
+        addresses = ",".join(str(address) for address in settings.addresses.values())
+        return f"paxos://{addresses}/{settings.name}"
+
     @block
     async def connect(
         self, name: str, *, session_ttl: float | timedelta = LEASE_DURATION
@@ -538,6 +570,7 @@ class LocalCluster(blocking.ObjectCluster):
         seed: int | None = None,
         value_bytes: int = DEFAULT_VALUE_BYTES,
         snapshot_entries: int = DEFAULT_SNAPSHOT_ENTRIES,
+        listen: bool = False,
     ) -> None:
         inner = AsyncLocalCluster(
             machine,
@@ -545,8 +578,9 @@ class LocalCluster(blocking.ObjectCluster):
             seed=seed,
             value_bytes=value_bytes,
             snapshot_entries=snapshot_entries,
+            listen=listen,
         )
-        self._open(inner, VirtualThread())
+        self._open(inner, VirtualThread(may_pause=not listen))
 
     @property
     def seed(self) -> int:
@@ -618,6 +652,11 @@ class LocalCluster(blocking.ObjectCluster):
     def advance(self, seconds: float | timedelta) -> None:
         """Jump the log's clock forward: see `AsyncLocalCluster.advance`."""
         self._wait(self._inner.advance(seconds))
+
+    @property
+    def url(self) -> str:
+        """The URL for `connect`, if the cluster has `listen=True`."""
+        return self._inner.url
 
     def connect(
         self, name: str, *, session_ttl: float | timedelta = LEASE_DURATION

@@ -88,7 +88,9 @@ class VirtualThread(LoopThread):
     are working, it advances in real time.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, may_pause: bool = True) -> None:
+        """Without `may_pause`, time follows the real clock while no thread is waiting."""
+        self._idle_pace = Pace.PAUSED if may_pause else Pace.REAL_TIME
         self._waiting: list[Thread] = []
         self._callers = set[Thread]()
         super().__init__(self._virtual_loop)
@@ -102,7 +104,7 @@ class VirtualThread(LoopThread):
         if self._is_ending:
             return Pace.SKIP
         if not self._waiting:
-            return Pace.PAUSED
+            return self._idle_pace
         not_waiting = self._callers.difference(self._waiting)
         if any(thread.is_alive() for thread in not_waiting):
             return Pace.REAL_TIME
