@@ -13,6 +13,7 @@ from paxos.runtime._data_dir.running import RUNNING_FILE
 from runtime.loopback import free_addresses
 
 PROGRAM = """
+SHARED = False
 {before}
 import asyncio, atexit, logging, os, signal, sys, threading, time
 from paxos import blocking, objects
@@ -33,7 +34,7 @@ def forever(function):
 logging.basicConfig(level="INFO")
 atexit.register(print, "ran an exit handler")
 try:
-    with blocking.join("cluster.toml", "A") as cluster, cluster.lock("invoices"):
+    with blocking.join("cluster.toml", "A", shared=SHARED) as cluster, cluster.lock("invoices"):
         {body}
 finally:
     print("raised", flush=True)
@@ -100,7 +101,8 @@ def has_stopped_cleanly(cluster_file):
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("name", "before"), [*((name, "") for name in BODIES), ("sleeping", GEVENT)]
+    ("name", "before"),
+    [*((name, "") for name in BODIES), ("sleeping", GEVENT), ("calling", "SHARED = True")],
 )
 def test_sigterm_stops_only_the_node(cluster_file, name, before):
     with terminated(cluster_file, BODIES[name], before) as process:

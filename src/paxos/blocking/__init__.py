@@ -52,6 +52,7 @@ from paxos.blocking.loop_thread import ClosedError
 from paxos.blocking.portal import ThreadBlock
 from paxos.objects import client, named_locks
 from paxos.objects import cluster as async_cluster
+from paxos.objects._first_start import recording_for_another_thread
 from paxos.objects._leases import locks
 from paxos.objects._mirror.mapping import Mirror
 from paxos.objects._transactions.driver import Attempt
@@ -343,6 +344,10 @@ class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectClus
         """Take a lock away from its holder, or send a waiter to the back of the queue."""
         return self._wait(self._inner.force_release(claim))
 
+    def not_ready_reason(self) -> str:
+        """Return why the node of `join` is not ready, or an empty string if it is."""
+        return self._wait(self._inner.not_ready_reason())
+
 
 class ReadWriteLock(Named[named_locks.ReadWriteLock]):
     """A lock for many readers or one writer. Get one with `cluster.rwlock("config")`."""
@@ -423,11 +428,12 @@ def join(
     timeout: Timeout = None,
     session_ttl: float | timedelta = locks.LEASE_DURATION,
     network: MessageNetwork | None = None,
+    shared: bool = False,
 ) -> ObjectCluster:
     """Run a node on a background thread, and use the objects of its cluster.
 
     See `paxos.objects.join` for the arguments and errors. On the first start, this blocks until all
-    initial members are running.
+    initial members are running, unless `shared` is set.
 
     If you call this in the main thread and have no handler for SIGTERM, that signal first stops the
     node, for up to 10 seconds. It then ends the process as usual, and releases no lock.
@@ -435,17 +441,18 @@ def join(
     Returns:
         The open cluster. Use it in a `with` block, or call its `close` method to stop the node.
     """
-    opened = ObjectCluster.opened(
-        async_cluster.join(
-            cluster,
-            node,
-            machine=machine,
-            data_dir=data_dir,
-            timeout=timeout,
-            session_ttl=session_ttl,
-            network=network,
-        )
+    opening = async_cluster.join(
+        cluster,
+        node,
+        machine=machine,
+        data_dir=data_dir,
+        timeout=timeout,
+        session_ttl=session_ttl,
+        network=network,
+        shared=shared,
     )
+    with recording_for_another_thread():
+        opened = ObjectCluster.opened(opening)
     _termination.register(opened)
     return opened
 

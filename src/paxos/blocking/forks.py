@@ -50,7 +50,8 @@ async def reconnected(cluster: ObjectCluster, keep: list[object]) -> AsyncGenera
 
 def _free_objects(cluster: ObjectCluster) -> None:
     """Free the child's copy of the objects, which becomes private as the parent changes its own."""
-    server = cluster.server
+    shared_node = cluster._shared_node
+    server = cluster.server if shared_node is None else shared_node.server
     machine = None if server is None else server.replica.machine
     if isinstance(machine, MachineWithObjects):
         # The parent's thread may have stopped in any step, so bypass the undo log.

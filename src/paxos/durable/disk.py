@@ -115,6 +115,13 @@ LOCK_FILE = "lock"
 _LOCKED_BY: dict[int, int] = {}
 """For each locked handle, the ID of the process that has locked it."""
 
+_RESERVED: set[tuple[int, int, int]] = set()
+"""The directories with a `Reservation`, as `_reservation_key` identifies them."""
+
+
+def _reservation_key(directory: os.stat_result) -> tuple[int, int, int]:
+    return os.getpid(), directory.st_dev, directory.st_ino
+
 
 def _lock(handle: int, operation: int) -> None:
     import fcntl  # noqa: PLC0415 - Windows has none, and must be able to import this module
@@ -181,6 +188,8 @@ class PosixDisk:
             flags = os.O_RDWR | os.O_CREAT
         try:
             _lock(directory, operation)
+            if _reservation_key(os.fstat(directory)) in _RESERVED:
+                return True  # this process already holds the lock file
             if directory not in self._lock_files:
                 # If the lock file cannot be opened, rely on the directory lock alone.
                 with suppress(FileNotFoundError, NotADirectoryError, PermissionError):
@@ -251,6 +260,48 @@ class PosixDisk:
                 close_descriptor(handle, sys.modules[os.name].close)
             elif not _close_in_background(handle):
                 close_descriptor(handle)
+
+
+class Reservation:
+    """Keeps other processes out of a directory, while this one opens and closes stores in it.
+
+    It holds the lock file. The lock of the directory itself still separates this process's stores.
+    """
+
+    def __init__(self, lock_file: int, key: tuple[int, int, int]) -> None:
+        """Use `take` instead."""
+        self._lock_file = lock_file
+        self._key = key
+        _RESERVED.add(key)
+
+    @classmethod
+    def take(cls, path: Path) -> Reservation | None:
+        """Reserve a directory, or return None if its lock is held. Raises `StorageError`."""
+        import fcntl  # noqa: PLC0415 - Windows has none, and must be able to import this module
+
+        key = _reservation_key(_call(path, "open", path.stat))
+        lock_path = path / LOCK_FILE
+        lock_file = _call(lock_path, "open", open_descriptor, lock_path, os.O_RDWR | os.O_CREAT)
+
+        def try_lock() -> bool:
+            try:
+                _lock(lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except (BlockingIOError, PermissionError):  # the latter on SMB
+                return False
+            return True
+
+        with ExitStack() as on_failure:
+            on_failure.callback(close_descriptor, lock_file)
+            if not _call(lock_path, "lock", try_lock):
+                return None
+            on_failure.pop_all()
+        return cls(lock_file, key)
+
+    def close(self) -> None:
+        """Release the lock. Call this once."""
+        _RESERVED.discard(self._key)
+        _unlock(self._lock_file)
+        close_descriptor(self._lock_file)
 
 
 F_FULLFSYNC = 51

@@ -1,6 +1,7 @@
 """`join`, `connect`, and the `ObjectCluster` that they open."""
 
 import asyncio
+import dataclasses
 import random
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
@@ -9,7 +10,7 @@ from datetime import timedelta
 from functools import partial
 from inspect import isawaitable
 from pathlib import Path
-from typing import Any, Final, Never, Protocol, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, Any, Final, Never, Protocol, TypeVar, Unpack, cast
 
 from msgspec.structs import replace
 
@@ -17,6 +18,7 @@ from paxos import runtime
 from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.objects._fallbacks import UNSUPPORTED
+from paxos.objects._first_start import ending_on_stop_signal
 from paxos.objects._leases.locks import LEASE_DURATION
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._names import stored_text
@@ -41,11 +43,16 @@ from paxos.runtime._driver.cleanup import run_to_completion
 from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks
 from paxos.runtime._net.message_network import MessageNetwork
 from paxos.runtime._net.settings import on_network
+from paxos.runtime._readiness import ask_why_not_ready, reason_from
 from paxos.runtime.cluster_file import Cluster, read_cluster_file
 from paxos.runtime.cluster_url import find_cluster
+from paxos.runtime.errors import UnreachableError
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.state_machine.application import Call, TypedStateMachine
 from paxos.state_machine.errors import shown
+
+if TYPE_CHECKING:
+    from paxos.runtime._shared_node import SharedNode
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -157,6 +164,8 @@ class ObjectCluster(ObjectClient):
 
     :meta private:
     """
+
+    _shared_node: "SharedNode | None" = None
 
     @cached_property
     def dict(self) -> DictMaker:
@@ -410,6 +419,29 @@ class ObjectCluster(ObjectClient):
             ) from None
         return await self.change(call)
 
+    async def not_ready_reason(self) -> str:
+        """Return why the node of `join` is not ready, or an empty string if it is.
+
+        This is the check of the node's `/readyz`, and works in any worker of the host. Use it in
+        your own health check: calls succeed without this node, so they do not show that it is
+        down. If the node does not answer, this takes two seconds.
+
+        Raises:
+            MisuseError: The cluster was opened with `connect`.
+        """
+        if not self._node_id:
+            raise MisuseError("this client has no node to check: open the cluster with `join`")
+        if self.server is not None:
+            return reason_from(self.server.not_ready_reason)
+        client = self.client
+        try:
+            return await ask_why_not_ready(client._cluster, self._node_id, client._tls)  # pyright: ignore[reportPrivateUsage] - not for applications
+        except UnreachableError:
+            reason = f"node {self._node_id} does not answer"
+        if self._shared_node is not None and self._shared_node.failure:
+            return f"{reason}. Its last error in this process: {self._shared_node.failure}"
+        return f"{reason}: it is starting, or its log says why it has failed"
+
     async def close(self) -> None:
         """Cancel the tasks that hold locks, release all locks, and stop the watches of objects.
 
@@ -483,6 +515,7 @@ async def join(
     timeout: Timeout = None,
     session_ttl: float | timedelta = LEASE_DURATION,
     network: MessageNetwork | None = None,
+    shared: bool = False,
 ) -> AsyncGenerator[ObjectCluster]:
     """Run a node in this process, and use the objects of its cluster.
 
@@ -503,12 +536,17 @@ async def join(
             limit for the first leader after this node starts, and may then take 10 seconds.
         session_ttl: As for `connect`.
         network: Your own network, to use instead of TCP. Its name must be `node`.
+        shared: Share the node with the other processes that join with this data directory, such as
+            the workers of a web server. One of them runs it, and another takes over when that one
+            ends. The block begins at once. Errors of the node are logged instead of raised, so
+            check `ObjectCluster.not_ready_reason`. `read_local` and `network` are not available.
 
     Raises:
         MisuseError: The cluster file is missing or invalid, or does not list `node`. Or this is
             a uWSGI master whose forks are not safe for threads.
         AddressTakenError: Another process listens on the node's address.
         StorageError: The data directory is in use, damaged or not writable.
+        UnreachableError: Your handler of SIGINT or SIGTERM ran during the wait of the first start.
     """
     from paxos.runtime._bootstrap.first_start import data_dir_of  # noqa: PLC0415 - not for clients
 
@@ -520,21 +558,79 @@ async def join(
         )
     timeout = check_seconds(timeout)
     settings = cluster if isinstance(cluster, Cluster) else read_cluster_file(Path(cluster))
+    if shared and (network is not None or settings.network is not None):
+        raise MisuseError("workers reach a shared node over TCP: omit either `shared` or `network`")
     settings = on_network(settings, network)
     cluster_file_dir = Path() if isinstance(cluster, Cluster) else Path(cluster).parent
     directory = (
         data_dir_of(settings, node, cluster_file_dir) if data_dir is None else Path(data_dir)
     )
+    open_cluster = _sharing_node if shared else _owning_node
+    opening = open_cluster(settings, node, directory, machine, timeout, _checked_ttl(session_ttl))
     with cancel_on_sigterm():
-        async with running_node(
-            settings,
-            node,
-            directory,
-            machine=machine,
-            timeout=timeout,
-            session_ttl=_checked_ttl(session_ttl),
-            cancel_holders=True,
-        ) as opened:
+        async with opening as opened:
+            yield opened
+
+
+@asynccontextmanager
+async def _owning_node(
+    settings: Cluster,
+    node: str,
+    directory: Path,
+    machine: type[TypedStateMachine],
+    timeout: float | None,
+    session_ttl: float,
+) -> AsyncGenerator[ObjectCluster]:
+    """Start the node, and open a client once it runs."""
+    from paxos.runtime._data_dir.inspect import holds_log  # noqa: PLC0415 - not for clients
+
+    running = running_node(
+        settings,
+        node,
+        directory,
+        machine=machine,
+        timeout=timeout,
+        session_ttl=session_ttl,
+        cancel_holders=True,
+    )
+    async with AsyncExitStack() as stack:
+        async with ending_on_stop_signal(partial(holds_log, directory)):
+            opened = await stack.enter_async_context(running)
+        yield opened
+
+
+@asynccontextmanager
+async def _sharing_node(
+    settings: Cluster,
+    node: str,
+    directory: Path,
+    machine: type[TypedStateMachine],
+    timeout: float | None,
+    session_ttl: float,
+) -> AsyncGenerator[ObjectCluster]:
+    """Open a client that acts as its node, and run that node whenever no other process does."""
+    from paxos.runtime._shared_node import SharedNode  # noqa: PLC0415 - not for clients
+
+    directory = directory.absolute()  # noqa: ASYNC240 - no I/O. A takeover may follow a `chdir`
+    combined = with_objects(machine)
+
+    @asynccontextmanager
+    async def serve() -> AsyncGenerator[runtime.LogServer]:
+        serving = runtime.serve_log(settings, directory, combined, node_id=node)
+        async with serving as server, ticking(server):
+            yield server
+
+    settings.require_log()
+    tls = settings.load_tls(settings.require(node))
+    connecting = None if tls is None else tls.connecting
+    without_token = dataclasses.replace(settings, token_context=None)
+    client = LogClient(without_token, node_id=node, tls=connecting)
+    opened = ObjectCluster(settings, client, None, timeout, session_ttl, _shared_node_id=node)
+    shared_node = SharedNode(node, directory, serve, lambda: opened.locks.is_closing)
+    opened._shared_node = shared_node  # pyright: ignore[reportPrivateUsage] - its own factory
+    async with AsyncExitStack() as node_stack:
+        await node_stack.enter_async_context(shared_node.competing())
+        async with client, _closing(opened, cancel_holders=True), stopping_on_request(node_stack):
             yield opened
 
 

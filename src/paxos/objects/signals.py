@@ -13,6 +13,7 @@ import sys
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Final
 
 from paxos._forks import ParentOnlyHandler
@@ -82,6 +83,42 @@ async def stopping_on_request(node: AsyncExitStack) -> AsyncGenerator[None]:
             log.exception("the node did not stop cleanly on SIGTERM")
         request.done.set_result(None)
         await asyncio.get_running_loop().create_future()  # the process is about to end
+
+
+@contextmanager
+def recording_stop_signals() -> Generator[list[str]]:
+    """Yield a list, and add the name of the first SIGINT or SIGTERM that the application handles.
+
+    Its handler often only sets a flag, which nobody reads while a call waits without a limit.
+    Outside the main thread, this records nothing.
+    """
+    received: list[str] = []
+
+    def record(handler: Callable[..., object], number: int, frame: object) -> None:
+        handler(number, frame)
+        if not received:
+            received.append(signal.Signals(number).name)
+
+    wrappers: dict[int, partial[None]] = {}
+    try:
+        with suppress(ValueError):  # raised outside the main thread
+            for number in signal.SIGINT, signal.SIGTERM:
+                handler = signal.getsignal(number)
+                if callable(handler) and not _interrupts_waits(handler):
+                    wrappers[number] = partial(record, handler)
+                    signal.signal(number, wrappers[number])
+        yield received
+    finally:
+        for number, wrapper in wrappers.items():
+            if signal.getsignal(number) is wrapper:
+                signal.signal(number, wrapper.args[0])
+
+
+def _interrupts_waits(handler: object) -> bool:
+    """Whether this is a handler of Python, of `asyncio.run` or of this library."""
+    if handler is signal.default_int_handler or isinstance(handler, _Handler):
+        return True
+    return interrupt_count(handler) is not None
 
 
 def callers_error() -> BaseException | None:

@@ -142,8 +142,7 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
     ) -> Hold:
         """Check the arguments of a lock, and wait for it."""
         if note is None:
-            server = self._owner.server
-            note = "" if server is None else server.identity.node_id
+            note = self._owner._default_note  # pyright: ignore[reportPrivateUsage] - not for applications
         name = stored_text("the name of a lock", lock)
         note = stored_text("a note", note)
         # `LARGEST` stands for the lease and the claim number, which are not known yet.
@@ -344,6 +343,11 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
         """Record the exception, if any, during which the cluster is closed. Threads may do this."""
         if self._crash is None and is_crash(error):
             self._crash = error
+
+    @property
+    def is_closing(self) -> bool:
+        """Whether `begin_closing` has been called."""
+        return self._is_closing
 
     def begin_closing(self) -> None:
         """Stop granting locks, wake all waiters, and make `held.check()` raise in threads."""

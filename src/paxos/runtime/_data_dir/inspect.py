@@ -1,5 +1,6 @@
 """Read-only inspection of a log node's data directory."""
 
+import os
 from bisect import bisect_right
 from collections import deque
 from contextlib import suppress
@@ -151,3 +152,8 @@ def inspect_log(data_dir: Path, *, last_entries: int = 0) -> LogInspection | Non
     return LogInspection(
         report, anchor, state, problem, replayed.records, replayed.last, entries, unfinished
     )
+
+
+def holds_log(data_dir: Path) -> bool:
+    """Return whether a directory's first start is over. This takes no lock, and never raises."""
+    return os.path.exists(data_dir / durable.STATE_FILE)  # noqa: PTH110 - `Path.exists` may raise
