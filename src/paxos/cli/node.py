@@ -156,9 +156,10 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
         if cluster.is_log or not is_unused(data_dir):
             raise
         raise MisuseError(
-            f"there is no node in {data_dir}. If it has run before, check the path. Before "
-            f"its first start, run: paxos init --node {node_id or 'A'} {data_dir}. For a "
-            f'log instead of a single decision, first add mode = "log" to {options.cluster}'
+            f"there is no node in {data_dir}. If it has run before, check the path. For shared "
+            f'objects or a state machine, first add mode = "log" to {options.cluster}, and start '
+            "it again. Only for a single decision, run: "
+            f"paxos init --node {node_id or 'A'} {data_dir}"
         ) from error
     return OK, {"node": status.node_id, **status_as_json(status)}
 

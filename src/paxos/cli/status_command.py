@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from msgspec import structs, to_builtins
 
 from paxos.cli._status_class import class_findings
+from paxos.cli._status_table import print_table
 from paxos.cli.output import FAILED, OK, Answer, Output
 from paxos.cli.status import (
     Described,
@@ -51,13 +52,7 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
     cluster, statuses = asyncio.run(wait_for_leader(cluster, statuses))
     members = members_in(statuses)
     details = asyncio.run(details_of(cluster, statuses))
-    for node_id, status in statuses.items():
-        if not isinstance(status, NoStatus):
-            out.print(f"{node_id}  {_line(status)}{_details_text(details.get(node_id))}")
-        elif node_id in members:
-            out.print(status.message)
-        else:
-            out.print(f"{node_id}  is not a member, and does not answer")
+    _print_nodes(statuses, details, out)
     _print_memory(statuses, details, out)
     _print_shortages(details, out)
 
@@ -77,6 +72,27 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
     if problems:
         return FAILED, result | {"error": "; ".join(problems)}
     return OK, result
+
+
+def _print_nodes(
+    statuses: Mapping[str, Described], details: Mapping[str, Details], out: Output
+) -> None:
+    """Print a line for each node. On a terminal, the nodes of a log that answer get a table."""
+    in_table: dict[str, LogStatus] = {}
+    if out.file.isatty():  # not `is_terminal`, which $FORCE_COLOR also sets for a script's pipe
+        in_table = {name: each for name, each in statuses.items() if isinstance(each, LogStatus)}
+    if in_table:
+        print_table(in_table, details, out)
+    members = members_in(statuses)
+    for node_id, status in statuses.items():
+        if node_id in in_table:
+            continue
+        if not isinstance(status, NoStatus):
+            out.print(f"{node_id}  {_line(status)}{_details_text(details.get(node_id))}")
+        elif node_id in members:
+            out.print(status.message)
+        else:
+            out.print(f"{node_id}  is not a member, and does not answer")
 
 
 def _print_memory(

@@ -1,0 +1,67 @@
+"""The nodes of a log, as `paxos status` shows them on a terminal."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from rich.table import Table
+
+from paxos.cli.output import Output
+from paxos.cli.status import Details, member_ids
+from paxos.cli.status_load import duration
+from paxos.runtime._net.log_protocol import LogStatus
+from paxos.state_machine._typed.versions import version_text
+
+MAX_WIDTH: Final = 100
+
+NUMERIC_COLUMNS: Final = ("chosen", "applied", "queue", "refusals", "timeout", "max RTT")
+COLUMNS: Final = ("node", "role", "promised", *NUMERIC_COLUMNS)
+
+
+def print_table(logs: Mapping[str, LogStatus], details: Mapping[str, Details], out: Output) -> None:
+    """Print a row for each node, and then what the nodes should have in common."""
+    table = Table(box=None, pad_edge=False)
+    for name in COLUMNS:
+        table.add_column(
+            name, justify="right" if name in NUMERIC_COLUMNS else "left", overflow="fold"
+        )
+    nodes_by_fact: dict[str, dict[str, list[str]]] = {}
+    for node_id, status in logs.items():
+        node = details.get(node_id, Details())
+        table.add_row(node_id, *_cells(status, node))
+        for name, value in _facts(status, node).items():
+            nodes_by_value = nodes_by_fact.setdefault(name, {})
+            nodes_by_value.setdefault(value, []).append(node_id)
+
+    width = min(out.width, MAX_WIDTH)
+    out.print(table, width=width, soft_wrap=False)
+    out.print()
+    for name, nodes_by_value in nodes_by_fact.items():
+        for value, nodes in nodes_by_value.items():
+            label = name if len(nodes_by_value) == 1 else f"{name} on {', '.join(nodes)}"
+            out.print(f"{label}: {value}", width=width, soft_wrap=False)
+
+
+def _cells(status: LogStatus, node: Details) -> list[str]:
+    role = "leads" if status.leads else f"follows {status.leader or 'nobody'}"
+    cells = [role, str(status.promised), str(status.chosen_below), str(status.applied_below)]
+    load = node.load
+    if load is None:  # an older release
+        return cells
+    longest_round_trip = max(load.round_trip_seconds.values(), default=None)
+    return [
+        *cells,
+        duration(load.queue_delay_seconds),
+        str(load.refusals),
+        duration(load.election_timeout_seconds),
+        "" if longest_round_trip is None else duration(longest_round_trip),
+    ]
+
+
+def _facts(status: LogStatus, node: Details) -> dict[str, str]:
+    """Return the values that are usually the same on all nodes."""
+    return {
+        "members": ", ".join(member_ids(status)),
+        "version": f"{version_text(status.active_version)} (code: {version_text(status.version)})",
+        "library": node.info.library_version or "unknown",
+        "cluster ID": node.info.cluster_id or "unknown",
+    }

@@ -1,0 +1,85 @@
+"""`paxos status` prints a table on a terminal, and the same lines as ever into a pipe."""
+
+import io
+import re
+import sys
+
+import pytest
+from msgspec.structs import replace
+
+from paxos import blocking
+from paxos.cli import main
+from paxos.cli._status_table import print_table
+from paxos.cli.output import Output
+from paxos.cli.status import Details
+from paxos.runtime import find_cluster, log_status
+from runtime.loopback import free_addresses
+
+
+class Terminal(io.StringIO):
+    def isatty(self):
+        return True
+
+    def lines(self):
+        return re.sub(r"\x1b\[[\d;]*m", "", self.getvalue()).splitlines()
+
+
+@pytest.fixture(scope="module")
+def file(tmp_path_factory):
+    path = tmp_path_factory.mktemp("cluster") / "cluster.toml"
+    with free_addresses(1) as (address,):
+        path.write_text(f'cluster = "shop"\nmode = "log"\nnodes.A.address = "{address}"\n')
+        with blocking.join(path, "A") as cluster:
+            cluster.counter("hits").add()
+            yield path
+
+
+@pytest.fixture(autouse=True)
+def wide_screen(monkeypatch):
+    monkeypatch.setenv("COLUMNS", "200")
+    monkeypatch.setenv("TERM", "xterm")
+
+
+def test_a_terminal_gets_a_table(file, monkeypatch):
+    terminal = Terminal()
+    monkeypatch.setattr(sys, "stdout", terminal)
+    assert main(["status", "--cluster", str(file)]) == 0
+    heading, row, *rest = terminal.lines()
+    assert (heading.split()[:2], row.split()[:2]) == (["node", "role"], ["A", "leads"])
+    assert "members: A" in rest
+
+
+def test_a_pipe_gets_lines_even_with_forced_colors(file, monkeypatch, capsys):
+    monkeypatch.setenv("FORCE_COLOR", "1")
+    assert main(["status", "--cluster", str(file)]) == 0
+    assert capsys.readouterr().out.startswith("A  leads, promised")
+
+
+@pytest.mark.parametrize("prefix", ["", "paxos-", "coordination-eu-west-1a-node-"])
+@pytest.mark.parametrize("count", [3, 7])
+def test_the_table_fits_100_columns_and_cuts_nothing_off(file, monkeypatch, prefix, count):
+    with blocking.connect(file) as cluster:
+        status = cluster.run_on_loop(log_status(find_cluster(file), "A", timeout=60))
+    nodes = [f"{prefix}{number}" for number in range(count)]
+    members = tuple((node, "", "") for node in nodes)
+    status = replace(status, leads=False, leader=nodes[0], members=members, chosen_below=10**9)
+    metrics = {"queue_delay": 0.01, "refusals": 12345, "election_timeout": 1.5}
+    metrics |= {f"round_trip:{node}": 0.08 for node in nodes[1:]}
+    logs = dict.fromkeys(nodes, status) | {nodes[1]: replace(status, version=9)}
+    terminal = Terminal()
+    monkeypatch.setattr(sys, "stdout", terminal)
+    print_table(logs, dict.fromkeys(nodes, Details(metrics=metrics)), Output())
+    text = "\n".join(terminal.lines())
+    assert max(map(len, terminal.lines())) <= 100
+    assert "…" not in text
+    assert text.count("1000000000") == count
+    assert f"version on {nodes[1]}: " in text
+
+
+def test_a_node_without_a_mode_suggests_a_log_before_init(tmp_path, capsys):
+    path = tmp_path / "cluster.toml"
+    with free_addresses(1) as (address,):
+        path.write_text(f'cluster = "shop"\nnodes.A.address = "{address}"\n')
+        assert main(["node", "--node", "A", "--cluster", str(path)]) == 1
+    said = capsys.readouterr().err
+    assert said.index('mode = "log"') < said.index("paxos init")
