@@ -59,7 +59,9 @@ class Operator:
         """Start these nodes with the code that they ran before. Return whether any has some."""
         has_restarted = False
         for node in nodes:
-            untried = [it for it in node.releases_run if it not in self._tried[node]]
+            # A node may have run entries with a release, even if it never became ready.
+            releases = node.releases_started + node.releases_run
+            untried = [it for it in releases if it not in self._tried[node]]
             if untried:
                 self._tried[node].add(untried[-1])
                 await self._site.restart([node], untried[-1])

@@ -38,10 +38,11 @@ def run_plan(plan, seed=0):
         # Despite the slow heartbeats, a node waits as long as with the default timing.
         patch.object(_probation_driver, "stretched", lambda seconds, _: seconds),
     ):
-        return run_site(_run(plan, Random(f"{plan} {seed}"), Path(root)))
+        return run_site(_run(plan, seed, Path(root)))
 
 
-async def _run(plan, rng, root):
+async def _run(plan, seed, root):
+    rng = Random(f"{plan} {seed}")
     try:
         async with asyncio.TaskGroup() as tasks, asyncio.timeout(MAX_SECONDS):
             site = TillSite(root, rng, tasks, plan)
@@ -61,7 +62,8 @@ async def _run(plan, rng, root):
     if not isinstance(error, DeployError):
         failure = DeployError(f"unexpected {type(error).__name__}", str(error))
         failure.__cause__ = error
-    failure.add_note("\n".join([f"{plan}", *site.history]))
+    command = f"python -m operations.deploys -v --seed {seed} {plan}"
+    failure.add_note("\n".join([command, *site.history]))
     raise failure
 
 

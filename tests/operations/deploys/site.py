@@ -42,6 +42,7 @@ class DeployError(AssertionError):
 @dataclass(eq=False)
 class TillNode(Node):
     release: str = "old"
+    releases_started: list = field(default_factory=list)
     releases_run: list = field(default_factory=list)
     """The releases with which it has been ready, from the earliest."""
 
@@ -110,6 +111,7 @@ class TillSite(Site):
     def launch(self, node, release):
         self.note(f"  start {node} with the {release} code")
         node.release = release
+        node.releases_started.append(release)
         node.refusal = ""
         self.start(node, self.cluster)
 

@@ -1,0 +1,74 @@
+"""The enumeration of deploys covers what it claims, repeats a run exactly, and finds bugs."""
+
+import re
+from random import Random
+
+import pytest
+
+import evidence
+from operations.deploys.covers import combinations_in, cover
+from operations.deploys.plans import ROWS, Space, plan_named
+from operations.deploys.run import run_plan
+from operations.deploys.site import DeployError
+from paxos.cli import status_command
+from paxos.engine._divergence.rewrites import Rewrites
+
+
+def combinations_of(plans, strength):
+    return {combination for plan in plans for combination in combinations_in(plan, strength)}
+
+
+@pytest.mark.parametrize("strength", [1, 2, 3, 4])
+def test_a_cover_has_exactly_the_possible_combinations(strength):
+    space = Space(edit=["fixes"], deploy=["B", "alone"], pace=["calm"], afterward=["back"])
+    plans = cover(space, strength, Random(0))
+    assert combinations_of(plans, strength) == combinations_of(space, strength)
+
+
+def test_each_value_of_each_row_is_in_some_plan():
+    values = {((row, value),) for row in ROWS for value in ROWS[row]}
+    assert combinations_of(cover(Space(), 1, Random(0)), 1) == values
+
+
+def test_a_name_identifies_its_plan():
+    plans = Space().share(200, Random(0))
+    assert [plan_named(str(plan)) for plan in plans] == plans
+
+
+def test_a_name_with_a_gap_that_never_comes_is_refused():
+    with pytest.raises(ValueError, match="only the gaps ready, deploy1wait, deploy1done"):
+        plan_named("fixes-memory-alone-same-stop-calm-nothing-deploy2wait-no")
+
+
+@pytest.mark.long
+def test_a_run_repeats_exactly():
+    plan = plan_named("rejects-sqlite-B-lagC-kill-calm-nothing-deploy1done-no")
+    first, second = (re.sub(r"/\S+", "PATH", "\n".join(run_plan(plan))) for _ in range(2))
+    assert first == second
+
+
+@pytest.fixture
+def _status_always_succeeds(monkeypatch):
+    monkeypatch.setattr(status_command, "status", lambda *_: (0, {}))
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("_status_always_succeeds")
+def test_a_disagreement_without_an_alarm_is_found():
+    with pytest.raises(DeployError, match="nodes disagree, and status succeeds"):
+        run_plan(plan_named("reprices-memory-B-same-stop-calm-nothing-deploy1done-no"))
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("_status_always_succeeds")
+def test_a_replay_that_undoes_a_call_is_found(monkeypatch):
+    monkeypatch.setattr(Rewrites, "_add", lambda *_: None)
+    with pytest.raises(DeployError, match="a call is undone"):
+        run_plan(plan_named("rejects-memory-alone-same-stop-calm-nothing-ready-no"))
+
+
+@pytest.mark.long
+def test_the_chapter_of_the_evidence_can_be_run_and_rendered():
+    chapter = evidence.CHAPTERS["deploys"]
+    command = f"{chapter.commands[0]} --share 0"
+    assert "| none |" in chapter.render({command: chapter.run(command)})
