@@ -4,7 +4,6 @@ import asyncio
 import logging
 from argparse import Namespace
 from dataclasses import dataclass, field
-from types import SimpleNamespace
 from unittest.mock import patch
 
 from operations.deploys.app import till_of
@@ -13,6 +12,7 @@ from operations.hosts import TIMEOUT, LogsByName, Node, Site
 from operations.swarm import threads
 from paxos import PaxosError, Timing
 from paxos.cli import status_command
+from paxos.cli.output import Output
 from paxos.runtime import serve_log
 from paxos.testing.virtual_network import current_host
 from paxos.testing.virtual_threads import VirtualDiskThread
@@ -201,7 +201,7 @@ class TillSite(Site):
             return threads.run_coroutine_threadsafe(coroutine).result()
 
         options = Namespace(watch=None, node=None)
-        output = SimpleNamespace(print=lambda _: None)
+        output = Output(quiet=True)
         with (
             patch.object(asyncio, "run", run_on_this_loop),
             patch.object(status_command, "cluster_of", lambda _: self.cluster),
