@@ -9,17 +9,21 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
 # The lock files are complete, so pip installs them with --no-deps. Otherwise it would pick the newest
 # release of any package that is required with extras, and fail the hash check.
 #
-# Two stamp files record what is installed, so that later runs skip the setup. `make demo` needs only
-# the first, so it does not wait for the development tools to download.
+# Stamp files record what is installed, so that later runs skip the setup. `make demo` needs only the
+# first, so it does not wait for the development tools to download. `make test` imports few of them, so
+# it does not wait for their bytecode.
 RUNTIME := $(VENV)/.installed-runtime
 DEV := $(VENV)/.installed-dev
+COMPILED := $(VENV)/.compiled
 
 # The algorithm and its storage, as listed in pyproject.toml. These files need 100% line and branch
 # coverage, and are mutation-tested.
 ALGORITHM = $(shell $(BIN)/python -c 'import tomllib; \
     print(*tomllib.load(open("pyproject.toml", "rb"))["tool"]["mutmut"]["only_mutate"], sep=",")')
 
-# Test groups run in parallel, one process each. The slowest one sets the wall time, so keep them even.
+RUN_TESTS := $(BIN)/python tools/run_tests.py
+
+# Parts of the quick tests, which have targets of their own.
 ALGORITHM_TESTS := tests/core tests/durable tests/log tests/store tests/write_ahead_log
 OBJECT_TESTS := tests/objects
 SERVICE_TESTS := tests/runtime tests/cli
@@ -61,10 +65,11 @@ docs: $(DEV) ## build the website, with the lab, into site/ (the lab needs npm)
 QUICK_LINTERS := mypy style
 LINTERS := pyright $(QUICK_LINTERS)
 QUICK_TESTS := test-proofs test-service test-objects test-algorithm
-.PHONY: test lint pytest test-long slow-checks coverage long $(LINTERS) $(QUICK_TESTS)
-$(LINTERS) $(QUICK_TESTS) coverage: $(DEV)
+.PHONY: test test-all test-fixed lint pytest test-long slow-checks coverage long $(LINTERS) $(QUICK_TESTS)
+$(LINTERS) test-fixed: $(DEV)
+$(QUICK_TESTS) slow-checks coverage long: $(COMPILED)
 
-# A test group prints its output only when it finishes, so print the elapsed time every 15 seconds. The
+# A parallel job prints its output only when it finishes, so print the elapsed time every 15 seconds. The
 # loop stops when its parent shell exits, as after Ctrl-C.
 define WITH_TIME
 @started=$$(date +%s); \
@@ -72,26 +77,35 @@ while sleep 15 > /dev/null 2>&1 && kill -0 $$$$ 2> /dev/null; do echo "... $$(($
 $(1); status=$$?; kill $$clock; exit $$status
 endef
 
-test: $(DEV) ## run the quick checks and tests (a few minutes)
-	@echo "running the checks and the tests, which takes a few minutes on two cores ..."
-	$(call WITH_TIME,$(PARALLEL) $(QUICK_TESTS) $(QUICK_LINTERS))
+test: $(DEV) ## run the linters, and a fixed set of tests that touches every package (a minute or two)
+	@echo "running the linters and the tests, which takes a minute or two on two cores ..."
+	$(call WITH_TIME,$(PARALLEL) test-fixed $(QUICK_LINTERS))
+
+test-all: $(COMPILED) ## run every check and every test, as a release needs (an hour); .ci/run runs a part
+	@$(MAKE) --no-print-directory --keep-going WITH='docs $(QUICK_LINTERS)' slow-checks pytest long
 
 lint: $(DEV) ## check style, types, imports and size limits
 	@$(PARALLEL) $(LINTERS)
 
-pytest: $(DEV) ## run only the quick tests
-	@$(PARALLEL) $(QUICK_TESTS)
+pytest: $(COMPILED) ## run all quick tests
+	@$(RUN_TESTS) --kind quick
 
-test-long: $(DEV) ## run the slow checks and tests: pyright, coverage, larger explorations, more seeds and processes
+test-long: $(COMPILED) ## run the slow checks and tests: pyright, coverage, larger explorations, more seeds and processes
 	$(call WITH_TIME,$(MAKE) --no-print-directory --keep-going slow-checks long)
 
 # Each of these uses one core. WITH names more targets to run beside them.
 slow-checks:
 	@$(PARALLEL) coverage $(WITH) pyright budget mypy-apps
 
-# Many of these tests wait for processes, so one more worker keeps the cores busy. conftest.py orders the files.
+test-fixed:
+	@$(RUN_TESTS) fixed
+
 long:
-	@$(BIN)/python -m pytest -q -n $$(($$(getconf _NPROCESSORS_ONLN) + 1)) --no-loadscope-reorder --durations=30 -m long
+	@$(RUN_TESTS) --kind long
+
+.PHONY: record-times
+record-times: $(DEV) ## write the CPU times of the latest runs to tests/times.json, which balances the tests
+	@$(RUN_TESTS) --record
 
 coverage: ## check that the quick tests cover every line and branch of the algorithm and its storage
 	@$(BIN)/python -m pytest -q -m 'not long' --cov --cov-report= $(ALGORITHM_TESTS)
@@ -189,7 +203,7 @@ bench: $(DEV) ## run the benchmarks, and write docs/reference/performance.md (20
 ##@ Set up
 
 .PHONY: $(VENV)
-$(VENV): $(DEV) ## only create the development environment
+$(VENV): $(COMPILED) ## only create the development environment
 	@:
 
 .PHONY: lock
@@ -237,6 +251,12 @@ $(RUNTIME): requirements/runtime.txt pyproject.toml
 
 $(DEV): requirements/dev.txt $(RUNTIME)
 	@echo "installing the development tools ..."
-	@$(PIP) install --no-deps --require-hashes --only-binary :all: -r requirements/dev.txt
+	@$(PIP) install --no-deps --require-hashes --only-binary :all: --no-compile -r requirements/dev.txt
 	@$(PIP) install --no-deps --no-build-isolation --editable apps/etcd
+	@touch $@
+
+# Otherwise, a library's warning at compile time would fail the test that imports it first. Some
+# libraries contain files that do not compile, and that nothing imports.
+$(COMPILED): $(DEV)
+	@$(BIN)/python -W ignore -m compileall -qq -j 0 $(VENV)/lib || true
 	@touch $@

@@ -8,7 +8,6 @@ import ctypes
 import gc
 import platform
 import signal
-from collections import Counter
 from collections.abc import Generator, Iterator
 from contextlib import suppress
 from inspect import unwrap
@@ -19,6 +18,8 @@ from sybil import Sybil
 from sybil.parsers.markdown import ClearNamespaceParser, PythonCodeBlockParser, SkipParser
 
 from paxos.store import create_log_store
+
+pytest_plugins = ["support.seeds"]
 
 # A shell lets its background jobs ignore Ctrl-C. Tests that interrupt a process would wait forever.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -40,29 +41,10 @@ pytest_collect_file = Sybil(
 
 LARGE_FILE_BYTES = 100_000
 
-SLOW_FILES = {
-    "tests/runtime/test_backups_under_load.py",
-    "tests/scenario/test_mutants.py",
-    "tests/sim/test_log_overload.py",
-    "tests/sim/test_log_run.py",
-    "tests/verify/test_bootstrap.py",
-}
-"""Each has few tests, but takes a minute or more."""
-
 
 def pytest_configure(config: pytest.Config) -> None:
     """Register the marker that the fixture `small_segments` reads."""
     config.addinivalue_line("markers", "small_segments: a long test that writes little to its logs")
-
-
-@pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Give parallel workers the slow and the large files first, so that they finish together."""
-    if not hasattr(config, "workerinput"):
-        return
-    sizes = Counter(item.path for item in items)
-    slow = {config.rootpath / name for name in SLOW_FILES}
-    items.sort(key=lambda item: (item.path not in slow, -sizes[item.path], item.path))
 
 
 @pytest.hookimpl(wrapper=True)

@@ -1,4 +1,4 @@
-"""Which variants of a test run each time, and which in `make test-long` alone."""
+"""Which variants of a test are quick, and which are long."""
 
 from __future__ import annotations
 

@@ -4,21 +4,24 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 3 * * *"
 
 permissions:
   contents: read
 
 jobs:
   test:
+    if: github.event_name != 'schedule'
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 60
     strategy:
       fail-fast: false
       matrix:
         python: ["3.11", "3.12", "3.13", "3.14"]
     env:
       # A pull request runs the slow checks on one interpreter only.
-      RUN_EVERYTHING: ${{ github.event_name == 'push' || matrix.python == '3.11' }}
+      RUN_SLOW_CHECKS: ${{ github.event_name == 'push' || matrix.python == '3.11' }}
     # As root on Debian, .ci/run installs the programs that the long tests need.
     container:
       image: python:${{ matrix.python }}-bookworm
@@ -32,9 +35,32 @@ jobs:
           node-version: "22"
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: bash .ci/run
-        if: env.RUN_EVERYTHING == 'true'
+        if: env.RUN_SLOW_CHECKS == 'true'
       - run: make test
-        if: env.RUN_EVERYTHING != 'true'
+        if: env.RUN_SLOW_CHECKS != 'true'
+
+  test-all:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.14"]
+    container:
+      image: python:${{ matrix.python }}-bookworm
+      options: --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-node@v4
+        with:
+          node-version: "22"
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: bash .ci/run setup
+      # Tests use consecutive seeds. The zeros keep those of two days apart.
+      - run: PAXOS_SEED=$(date -u +%y%m%d)0000 make test-all
 
   platforms:
     runs-on: ${{ matrix.os }}

@@ -1,4 +1,4 @@
-"""The swarm test passes, and finds planted bugs: see `swarm/__init__.py`."""
+"""The swarm test finds planted bugs: see `swarm/__init__.py`, and `test_swarm_seeds.py`."""
 
 import os
 
@@ -14,11 +14,6 @@ pytestmark = [
 ]
 
 FIRST_SEED = int(os.environ.get("PAXOS_SEED", "0"))
-
-
-@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + 30))
-def test_a_random_mix_violates_nothing(seed):
-    run_seed(seed)
 
 
 def run_seeds(switches, seeds):

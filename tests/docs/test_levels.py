@@ -1,0 +1,136 @@
+"""The levels of checks that CONTRIBUTING.md describes: `tools/levels.py` and `run_tests.py`."""
+
+import shutil
+import subprocess
+import time
+from collections import Counter
+
+import msgspec
+import pytest
+
+import run_tests
+from levels import Batch, Kind, Rules, Stage, matches, plan, seed_of
+from paxos.testing import AsyncLocalCluster, LocalCluster
+from support.seeds import seed_for
+
+RULES = msgspec.toml.decode(run_tests.RULES.read_bytes(), type=Rules)
+TIMES = run_tests.estimated_times()
+PACKAGES = sorted(path.parent.name for path in run_tests.ROOT.glob("src/paxos/[a-z]*/__init__.py"))
+ALL_CHANGED = [[f"src/paxos/{package}/__init__.py" for package in PACKAGES]]
+
+
+def files_of(batches, *stages):
+    return [file for batch in batches if batch.stage in stages for file in batch.files]
+
+
+@pytest.mark.parametrize("changes", [[], ALL_CHANGED], ids=["no history", "all changed"])
+@pytest.mark.parametrize("kind", [Kind.QUICK, Kind.LONG])
+def test_the_stages_run_each_file_once(kind, changes):
+    batches = [batch for batch in plan(RULES, TIMES, changes, 0) if batch.kind is kind]
+    assert Counter(files_of(batches, *Stage)) == Counter(run_tests.find_test_files())
+
+
+@pytest.mark.parametrize("changes", [[], ALL_CHANGED], ids=["no history", "all changed"])
+def test_the_optional_stages_fill_their_budget_and_no_more(changes):
+    batches = plan(RULES, TIMES, changes, 0)
+    seconds = sum(batch.seconds for batch in batches if batch.stage.is_optional)
+    assert 0.9 * RULES.optional_seconds < round(seconds) <= RULES.optional_seconds
+
+
+@pytest.mark.parametrize("package", PACKAGES)
+def test_the_fixed_set_touches_each_package(package):
+    directory = "sim" if package == "proof" else package
+    fixed = files_of(plan(RULES, TIMES, [], 0), Stage.FIXED)
+    assert any(file.startswith(f"tests/{directory}/") for file in fixed)
+
+
+def test_the_newest_change_is_tested_first():
+    changes = [["src/paxos/store/log_store.py"], *ALL_CHANGED]
+    batches = plan(RULES, TIMES, changes, 0)
+    assert "tests/store/test_crashes.py" in files_of(batches, Stage.CHANGED)
+
+
+def test_the_rotation_comes_to_each_file_that_is_not_reserved():
+    left = {file for file, seconds in TIMES[Kind.LONG].items() if seconds}
+    rules = msgspec.structs.replace(RULES, fixed=[], sampled=[])
+    times = {**TIMES, Kind.QUICK: {}, Kind.LONG: dict.fromkeys(left, 20)}
+    for seed in range(100):
+        batches = plan(rules, times, [], seed)
+        left -= set(files_of(batches, Stage.RISKY, Stage.SEEDS, Stage.ROTATION))
+    assert all(matches(file, RULES.only_in_all) for file in left)
+
+
+def test_any_edit_changes_the_seed():
+    trees = [{"a": b"1"}, {"a": b"2"}, {"b": b"1"}, {"a": b"1", "b": b""}]
+    assert len({seed_of(tree) for tree in trees}) == len(trees)
+
+
+@pytest.mark.parametrize("cls", [LocalCluster, AsyncLocalCluster])
+def test_a_cluster_gets_the_seed_of_its_test(cls, request):
+    seeds = [cls().seed, cls().seed, cls(seed=7).seed]
+    assert seeds == [seed_for(request.node.nodeid, 0), seed_for(request.node.nodeid, 1), 7]
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    """An empty project for the runner."""
+    monkeypatch.setattr(run_tests, "ROOT", tmp_path)
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    monkeypatch.setenv("PYTHONPATH", str(run_tests.TIMES.parent))
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers = long\n")
+    return tmp_path
+
+
+def run(project, source, stage=Stage.QUICK, deadline=None):
+    (project / "test_it.py").write_text(source)
+    return run_tests.run_batch(Batch(stage, Kind.QUICK, ["test_it.py"], 1), 5, deadline)
+
+
+@pytest.mark.parametrize(
+    ("source", "selection"),
+    [
+        ("def test_it(): assert False", "test_it.py::test_it"),
+        ("import missing", "-m 'not long' test_it.py"),
+        ("import os\ndef test_it(): os._exit(3)", "-m 'not long' test_it.py"),
+    ],
+    ids=["assertion", "collection", "crash"],
+)
+def test_a_failure_comes_with_a_command_that_repeats_it(project, source, selection):
+    result = run(project, source)
+    assert run_tests.summary([result], 5) == [f"FAILED: PAXOS_SEED=5 .venv/bin/pytest {selection}"]
+
+
+def test_a_required_batch_runs_after_the_deadline_and_is_timed(project):
+    result = run(project, "def test_it(): pass", Stage.RISKY, deadline=0)
+    assert list(result.report.seconds) == ["test_it.py"]
+
+
+@pytest.mark.parametrize("seconds_left", [-1, 3600], ids=["before it starts", "while it runs"])
+def test_an_optional_batch_stops_at_the_deadline_and_says_so(project, seconds_left):
+    source = (
+        "import time\n"
+        "def test_slow(): time.time = lambda now=time.time: now() + 7200\n"
+        "def test_late(): assert False\n"
+    )
+    result = run(project, source, Stage.ROTATION, deadline=time.time() + seconds_left)
+    assert (result.passed, result.report.seconds) == (True, {})
+    assert run_tests.summary([result], 5)[0].endswith("did not run to their end: test_it.py")
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
+def test_changes_are_found_with_any_amount_of_history(project):
+    def git(*arguments):
+        author = ["-c", "user.name=a", "-c", "user.email=a@example.com"]
+        subprocess.run([shutil.which("git"), *author, *arguments], cwd=project, check=True)
+
+    def changes():
+        return [change for change in run_tests.recent_changes(5) if change]
+
+    assert changes() == []
+    git("init", "--quiet")
+    for name in ("root.py", "old.py", "new.py"):
+        (project / name).touch()
+        git("add", "--all")
+        git("commit", "--quiet", "--no-gpg-sign", "--message", name)
+    (project / "root.py").write_text("edited")
+    assert changes() == [["root.py"], ["new.py"], ["old.py"]]

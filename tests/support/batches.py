@@ -1,0 +1,106 @@
+"""The pytest plugin of `tools/run_tests.py`. It samples, times and ends a batch of tests."""
+
+import json
+import resource
+import time
+from collections import Counter
+from collections.abc import Generator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+SAMPLE_INTERVAL = 8
+"""A sample has the first variant of each test function, and then one in so many."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--batch-report", type=Path, help="write the CPU time of each file here")
+    parser.addoption("--skip-after", type=float, help="skip the tests after this Unix time")
+    parser.addoption("--sample", action="store_true", help="run only some variants of each test")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(Batch(config.option.batch_report, config.option.skip_after))
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if not config.option.sample:
+        return
+    variants = Counter[str]()
+    sample = []
+    for item in items:
+        function = item.nodeid.partition("[")[0]
+        if variants[function] % SAMPLE_INTERVAL == 0:
+            sample.append(item)
+        variants[function] += 1
+    items[:] = sample
+
+
+def cpu_seconds() -> float:
+    """Include the children. Unlike the wall time, this hardly depends on the load of the host."""
+    children = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return time.process_time() + children.ru_utime + children.ru_stime
+
+
+def file_of(node_id: str) -> str:
+    return node_id.partition("::")[0]
+
+
+class Batch:
+    """The files that one process runs."""
+
+    def __init__(self, report: Path, skip_after: float | None) -> None:
+        self._report = report
+        self._skip_after = skip_after
+        self._seconds = Counter[str]()
+        self._passed = Counter[str]()
+        self._skipped = Counter[str]()
+        self._failed: set[str] = set()
+        self._unfinished: set[str] = set()
+
+    @contextmanager
+    def _charging(self, node_id: str) -> Generator[None]:
+        before = cpu_seconds()
+        yield
+        self._seconds[file_of(node_id)] += cpu_seconds() - before
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_make_collect_report(self, collector: pytest.Collector) -> Generator:
+        with self._charging(collector.nodeid):
+            return (yield)
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_protocol(self, item: pytest.Item) -> Generator:
+        with self._charging(item.nodeid):
+            return (yield)
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_setup(self, item: pytest.Item) -> None:
+        if self._skip_after is not None and time.time() > self._skip_after:
+            self._unfinished.add(file_of(item.nodeid))
+            pytest.skip("the run is out of time")
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if report.failed:
+            self._failed.add(report.nodeid)
+        elif report.skipped:
+            self._skipped[file_of(report.nodeid)] += 1
+        elif report.when == "call":
+            self._passed[file_of(report.nodeid)] += 1
+
+    def pytest_sessionfinish(self, exitstatus: int) -> None:
+        """Record only the files that have run as they usually do."""
+        incomplete = self._unfinished | {file_of(node_id) for node_id in self._failed}
+        seconds = {
+            file: max(0.1, round(self._seconds[file], 1))
+            for file, passed in self._passed.items()
+            if passed > self._skipped[file] and file not in incomplete
+        }
+        report = {
+            "seconds": {} if exitstatus == pytest.ExitCode.INTERRUPTED else seconds,
+            "failed": sorted(self._failed),
+            "unfinished": sorted(self._unfinished),
+        }
+        self._report.write_text(json.dumps(report))
