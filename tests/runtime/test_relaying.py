@@ -26,10 +26,10 @@ def outside(log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch) -> Calla
     """Make clients that reach A alone."""
     a = log_of_three.cluster.addresses["A"]
 
-    async def connect_to_a(make: Any, address: Address, *options: Any) -> Any:
+    async def connect_to_a(make: Any, address: Address, *options: Any, **named: Any) -> Any:
         if address != a:
             raise ConnectionRefusedError
-        return await connect(make, address, *options)
+        return await connect(make, address, *options, **named)
 
     monkeypatch.setattr(client_driver, "connect", connect_to_a)
     return lambda: LogClient(replace(log_of_three.cluster, addresses={"A": a}))

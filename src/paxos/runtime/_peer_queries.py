@@ -11,7 +11,7 @@ from paxos.engine._timeouts import NetworkTimeout
 from paxos.errors import PaxosError
 from paxos.log.entries import MAX_MEMBERS
 from paxos.runtime.cluster_file import Address, Cluster
-from paxos.runtime.log_client import LogClient
+from paxos.runtime.log_client import ProbeClient
 from paxos.runtime.tls import TLS
 
 QUERY_TIMEOUT = NetworkTimeout(3.0)
@@ -65,7 +65,7 @@ class PeerQueries:
         rng = Random(self._jitter())  # noqa: S311 - only for retry delays
         with suppress(PaxosError):
             peer = replace(self._cluster, addresses={node_id: Address.parse(address)})
-            client = LogClient(peer, node_id=node_id, pinned=True, tls=self._tls, rng=rng)
+            client = ProbeClient(peer, node_id=node_id, pinned=True, tls=self._tls, rng=rng)
             async with client:
                 info = await client.node_info(timeout=timeout)
                 status = await client.status(timeout=timeout)

@@ -108,4 +108,6 @@ def _client_of_peers(node: StoreNode, roster: Roster) -> LogClient:
     """Return a client that connects to the voters, because this node knows no leader."""
     addresses = {voter.node_id: Address.parse(voter.address) for voter in roster.voters}
     cluster = replace(node.server.cluster, addresses=addresses)
-    return LogClient(cluster, node_id=min(addresses), tls=node.peer_tls)
+    client = LogClient(cluster, node_id=min(addresses), tls=node.peer_tls)
+    client.cluster_id = node.server.cluster_id
+    return client

@@ -146,6 +146,7 @@ class Sessions:
                 cluster = self._server.cluster  # its file may be older than the leader
                 cluster = replace(cluster, addresses=cluster.addresses | {leader: address})
                 client = LogClient(cluster, node_id=leader, pinned=True, tls=self._tls)
+                client.cluster_id = self._server.cluster_id
                 self._leader_client = await self._leader_stack.enter_async_context(client)
                 self._leader_address = address
             return self._leader_client

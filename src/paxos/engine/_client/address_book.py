@@ -27,6 +27,38 @@ class AddressBook:
         self._failed: set[str] = set()
         """The addresses that have failed or redirected since the client was last served."""
 
+        self._tried: set[str] = set()
+        """The addresses that were dialed since a node of the client's own cluster last answered."""
+
+        self._foreign: set[str] = set()
+        """Those at which the latest attempt has reached a node of another cluster."""
+
+    @property
+    def is_taken_over(self) -> bool:
+        """Whether another cluster has most configured addresses, and none leads to the client's.
+
+        A single node of another cluster may just have got the address of a member that is down.
+        """
+        configured = set(self._configured.values())
+        is_majority = 2 * len(self._foreign & configured) > len(configured)
+        return is_majority and self._tried.issuperset(self._known)
+
+    def dialing(self, address: str) -> None:
+        """Record an attempt to connect."""
+        self._tried.add(address)
+        self._foreign.discard(address)
+
+    def reached_own_cluster(self) -> None:
+        """Record that a node of the client's cluster has answered."""
+        self._tried.clear()
+        self._foreign.clear()
+
+    def reached_other_cluster(self, address: str) -> None:
+        """Record that a node of another cluster has this address."""
+        self._tried.add(address)
+        self._foreign.add(address)
+        self.unreachable[address] = "a node of another cluster has that address"
+
     def after(self, current: str) -> str:
         """Record that the current address has failed, and return the one to try next.
 

@@ -68,6 +68,7 @@ class Dialer:
         if self._state is not _State.CLOSED or now < self._connect_at:
             return None
         self._state = _State.CONNECTING
+        self.addresses.dialing(self.target)
         return self.target
 
     def connected(self) -> None:

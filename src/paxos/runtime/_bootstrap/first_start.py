@@ -37,7 +37,7 @@ from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._net.log_once import log_once
 from paxos.runtime._peer_queries import QUERY_TIMEOUT
 from paxos.runtime.cluster_file import Address, Cluster
-from paxos.runtime.log_client import LogClient
+from paxos.runtime.log_client import ProbeClient
 from paxos.runtime.tls import TLS
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Make
@@ -479,7 +479,7 @@ async def _ask_for_chosen_ids(
     chosen_ids: dict[str, str] = {}
     for voter in voters:
         try:
-            async with LogClient(cluster, node_id=voter.node_id, pinned=True, tls=tls) as client:
+            async with ProbeClient(cluster, node_id=voter.node_id, pinned=True, tls=tls) as client:
                 info = await client.node_info(timeout=QUERY_TIMEOUT)
         except PaxosError:
             return {}  # beside the others' IDs, this voter could look foreign
@@ -494,7 +494,7 @@ async def machine_of_peers(cluster: Cluster, node_id: str, tls: TLS | None) -> s
     connecting = None if tls is None else tls.connecting
     initial_member = min(cluster.addresses.keys() - cluster.joining)
     with suppress(PaxosError):
-        async with LogClient(cluster, node_id=initial_member, tls=connecting) as client:
+        async with ProbeClient(cluster, node_id=initial_member, tls=connecting) as client:
             info = await client.node_info(timeout=WARN_AFTER)
             return info.machine
     return ""

@@ -16,7 +16,8 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any, TypeAlias, TypeVar, cast
+from time import monotonic
+from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
 from weakref import WeakSet
 
 from aiohappyeyeballs import start_connection  # pyright: ignore[reportUnknownVariableType] - it has a bare `tuple`
@@ -38,6 +39,9 @@ NEXT_ADDRESS_DELAY = 0.25
 
 SLOW_LOOKUP = 0.25
 """Seconds after which a DNS lookup counts as slow, so that the name's last answer is used."""
+
+RECENT_ANSWER = 10.0
+"""For how many seconds an answer serves a client that would not recognize another cluster."""
 
 MAX_ANSWERS = 1024
 """How many names keep their last answer."""
@@ -76,7 +80,21 @@ _lookups: dict[Address, Future[Sequence[AddressInfo]]] = {}
 
 call_in_children(_lookups.clear)  # their threads do not survive
 
-_answers: OrderedDict[Address, Sequence[AddressInfo]] = OrderedDict()
+
+class _Answer(NamedTuple):
+    """The result of a DNS lookup."""
+
+    addresses: Sequence[AddressInfo]
+    arrived_at: float
+    is_newest: bool = True
+    """False once a later lookup of the name has failed."""
+
+    def is_current(self, since: float) -> bool:
+        """Whether the answer is recent, arrived after this time, and has not been contradicted."""
+        return self.is_newest and self.arrived_at >= max(since, monotonic() - RECENT_ANSWER)
+
+
+_answers: OrderedDict[Address, _Answer] = OrderedDict()
 """The last answer for each name, even if it came too late for its caller. The newest is last."""
 
 
@@ -123,22 +141,24 @@ async def connect(
     rotation: AddressRotation | None = None,
     network: Network | None = None,
     timing: Timing = DEFAULT_TIMING,
+    *,
+    answers_since: float | None = None,
 ) -> tuple[asyncio.Transport, P]:
     """Connect a protocol. Raises `OSError`, also after `CONNECT_TIMEOUT`, stretched for `timing`.
 
     While a cluster moves to TLS, a node that does not speak it yet is reached without.
-    Only clients have a `rotation`. `network` replaces TCP.
+    Only clients have a `rotation`. `network` replaces TCP. For `answers_since`, see `look_up`.
     """
     timeout = stretched(CONNECT_TIMEOUT, timing)
     if network is not None:
         network.check(has_tls=tls is not None)
         return await network.connect(make, address, fail_fast=rotation is not None, timeout=timeout)
     try:
-        return await _connect(make, address, tls, timeout, rotation)
+        return await _connect(make, address, tls, timeout, rotation, answers_since)
     except ssl.SSLError as error:
         if tls is None or not allows_plaintext(tls) or error.reason not in NOT_TLS:
             raise
-    return await _connect(make, address, None, timeout, rotation)  # retry without TLS
+    return await _connect(make, address, None, timeout, rotation, answers_since)  # without TLS
 
 
 async def _connect(
@@ -147,11 +167,12 @@ async def _connect(
     tls: ssl.SSLContext | None,
     timeout: float,
     rotation: AddressRotation | None = None,
+    answers_since: float | None = None,
 ) -> tuple[asyncio.Transport, P]:
     loop = asyncio.get_running_loop()
     name = host_in_certificate(address.host) if tls else None
     async with asyncio.timeout(timeout):
-        sock = await _connected_socket(address, rotation or AddressRotation())
+        sock = await _connected_socket(address, rotation or AddressRotation(), answers_since)
         try:
             return await loop.create_connection(make, sock=sock, ssl=tls, server_hostname=name)
         except asyncio.CancelledError:
@@ -166,11 +187,18 @@ async def open_streams(
     tls: ssl.SSLContext | None,
     network: Network | None = None,
     timing: Timing = DEFAULT_TIMING,
+    *,
+    answers_since: float | None = None,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Connect a pair of streams, as `connect` does."""
     reader = asyncio.StreamReader()
     transport, stream = await connect(
-        lambda: asyncio.StreamReaderProtocol(reader), address, tls, network=network, timing=timing
+        lambda: asyncio.StreamReaderProtocol(reader),
+        address,
+        tls,
+        network=network,
+        timing=timing,
+        answers_since=answers_since,
     )
     writer = asyncio.StreamWriter(transport, stream, reader, asyncio.get_running_loop())
     return reader, writer
@@ -249,10 +277,12 @@ def _new_socket(info: tuple[int, int, int, str, object]) -> socket.socket:
     return sock
 
 
-async def _connected_socket(address: Address, rotation: AddressRotation) -> socket.socket:
+async def _connected_socket(
+    address: Address, rotation: AddressRotation, answers_since: float | None
+) -> socket.socket:
     if_slow = asyncio.get_running_loop().call_later(SLOW_LOOKUP, rotation.look_up_all)
     try:
-        resolved = await look_up(address)
+        resolved = await look_up(address, answers_since=answers_since)
     finally:
         if_slow.cancel()
     candidates = rotation.ordered(address, resolved)
@@ -267,23 +297,32 @@ async def _connected_socket(address: Address, rotation: AddressRotation) -> sock
     return sock
 
 
-async def look_up(address: Address, max_wait: float | None = SLOW_LOOKUP) -> Sequence[AddressInfo]:
+async def look_up(
+    address: Address, max_wait: float | None = SLOW_LOOKUP, *, answers_since: float | None = None
+) -> Sequence[AddressInfo]:
     """Resolve a host to all of its addresses. Raises `OSError`.
 
     If the lookup fails, or takes more than `max_wait` seconds, the name's last answer is used.
+
+    That address may belong to another cluster by now. A caller that would not notice passes the
+    monotonic time `answers_since`, and gets the last answer only if that is still current.
     """
     if isinstance(address, NodeName):
         raise OSError("only a MessageNetwork can reach a node without an address")
     if address.ip is not None:
         return socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
     lookup = asyncio.wrap_future(_start_lookup(address))
-    last_answer = _answers.get(address)
-    if last_answer is None:
-        return await lookup
-    with suppress(OSError):
-        async with asyncio.timeout(max_wait):
+    try:
+        await asyncio.wait([lookup], timeout=max_wait)
+        has_succeeded = lookup.done() and lookup.exception() is None
+        last = _answers.get(address)
+        if has_succeeded or last is None:
             return await lookup
-    return last_answer
+        if answers_since is None or last.is_current(answers_since):
+            return last.addresses
+        return await lookup
+    finally:
+        lookup.cancel()  # otherwise, asyncio would log a late failure
 
 
 def _start_lookup(address: Address) -> Future[Sequence[AddressInfo]]:
@@ -311,6 +350,7 @@ def _look_up(address: Address, lookup: Future[Sequence[AddressInfo]]) -> None:
     try:
         result = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
     except Exception as error:  # noqa: BLE001 - `UnicodeError` for an impossible name, `MemoryError`
+        _record_failure(address)
         del _lookups[address]
         lookup.set_exception(error if isinstance(error, OSError) else OSError(str(error)))
     else:
@@ -321,10 +361,16 @@ def _look_up(address: Address, lookup: Future[Sequence[AddressInfo]]) -> None:
 
 def _remember(address: Address, answer: Sequence[AddressInfo]) -> None:
     with fork_lock:  # other lookups may end at the same time
-        _answers[address] = answer
+        _answers[address] = _Answer(answer, monotonic())
         _answers.move_to_end(address)
         if len(_answers) > MAX_ANSWERS:
             _answers.popitem(last=False)
+
+
+def _record_failure(address: Address) -> None:
+    with fork_lock:
+        if address in _answers:
+            _answers[address] = _answers[address]._replace(is_newest=False)
 
 
 class Relay(asyncio.Protocol):

@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
 from paxos._legacy.exports import old_exports
+from paxos.heartbeat import NEVER
 from paxos.runtime import protocol
 from paxos.runtime._net.dial import close, open_streams, reason_of
 from paxos.runtime.cluster_file import Cluster
@@ -69,7 +70,10 @@ async def _call(
     address = cluster.addresses[cluster.require(node_id)]
     tls = tls or cluster.load_client_tls()
     try:
-        reader, writer = await open_streams(address, tls, cluster.network, cluster.timing)
+        # A single decision has no cluster ID. A retry may need the late answer of an earlier call.
+        reader, writer = await open_streams(
+            address, tls, cluster.network, cluster.timing, answers_since=-NEVER
+        )
     except OSError as error:
         detail = reason_of(error)
         message = f"{node_id} at {address} does not answer: {detail}"

@@ -262,6 +262,9 @@ class ClientTransport:
         """
 
         self._initial_members = members
+        self._foreign: set[str] = set()
+        """The nodes that reported another cluster ID at the latest attempt to connect."""
+
         self._known_below = 0
 
         self._calls = calls
@@ -288,6 +291,11 @@ class ClientTransport:
         self._connection: ClientConnection | None = None
         self._wakes_at = math.inf  # when the earliest timer fires
         self._is_closed = False
+
+    @property
+    def knows_of_replacement(self) -> bool:
+        """Whether the client has found another cluster at each of its addresses."""
+        return self._foreign.issuperset(self._initial_members)
 
     def begin(
         self, operation: PendingOperation, ended: Action | None = None, *, has_timeout: bool = True
@@ -365,6 +373,7 @@ class ClientTransport:
         self._perform()
 
     def _connect(self, node_id: str) -> None:
+        self._foreign.discard(node_id)
         if self._calls.server(node_id).is_up:
             self._connection = self._open(node_id)
             self._caller.connected()
@@ -418,7 +427,10 @@ class ClientTransport:
                 self._learn_members(reply)
             self._caller.heard(reply, self._time.now)
             self._checker.heard(reply)
-            if not reply.number and self.pin.is_unknown_to_node:
+            if not reply.number and self.pin.node.cluster_id not in ("", self.pin.cluster_id):
+                self._foreign.add(connection.node_id)
+                self._checker.turned_away()
+            elif not reply.number and self.pin.is_unknown_to_node:
                 self._checker.turned_away()
             self._perform()
 

@@ -163,7 +163,7 @@ class Visitors:
         if line.pin.node.cluster_id in ("", line.pin.cluster_id):
             return
         self._run.verdicts.reach("clusters-stay-apart")
-        if not operation.has_ended:
+        if line.knows_of_replacement and not operation.has_ended:
             sentence = "a client knows that its cluster was replaced, but keeps trying"
             self._run.verdicts.report("clusters-stay-apart", sentence)
 
