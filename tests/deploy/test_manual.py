@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import re
 import shutil
+import signal
 import sys
 from contextlib import closing
 from dataclasses import replace
@@ -207,9 +208,10 @@ def test_the_advice_for_growing_from_one_node_works(hosts, addresses):
 # Backups.
 
 
-def restore(hosts):
-    """Restore shop.backup. The cluster file is corrected only as the refusals advise."""
+def restore(hosts, file="shop.backup"):
+    """Restore a backup. The cluster file is corrected only as the refusals advise."""
     hosts.stop(*hosts.processes)
+    hosts.path(ADMIN, file).replace(hosts.path(ADMIN, "shop.backup"))
     hosts.distribute("shop.backup")
     (name,) = re.findall(r'cluster = "(.*?)"', hosts.refusal(RESTORE, "A"))
     hosts.configure(replace(hosts.settings, name=name))
@@ -220,12 +222,18 @@ def restore(hosts):
     hosts.check()
 
 
+def cron_job(hosts):
+    job = CRONTAB.split(maxsplit=5)[5].replace("\\%", "%")
+    job = job.replace("/srv/shop", str(hosts.path(ADMIN))).replace("/opt/shop/venv", sys.prefix)
+    job = job.replace("$(date +%u)", "1")  # even if midnight passes
+    return f"PATH=/usr/bin:/bin; {job}"
+
+
 def test_back_up_and_restore(hosts):
     hosts.run(BACK_UP)
     hosts.run(PIPES)
-    job = CRONTAB.split(maxsplit=5)[5].replace("\\%", "%")
-    job = job.replace("/srv/shop", str(hosts.path(ADMIN))).replace("/opt/shop/venv", sys.prefix)
-    assert hosts.run(f"PATH=/usr/bin:/bin; {job}") == ""  # cron would mail any output
+    job = hosts.attempt(cron_job(hosts))
+    assert (job.returncode, job.stdout + job.stderr) == (0, "")  # cron would mail any output
     hosts.run("paxos inspect backups/shop-?")
     restore(hosts)
 
@@ -234,17 +242,45 @@ def test_recover_from_a_data_directory_as_a_failed_backup_advises(hosts):
     hosts.lose("B")
     hosts.lose("C")
     (advice,) = advice_in(hosts.refusal("paxos backup shop.backup --timeout 1"))
-    assert [advice.replace("DIR FILE", "./shop-A shop.backup")] == commands_in(RECOVER)
+    assert [advice.replace("DIR FILE", "./shop-A survivor.backup")] == commands_in(RECOVER)
     hosts.run(RECOVER, "A")
-    shutil.copy(hosts.path("A", "shop.backup"), hosts.path(ADMIN))
-    restore(hosts)
+    shutil.copy(hosts.path("A", "survivor.backup"), hosts.path(ADMIN))
+    restore(hosts, "survivor.backup")
+
+
+def test_a_backup_that_is_ahead_of_the_survivor_is_restored_and_outlives_the_schedule(hosts):
+    def slots_in(file):
+        report = hosts.run(f"paxos inspect {file}")
+        return int(re.search(r"all slots below (\d+)", report)[1])
+
+    hosts.stop("A", by=signal.SIGKILL)
+    for _ in range(20):
+        assert hosts.try_write(hosts.cluster, TIMEOUT)
+    hosts.run(cron_job(hosts))
+    scheduled = hosts.path(ADMIN, "backups/shop-1")
+    complete = scheduled.read_bytes()
+    hosts.lose("B")
+    hosts.lose("C")
+    hosts.refusal(cron_job(hosts).replace(" >", " --timeout 1 >"))
+
+    hosts.run(RECOVER, "A")
+    best = max(hosts.path("A", "survivor.backup"), scheduled, key=slots_in)
+    shutil.copy(best, hosts.path(ADMIN))
+    restore(hosts, best.name)
+
+    warning = hosts.attempt(cron_job(hosts))
+    (kept,) = scheduled.parent.glob("shop-1.*")
+    assert (warning.returncode, kept.read_bytes()) == (0, complete)
+    assert kept.name in warning.stderr
+    later = hosts.attempt(cron_job(hosts))
+    assert (later.returncode, later.stderr, kept.read_bytes()) == (0, "", complete)
 
 
 def test_merge_several_directories(stopped):
     for node in "AB":
         shutil.copytree(stopped.data_dir(node), stopped.path(ADMIN, f"shop-{node}"))
     assert "no acknowledged write is missing" in stopped.attempt(MERGE).stdout
-    restore(stopped)
+    restore(stopped, "merged.backup")
 
 
 def test_salvage_a_damaged_directory_as_a_failed_backup_advises(stopped):
@@ -253,7 +289,7 @@ def test_salvage_a_damaged_directory_as_a_failed_backup_advises(stopped):
         file.write(bytes(512))
     assert "--salvage" in stopped.refusal(RECOVER)
     assert "the header is damaged" in stopped.attempt(SALVAGE).stdout
-    restore(stopped)
+    restore(stopped, "salvaged.backup")
 
 
 # Access control.

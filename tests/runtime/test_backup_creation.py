@@ -65,6 +65,8 @@ def check_description(backup, started):
 class Download:
     """Connects a backup to a node's service, and passes each part through `alter`."""
 
+    cluster_id = "00000000000000aa"
+
     def __init__(self, alter=lambda part, _: part):
         self.node = node_with_tea(piece_bytes=16)
         self.alter = alter

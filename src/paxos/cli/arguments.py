@@ -481,7 +481,7 @@ def _add_lock_commands(commands: Subparsers) -> None:
 def _add_backup_commands(commands: Subparsers) -> None:
     text = "write the cluster's state to a backup file"
     backup = _command(commands, "backup", "backup:backup", text, example="shop.backup")
-    text = "the backup file, which is replaced if it exists; - is standard output"
+    text = "the backup file, or - for standard output; an existing one with other data is renamed"
     _add(backup, "FILE", text, type=file_to_write)
     _add(backup, "--node ID", "take the state from this node (default: any node)")
     text = "read the data directory of a running or stopped node instead; repeat to merge several"

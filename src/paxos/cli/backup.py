@@ -96,6 +96,7 @@ def show(file: File, out: Output) -> Answer:
     taken = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(info.taken_at))
     out.print(f"sound: {_summary(info)}")
     out.print(f"taken    {taken}, from node {info.node_id}")
+    out.print(f"cluster  ID {info.cluster_id or 'unknown'}")
     out.print(f"machine  {info.machine}, version {version_text(info.active_version)}")
     if info.undecided:
         out.print(f"{_undecided(info)}. Commands that only lost nodes had are missing")
@@ -114,6 +115,7 @@ def _undecided(info: LogBackup) -> str:
 def _as_json(info: LogBackup) -> dict[str, Any]:
     return {
         "cluster": info.cluster,
+        "cluster_id": info.cluster_id or None,
         "node": info.node_id,
         "machine": info.machine,
         "taken_at": info.taken_at,

@@ -25,6 +25,7 @@ from paxos.durable.store import STATE_FILE
 from paxos.engine._divergence.findings import Difference
 from paxos.engine._storage_upkeep import is_partial
 from paxos.engine._timeouts import stretched
+from paxos.engine.identity import cluster_id_of
 from paxos.engine.rpc import SnapshotPart
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime._backup.database import database_in, pinned
@@ -106,7 +107,8 @@ async def create_backup(
 
     Args:
         cluster: The cluster to back up.
-        file: A path or an open binary stream. An existing backup at that path is replaced.
+        file: A path or an open binary stream. An existing backup at that path is replaced. If it
+            may have data that the new one lacks, it is kept under another name, with a warning.
         node_id: The node that takes the snapshot. By default, any node.
         tls: A client context that overrides `[tls]` in the cluster file.
         timeout: Seconds that the node may take to create the snapshot.
@@ -144,8 +146,10 @@ async def create_backup(
             ) from error
         if node_id is None:
             return await _fetch(client, cluster, file, applied_below, timeout)
-    async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as client:
-        return await _fetch(client, cluster, file, applied_below, timeout)
+    source = LogClient(cluster, node_id=node_id, pinned=True, tls=tls)
+    source.cluster_id = client.cluster_id
+    async with source:
+        return await _fetch(source, cluster, file, applied_below, timeout)
 
 
 async def _fetch(
@@ -166,6 +170,7 @@ async def _fetch(
             undecided=0,
             active_version=description.active_version,
             limits=description.limits,
+            cluster_id=client.cluster_id,
         )
         stream = without_sessions(snapshot_chunks(client, first_part, reader_id, below, timeout))
         try:
@@ -250,7 +255,7 @@ def create_backup_from_dir(
 
     Args:
         data_dir: The node's data directory, or a list of directories of one cluster to merge.
-        file: A path or an open binary stream.
+        file: A path or an open binary stream, as in `create_backup`.
         make: Creates the state machine, as in `serve_log`.
         sessions: The session limits, used if the directory has no snapshot that records them.
         salvage: Save the newest state that can be verified, even if a directory is damaged. Stop
@@ -310,7 +315,8 @@ class Rescue:
         lines.append(
             "Acknowledged writes may be missing, because this is not a quorum of intact data "
             "directories. Commands that only other nodes had are missing. If other directories "
-            "survive, merge them all into one backup: repeat --data-dir"
+            "survive, merge them all into one backup: repeat --data-dir. An earlier backup may "
+            "have more slots than this one: check it with `paxos inspect`"
         )
         return lines
 
@@ -378,6 +384,8 @@ def rescue(
             undecided=merged.undecided,
             active_version=replica.machine.active_version,
             limits=replica.limits,
+            cluster_id=cluster_id_of(replica, furthest.owner.cluster),
+            is_suspect=bool(damage or differences),
         )
         backup = write_backup(file, metadata, chunks)
     return Rescue(

@@ -25,15 +25,15 @@ from typing import IO, Final, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from paxos.codec.decision import UNREADABLE, Name, Number
+from paxos.codec.decision import UNREADABLE
 from paxos.codec.decoders import msgpack_decoder
 from paxos.errors import FaultError, MisuseError
-from paxos.immutable import Immutable
+from paxos.runtime._backup.keep import keep_earlier
+from paxos.runtime._backup.metadata import LogBackup as LogBackup  # noqa: PLC0414 - also exported here
 from paxos.runtime._backup.padding import Padding
-from paxos.runtime._backup.scratch import scratch_dir
+from paxos.runtime._backup.scratch import exclusive, scratch_dir
 from paxos.runtime._large_files import sync_periodically
 from paxos.runtime._private_files import for_owner_only
-from paxos.state_machine.sessions import SessionLimits
 from paxos.state_machine.snapshots import CHUNK_BYTES, DIGEST_BYTES, Digest, PartKind, chunks_of
 
 FORMAT_VERSION: Final = 1
@@ -67,46 +67,6 @@ IMPORTED_CLUSTER = "sqlite-file"
 
 class BackupError(FaultError):
     """A backup cannot be written or read, or is damaged or incomplete."""
-
-
-class LogBackup(Immutable):
-    """The metadata of a backup."""
-
-    cluster: Name
-    """The name of the cluster that was backed up."""
-
-    node_id: str
-    """The node that provided the state."""
-
-    machine: Name
-    """The name of the state machine: see `StateMachine.machine_name`."""
-
-    taken_at: Number
-    """When the backup was taken, as a Unix timestamp."""
-
-    chosen_below: Number
-    """The backup contains the effects of all slots below this one."""
-
-    undecided: Number
-    """The number of trailing entries not known to be chosen. 0 for a backup of a running cluster.
-    """
-
-    active_version: Number
-    """The command version that was active."""
-
-    limits: SessionLimits
-    """The cluster's session limits, which never change."""
-
-    size: Number = 0
-    """The length of the state in bytes."""
-
-    digest: bytes = b""
-    """The BLAKE2b digest of the state."""
-
-    @property
-    def id(self) -> str:
-        """The backup's unique ID. Only copies of the same file share it."""
-        return blake2b(msgspec.msgpack.encode(self), digest_size=DIGEST_BYTES).hexdigest()
 
 
 class BackupChunks:
@@ -164,8 +124,9 @@ def write_stream(target: File, about: LogBackup, stream: Iterable[bytes]) -> Log
     """Write a backup, and return its metadata with the size and digest filled in.
 
     `stream` is a snapshot without sessions. A regular file is verified before it is renamed into
-    place. Raises `MisuseError` if the target is a terminal or an existing file that is not a
-    backup, and `BackupError` if the disk fails. Errors from a stream propagate.
+    place, and an earlier backup that it does not supersede is kept. Raises `MisuseError` if the
+    target is a terminal or an existing file that is not a backup, and `BackupError` if the disk
+    fails. Errors from a stream propagate.
     """
     if not isinstance(target, str | os.PathLike):
         return _write(target, about, stream)
@@ -190,9 +151,22 @@ def _replace(path: Path, metadata: LogBackup, stream: Iterable[bytes]) -> LogBac
             sync()
         if read_backup(unfinished) != written:
             raise BackupError(f"{path} failed verification after writing: check the disk")
-        unfinished.replace(real)
+        with exclusive(real):  # a scheduled backup may finish at the same time
+            kept = keep_earlier(real, written, _read_if_sound, scratch)
+            if kept is not None:
+                sync_directory(real.parent)
+            unfinished.replace(real)
     sync_directory(real.parent)
+    if kept is not None:
+        kept.warn(real, written)
     return written
+
+
+def _read_if_sound(path: Path) -> LogBackup | None:
+    with suppress(BackupError):
+        if path.is_file():
+            return read_backup(path)
+    return None
 
 
 def read_backup(path: File, *, copy_to: IO[bytes] | None = None) -> LogBackup:

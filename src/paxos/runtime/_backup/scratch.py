@@ -1,11 +1,13 @@
 """Temporary directories that are cleaned up even if a backup or restore is killed."""
 
+import os
 import shutil
 from collections.abc import Generator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from secrets import token_hex
 from typing import IO, Final
+from zlib import crc32
 
 PREFIX: Final = ".paxos-partial-"
 
@@ -34,11 +36,44 @@ def scratch_dir(parent: Path) -> Generator[Path]:
             _remove(lock_file)
 
 
-def _try_lock(file: IO[bytes]) -> bool:
+@contextmanager
+def exclusive(target: Path) -> Generator[None]:
+    """Wait until no other process is in this block for the same target, if locks are available.
+
+    The lock has its own file, because a cron job may hold a `flock` on the target or its directory.
+    """
+    lock_file = target.with_name(f"{PREFIX}{crc32(os.fsencode(target.name)):08x}.replace")
+    with ExitStack() as stack:
+        with suppress(OSError):  # a killed process of another user may have left the file
+            stack.enter_context(_locked(lock_file))
+            stack.callback(_remove_if_possible, lock_file)
+        yield
+
+
+def _locked(lock_file: Path) -> IO[bytes]:
+    while True:
+        file = lock_file.open("ab")
+        if not _try_lock(file, wait=True) or _is_at(file, lock_file):
+            return file
+        file.close()  # the previous holder has removed it
+
+
+def _is_at(file: IO[bytes], path: Path) -> bool:
+    with suppress(FileNotFoundError):
+        return os.path.samestat(os.fstat(file.fileno()), path.stat())
+    return False
+
+
+def _remove_if_possible(path: Path) -> None:
+    with suppress(OSError):  # Windows cannot remove an open file
+        path.unlink()
+
+
+def _try_lock(file: IO[bytes], *, wait: bool = False) -> bool:
     try:
         import fcntl  # noqa: PLC0415 - Windows has none
 
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(file, fcntl.LOCK_EX if wait else fcntl.LOCK_EX | fcntl.LOCK_NB)
     except (ImportError, OSError):
         return False
     return True
