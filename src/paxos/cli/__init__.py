@@ -75,6 +75,9 @@ def _run_node(options: argparse.Namespace) -> int:
     # no handler. So this must precede the slow import.
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(OK))
     try:
+        from paxos.cli._hangup import survive_hangups  # noqa: PLC0415 - keeps startup fast
+
+        survive_hangups()
         from paxos.cli.logs import node_output  # noqa: PLC0415 - keeps startup fast
     except KeyboardInterrupt:
         Output(stderr=True).print("paxos: interrupted")
