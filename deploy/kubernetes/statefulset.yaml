@@ -6,7 +6,8 @@ metadata:
   name: paxos
 data:
   cluster.toml: |
-    cluster = "shop"
+    # Give each cluster its own name, such as "shop-production". An existing cluster must keep its name.
+    cluster = "<choose a name>"
     mode = "log"
 
     [nodes.A]
@@ -75,6 +76,7 @@ spec:
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
+          minDomains: 3 # otherwise a drain puts two of three nodes on one host, where they stay
           whenUnsatisfiable: DoNotSchedule
           nodeTaintsPolicy: Honor # otherwise a tainted host counts as empty, and can block scheduling
           labelSelector:
@@ -92,10 +94,8 @@ spec:
           ports:
             - {name: paxos, containerPort: 7000}
             - {name: http, containerPort: 8000}
-          livenessProbe:
-            httpGet: {path: /livez, port: http}
-            initialDelaySeconds: 10
-            failureThreshold: 6
+          # No livenessProbe or startupProbe: a node that fails exits by itself. A probe would kill all
+          # nodes in a long migration or replay, and again at each start.
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 5

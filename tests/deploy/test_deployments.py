@@ -28,6 +28,7 @@ import pytest
 import yaml
 
 from docs.pages import ROOT
+from paxos import MisuseError
 from paxos.runtime import read_cluster_file, write_cluster_file
 from runtime.event_loop import until, with_threads
 from runtime.log_loopback import log_loopback
@@ -37,6 +38,7 @@ from runtime.test_health import BESIDE
 DEPLOY = ROOT / "deploy"
 CONTAINERFILE = (DEPLOY / "container" / "Containerfile").read_text()
 BIN = Path(sys.executable).parent
+PLACEHOLDER = "<choose a name>"
 TIMEOUT = 120.0
 """Seconds for a start. Only a bug makes it matter."""
 
@@ -81,6 +83,10 @@ def of_kubernetes() -> Deployment:
     return Deployment(
         dict.fromkeys(pods, command), files, {name: {"POD": pod} for name, pod in pods.items()}
     )
+
+
+def named(text: str) -> str:
+    return text.replace(PLACEHOLDER, "shop")
 
 
 def start(
@@ -147,7 +153,7 @@ def installed(deployment: Deployment, root: Path) -> Generator[Callable[..., str
     etc = root / "etc"
     etc.mkdir()
     for name, text in deployment.files.items():
-        (etc / name).write_text(text)
+        (etc / name).write_text(named(text))
     file = etc / "cluster.toml"
     cluster = read_cluster_file(file)
 
@@ -196,6 +202,15 @@ def test_pods_restore_a_backup_with_the_documented_script(tmp_path: Path) -> Non
             assert paxos("get", "tea") == "hot\n"
 
 
+@pytest.mark.parametrize("read", [of_systemd, of_kubernetes])
+def test_no_cluster_starts_until_it_has_a_name(
+    tmp_path: Path, read: Callable[[], Deployment]
+) -> None:
+    (tmp_path / "cluster.toml").write_text(read().files["cluster.toml"])
+    with pytest.raises(MisuseError, match=f"'{PLACEHOLDER}' is not a valid name"):
+        read_cluster_file(tmp_path / "cluster.toml")
+
+
 def test_kubernetes_knows_every_field() -> None:
     for resource in resources().values():
         kubernetes_validate.validate(resource, "1.33", strict=True)
@@ -220,7 +235,7 @@ def test_tainted_hosts_do_not_count_in_the_topology_spread() -> None:
 
 @pytest.mark.parametrize("read", [of_compose, of_kubernetes])
 def test_containers_listen_on_ipv6_and_ipv4(tmp_path: Path, read: Callable[[], Deployment]) -> None:
-    (tmp_path / "cluster.toml").write_text(read().files["cluster.toml"])
+    (tmp_path / "cluster.toml").write_text(named(read().files["cluster.toml"]))
     cluster = read_cluster_file(tmp_path / "cluster.toml")
     assert {cluster.http.host, *(cluster.bind(name).host for name in "ABC")} == {"::"}
 

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from deploy.test_deployments import BIN, DEPLOY, TIMEOUT, is_ready, of_systemd, wait_for
+from deploy.test_deployments import BIN, TIMEOUT, is_ready, named, of_systemd, wait_for
 from paxos import Quorums
 from paxos.cli.key_values import KeyValues
 from paxos.runtime import (
@@ -185,7 +185,9 @@ async def test_the_operator_workflow_runs_end_to_end(tmp_path: Path) -> None:
         machines = Machines(tmp_path / "here", old_source)
         stack.callback(machines.kill_all)
         initial_members = {name: addresses[name] for name in "ABC"}
-        machines.write(read_cluster_file(DEPLOY / "systemd" / "cluster.toml"), initial_members)
+        template = tmp_path / "template.toml"
+        template.write_text(named(of_systemd().files["cluster.toml"]))
+        machines.write(read_cluster_file(template), initial_members)
         await asyncio.to_thread(machines.start, *"ABC")
         await asyncio.to_thread(machines.wait, *"ABC")
 
