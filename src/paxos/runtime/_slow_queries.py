@@ -25,8 +25,12 @@ from paxos.state_machine.errors import MachineError
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import Outcome
 
+DEFAULT_LIMIT: Final = 5.0
+"""The time limit of a query, in seconds. No caller can raise it, because two long queries would
+block a quorum."""
+
 LIMIT_IN_WINDOWS: Final = MAX_GROWTH * SILENCE_TIMEOUTS
-"""The time limit of a query. No client waits longer than this for a silent node."""
+"""No client waits longer than this for a silent node. The default limit is at least this long."""
 
 MAX_OVERDUE: Final = 64
 
@@ -39,18 +43,25 @@ _CallKey: TypeAlias = tuple[str, int, int]
 class SlowQueries:
     """Runs the queries of one node on its event loop, where `check` can see them."""
 
-    def __init__(self, replica: Replica[Any], window: float, disk: DiskThread) -> None:
+    def __init__(
+        self, replica: Replica[Any], window: float, disk: DiskThread, limit: float | None = None
+    ) -> None:
         """`window` is the election timeout, in seconds. The disk's thread does the checks."""
         self._replica = replica
-        self._limit = LIMIT_IN_WINDOWS * window
+        longest_silence = LIMIT_IN_WINDOWS * window
+        self._limit = limit or max(DEFAULT_LIMIT, longest_silence)
+        self._silent_limit = min(self._limit, longest_silence)
+        """The limit if the client cannot be told to wait. It would send a longer query from node
+        to node, without ever getting an answer."""
+
         self._loop = asyncio.get_running_loop()
         self._thread = threading.get_ident()
         self._lock = threading.Lock()
         """Keeps the event loop inside the query while `check` uses the query's connection."""
 
         self._running: Query | None = None
-        self._deadline: float | None = None
-        """When the running query times out, once `check` has seen it."""
+        self._seen_at: float | None = None
+        """When `check` first saw the running query."""
 
         self._is_refused = False
         self._overdue = deque[_CallKey](maxlen=MAX_OVERDUE)
@@ -73,14 +84,14 @@ class SlowQueries:
         finally:
             with self._lock:
                 self._running = None
-                self._deadline = None
+                self._seen_at = None
 
     def _refuse_if_overdue(self, query: Query) -> None:
         if monotonic() >= self._overdue_until:
             self._overdue.clear()
         elif (key := _key_of(query)) and key in self._overdue:
             self._overdue.remove(key)
-            raise MachineError(self._refusal)
+            raise MachineError(self._silent_refusal)
 
     def check(self) -> None:
         """Look at the running query. Called from another thread."""
@@ -90,16 +101,18 @@ class SlowQueries:
                 return
             if self._blocks_too(query.client):  # it cannot resend the query, and may want to wait
                 return
-            if self._deadline is None:
-                self._deadline = monotonic() + self._limit
+            if self._seen_at is None:
+                self._seen_at = monotonic()
                 self._is_refused = False
-            if monotonic() < self._deadline:
-                _send_now(query.client, SIGN_OF_LIFE)
-                return
+            elapsed = monotonic() - self._seen_at
+            if elapsed < self._limit:
+                is_told = _send_now(query.client, SIGN_OF_LIFE)
+                if is_told or elapsed < self._silent_limit:
+                    return
             if not self._is_refused:  # code in C may ignore the interrupt for a long time
                 self._is_refused = True
                 self._refuse(query, query.client)
-            self._overdue_until = monotonic() + ROUND_IN_LIMITS * self._limit
+            self._overdue_until = monotonic() + ROUND_IN_LIMITS * self._silent_limit
             interrupt_query(self._thread)
 
     def _blocks_too(self, client: Connection) -> bool:
@@ -114,7 +127,18 @@ class SlowQueries:
     def _refusal(self) -> str:
         return (
             f"the query has blocked its node for more than {self._limit:g} s: do less work in one "
-            "query, for example by reading in pages"
+            "query, for example by reading in pages, or raise max_query_seconds under [limits] in "
+            "the cluster.toml of all nodes"
+        )
+
+    @property
+    def _silent_refusal(self) -> str:
+        if self._silent_limit == self._limit:
+            return self._refusal
+        return (
+            f"the query has blocked its node for more than {self._silent_limit:g} s: do less work "
+            "in one query, for example by reading in pages. It may take up to max_query_seconds "
+            "only if the node's MessageNetwork has thread_safe=True"
         )
 
     def _refuse(self, query: Query, client: Connection) -> None:

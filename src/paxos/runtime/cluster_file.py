@@ -177,6 +177,9 @@ class Cluster:
     accept_changed_replay: bool = False
     """Whether a node starts although its replay changes what logged commands once did."""
 
+    max_query_seconds: float | None = None
+    """How long a query may block its node. None means 5 seconds, or ten `window`s if longer."""
+
     def __post_init__(self) -> None:
         if isinstance(self.value_bytes, DefaultBytes):
             default = DefaultBytes.LOG if self.is_log else DefaultBytes.DECISION
@@ -359,6 +362,7 @@ class _Limits(_Section):
     snapshot_entries: Annotated[int, Meta(ge=1)] = DEFAULT_SNAPSHOT_ENTRIES
     connections: Annotated[int, Meta(ge=1)] = DEFAULT_CONNECTIONS
     object_bytes: Annotated[int, Meta(ge=0)] | None = None
+    max_query_seconds: Annotated[float, Meta(gt=0)] | None = None
 
 
 _SIZE_FIELDS = ("value_bytes", "object_bytes")
@@ -491,6 +495,7 @@ def _file_of(cluster: Cluster) -> _File:
             cluster.snapshot_entries,
             cluster.connections,
             cluster.object_bytes,
+            cluster.max_query_seconds,
         ),
     )
     if cluster.lease is not None:
@@ -646,6 +651,7 @@ def _cluster(file: _File, directory: Path) -> Cluster:
         snapshot_entries=file.limits.snapshot_entries,
         connections=file.limits.connections,
         object_bytes=file.limits.object_bytes,
+        max_query_seconds=file.limits.max_query_seconds,
         tls=_tls(file.tls, directory),
         http=_http(file.http, (addresses | binds).values()),
         access=_access(file.access, directory),
