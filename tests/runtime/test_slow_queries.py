@@ -13,16 +13,24 @@ from unittest.mock import Mock
 import pytest
 
 from paxos.engine.long_poll import Query
+from paxos.errors import MisuseError
 from paxos.objects import with_objects
-from paxos.runtime import LogClient, MessageNetwork, RefusedError, read_cluster_file, serve_log
+from paxos.runtime import (
+    LogClient,
+    MessageNetwork,
+    RefusedError,
+    read_cluster_file,
+    serve_log,
+    write_cluster_file,
+)
 from paxos.runtime._driver.interrupts import _is_in_query, interrupt_query
 from paxos.runtime._net.connection import Connection
-from paxos.runtime._net.network import SENDER
+from paxos.runtime._net.network import SENDER, WRITE_FROM_THREAD
 from paxos.runtime._slow_queries import LIMIT_IN_WINDOWS, SlowQueries
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import MachineError, Replica, StateMachine, TypedStateMachine, query
 from paxos.timing import Timing
-from runtime.event_loop import TIMEOUT, in_real_time
+from runtime.event_loop import TIMEOUT, in_event_loop, in_real_time
 from runtime.log_loopback import log_loopback
 from support.hosts import ADMIN, Hosts
 
@@ -77,12 +85,13 @@ class Untyped(StateMachine):
 async def test_an_endless_query_fails_by_itself(tmp_path, make):
     async def ask():
         async with log.client() as client:
-            with pytest.raises(RefusedError, match="blocked"):
+            with pytest.raises(RefusedError, match=r"blocked .* 1 s: .* max_query_seconds"):
                 await client.ask(Typed.report.call(float("inf")), timeout=TIMEOUT)
             return await client.ask(Typed.report.call(0.0), timeout=TIMEOUT)
 
     with log_loopback(tmp_path, "A") as log:
-        async with serve_log(log.with_cluster(timing=TIMING).cluster, log.data_dir("A"), make):
+        cluster = log.with_cluster(timing=TIMING, max_query_seconds=LIMIT).cluster
+        async with serve_log(cluster, log.data_dir("A"), make):
             assert await asyncio.to_thread(asyncio.run, ask()) == 1
 
 
@@ -91,7 +100,7 @@ async def test_an_endless_query_fails_by_itself(tmp_path, make):
 @in_real_time
 async def test_a_client_on_the_loop_of_its_node_has_no_time_limit(tmp_path, has_socket):
     with log_loopback(tmp_path, "A") as log:
-        cluster = log.with_cluster(timing=TIMING).cluster
+        cluster = log.with_cluster(timing=TIMING, max_query_seconds=LIMIT).cluster
         async with (
             serve_log(cluster, log.data_dir("A"), Typed) as server,
             log.client() if has_socket else server.client() as client,
@@ -169,7 +178,7 @@ class Shop(TypedStateMachine):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("seconds", "exit_code"), [(2, 0), (6, 1)])
+@pytest.mark.parametrize(("seconds", "exit_code"), [(4, 0), (8, 1)])
 def test_a_slow_query_runs_on_one_node(tmp_path, seconds, exit_code):
     with Hosts.of(tmp_path, "ABC") as hosts:
         hosts.path(ADMIN, "shop.py").write_text(SHOP)
@@ -193,6 +202,7 @@ def cluster_without_addresses(directory, names):
 @in_real_time
 async def test_a_client_on_the_loop_of_its_node_has_no_time_limit_on_a_message_network(tmp_path):
     cluster = replace(cluster_without_addresses(tmp_path, "A"), timing=TIMING)
+    cluster = replace(cluster, max_query_seconds=LIMIT)
     of_node = MessageNetwork("A", lambda _, data: of_client.deliver("A", data))
     of_client = MessageNetwork("client", lambda _, data: of_node.deliver("client", data))
     async with (
@@ -209,7 +219,7 @@ async def test_a_later_client_with_the_same_name_does_not_inherit_a_refusal(monk
         queries.check()
         clock.return_value += LIMIT
         queries.check()
-        queries._deadline = None
+        queries._seen_at = None
 
     clock = Mock(return_value=0.0)
     monkeypatch.setattr("paxos.runtime._slow_queries.monotonic", clock)
@@ -223,6 +233,49 @@ async def test_a_later_client_with_the_same_name_does_not_inherit_a_refusal(monk
     time_out()
     clock.return_value += 60
     assert queries.run(call).value() == b"\1"
+
+
+@pytest.mark.parametrize(
+    ("window", "setting", "can_send", "limit"),
+    [
+        (0.3, None, True, 5),
+        (0.1, None, True, 5),
+        (2.0, None, True, 20),
+        (0.3, 60, True, 60),
+        (2.0, 1, True, 1),
+        (0.3, 60, False, 3),
+        (0.3, 1, False, 1),
+    ],
+)
+@in_event_loop
+async def test_a_query_is_interrupted_at_its_limit(monkeypatch, window, setting, can_send, limit):
+    clock = Mock(return_value=0)
+    interrupt = Mock()
+    monkeypatch.setattr("paxos.runtime._slow_queries.monotonic", clock)
+    monkeypatch.setattr("paxos.runtime._slow_queries.interrupt_query", interrupt)
+    queries = SlowQueries(Replica(Typed), window, Mock(), setting)
+    transport = asyncio.Transport({WRITE_FROM_THREAD: Mock() if can_send else None})
+    queries._running = Query(Mock(Connection, transport=transport), 1, b"")
+    queries.check()
+    while not interrupt.called:
+        clock.return_value += 1
+        queries.check()
+    assert clock.return_value == limit
+
+
+def test_the_limit_is_a_setting_of_the_cluster_file(tmp_path):
+    file = tmp_path / "written.toml"
+    cluster = replace(cluster_without_addresses(tmp_path, "A"), max_query_seconds=30)
+    write_cluster_file(file, cluster)
+    assert read_cluster_file(file).max_query_seconds == 30
+
+
+@pytest.mark.parametrize("value", ["0", "-1", "nan", '"5s"'])
+def test_an_invalid_limit_is_refused(tmp_path, value):
+    file = tmp_path / "cluster.toml"
+    file.write_text(f'cluster = "shop"\nlimits.max_query_seconds = {value}\n[nodes.A]\n')
+    with pytest.raises(MisuseError, match="max_query_seconds"):
+        read_cluster_file(file)
 
 
 REPORTING_THREADS = []
