@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from paxos import blocking
 from paxos.cli import main
-from paxos.cli._status_table import print_table
+from paxos.cli._status_table import limit_width, print_table
 from paxos.cli.output import Output
 from paxos.cli.status import Details
 from paxos.runtime import find_cluster, log_status
@@ -47,6 +47,7 @@ def test_a_terminal_gets_a_table(file, monkeypatch):
     heading, row, *rest = terminal.lines()
     assert (heading.split()[:2], row.split()[:2]) == (["node", "role"], ["A", "leads"])
     assert "members: A" in rest
+    assert max(map(len, terminal.lines())) <= 100
 
 
 def test_a_pipe_gets_lines_even_with_forced_colors(file, monkeypatch, capsys):
@@ -68,7 +69,9 @@ def test_the_table_fits_100_columns_and_cuts_nothing_off(file, monkeypatch, pref
     logs = dict.fromkeys(nodes, status) | {nodes[1]: replace(status, version=9)}
     terminal = Terminal()
     monkeypatch.setattr(sys, "stdout", terminal)
-    print_table(logs, dict.fromkeys(nodes, Details(metrics=metrics)), Output())
+    out = Output()
+    limit_width(out)
+    print_table(logs, dict.fromkeys(nodes, Details(metrics=metrics)), out)
     text = "\n".join(terminal.lines())
     assert max(map(len, terminal.lines())) <= 100
     assert "…" not in text

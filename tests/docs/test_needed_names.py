@@ -21,7 +21,7 @@ OPAQUE = {
 INTERNAL = [
     r"(Counter|Dict|Election|Queue|ReadWriteLock|Set|Shared|SharedObject|ThreadBlock)\.__init__",
     r"(AcquiredLock|ReceivedJob|Transaction|LogServer|NodeServer|(Log)?Result|Restored)\.__init__",
-    r"(Database|Store|LogStore|IncomingSnapshot|SnapshotReader)\.__init__",
+    r"(Database|Mirror|Store|LogStore|IncomingSnapshot|SnapshotReader)\.__init__",
     r"LogService\.(__init__|receive)|LogClient\.(heard|lost)|(Log)?Result\.by|DiskState\.with_file",
     r"Player\.(__init__|delivery_of|opening|servers)",
     r"\w+Suite\.(crashes|failing|network|open|some)",

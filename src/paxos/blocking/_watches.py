@@ -1,5 +1,7 @@
 """The generator that a blocking `watch` returns. Any thread may close it."""
 
+# pyright: reportPrivateUsage=false
+
 import asyncio
 import threading
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable
@@ -101,7 +103,7 @@ class _QuietHook:
 
     def __call__(self, uncaught: threading.ExceptHookArgs) -> None:
         error = uncaught.exc_value
-        if not (isinstance(error, ClosedError) and error.is_expected):
+        if not (isinstance(error, ClosedError) and error._is_expected):
             self._previous(uncaught)
 
 
@@ -109,6 +111,6 @@ def _hide_if_uncaught(error: ClosedError) -> None:
     """Let this error end a thread silently. The program can still catch it."""
     if threading.current_thread() is threading.main_thread():
         return
-    error.is_expected = True
+    error._is_expected = True
     if not isinstance(threading.excepthook, _QuietHook):
         threading.excepthook = _QuietHook(threading.excepthook)

@@ -28,11 +28,8 @@ FORKED = "this call or test cluster belongs to the process from which this one w
 class ClosedError(MisuseError):
     """The cluster is closed, or the call was started by the parent of this forked process."""
 
-    is_expected = False
-    """Whether it only ends a watch, so that a thread that does not catch it prints no traceback.
-
-    :meta private:
-    """
+    _is_expected = False
+    """Whether it only ends a watch. A thread that does not catch it then prints no traceback."""
 
 
 class Gate(Protocol):

@@ -17,6 +17,12 @@ NUMERIC_COLUMNS: Final = ("chosen", "applied", "queue", "refusals", "timeout", "
 COLUMNS: Final = ("node", "role", "promised", *NUMERIC_COLUMNS)
 
 
+def limit_width(out: Output) -> None:
+    """Wrap all further output, so that no line is wider than the table may be."""
+    out.width = min(out.width, MAX_WIDTH)
+    out.soft_wrap = False
+
+
 def print_table(logs: Mapping[str, LogStatus], details: Mapping[str, Details], out: Output) -> None:
     """Print a row for each node, and then what the nodes should have in common."""
     table = Table(box=None, pad_edge=False)
@@ -32,13 +38,12 @@ def print_table(logs: Mapping[str, LogStatus], details: Mapping[str, Details], o
             nodes_by_value = nodes_by_fact.setdefault(name, {})
             nodes_by_value.setdefault(value, []).append(node_id)
 
-    width = min(out.width, MAX_WIDTH)
-    out.print(table, width=width, soft_wrap=False)
+    out.print(table)
     out.print()
     for name, nodes_by_value in nodes_by_fact.items():
         for value, nodes in nodes_by_value.items():
             label = name if len(nodes_by_value) == 1 else f"{name} on {', '.join(nodes)}"
-            out.print(f"{label}: {value}", width=width, soft_wrap=False)
+            out.print(f"{label}: {value}")
 
 
 def _cells(status: LogStatus, node: Details) -> list[str]:

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from msgspec import structs, to_builtins
 
 from paxos.cli._status_class import class_findings
-from paxos.cli._status_table import print_table
+from paxos.cli._status_table import limit_width, print_table
 from paxos.cli.output import FAILED, OK, Answer, Output
 from paxos.cli.status import (
     Described,
@@ -82,6 +82,7 @@ def _print_nodes(
     if out.file.isatty():  # not `is_terminal`, which $FORCE_COLOR also sets for a script's pipe
         in_table = {name: each for name, each in statuses.items() if isinstance(each, LogStatus)}
     if in_table:
+        limit_width(out)
         print_table(in_table, details, out)
     members = members_in(statuses)
     for node_id, status in statuses.items():

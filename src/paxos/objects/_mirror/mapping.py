@@ -46,7 +46,7 @@ class Mirror(Mapping[K, V]):
     def is_connected(self) -> bool:
         """Whether the mirror is receiving changes. If not, it keeps its last contents.
 
-        This becomes false about 10 seconds into an outage, or after the cluster's `timeout` if that
+        This becomes false within about 10 seconds of an outage, or the cluster's `timeout` if that
         is longer. It is true again once the mirror has caught up.
         """
         self._before_read()
