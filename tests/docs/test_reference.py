@@ -44,6 +44,8 @@ def default_of(field: msgspec.structs.FieldInfo) -> object:
         return "depends on `mode`"
     if field.name == "object_bytes":
         return "a share of the node's memory"
+    if field.name == "max_query_seconds":
+        return "5, or ten times `window` if that is longer"
     if field.name == "address":
         return "required for TCP"
     if field.required:
