@@ -62,14 +62,14 @@ def index_of(function):
 
 
 class Solo:
-    def __init__(self, *migrations, directory=None, log=None):
+    def __init__(self, *migrations, directory=None, log=None, objects=8):
         self._make = with_objects(app(*migrations))
         place = Place(str(directory or ""), "the owner")
         self.replica = Replica(partial(stored.made_at, place, self._make))
         self.machine = self.replica.machine
         self.log = []
         time = ClientRequest(None, 0, 0, self.machine.time_command(NOW))
-        for request in log or [ActivateVersion(version_of(7, 1), 0), time]:
+        for request in log or [ActivateVersion(version_of(objects, 1), 0), time]:
             self.append(request)
 
     @property

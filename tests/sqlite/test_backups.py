@@ -203,7 +203,7 @@ async def test_maintenance_by_another_program_does_no_harm(tmp_path, script, is_
 @pytest.mark.parametrize(
     "script",
     [
-        "create virtual table extra using fts5(text)",
+        "create virtual table extra using fts4(text)",
         "create index extra on orders(item collate own)",
         "create index extra on orders(own(item))",
     ],

@@ -1,5 +1,7 @@
 """Moving an SQLite file into a cluster."""
 
+# ruff: noqa: S608 - the tests build their own SQL
+
 import os
 import sqlite3
 import tempfile
@@ -78,3 +80,56 @@ def test_a_missing_file_is_not_created(tmp_path):
     with pytest.raises(BackupError, match="unable to open"):
         import_database(tmp_path / "typo", tmp_path / "backup", Moved)
     assert not list(tmp_path.iterdir())
+
+
+def import_value(directory, given, value, declared):
+    with closing(sqlite3.connect(directory / "old.sqlite")) as connection:
+        connection.executescript(f"create table t{given}; insert into t(code) values ({value})")
+    import_database(
+        directory / "old.sqlite", directory / "backup", app(f"create table t{declared}")
+    )
+
+
+@pytest.mark.parametrize(
+    ("given", "value", "declared"),
+    [
+        ("(code text)", "'00501'", "(code integer)"),
+        ("(code)", "'1.50'", "(code decimal(9, 2))"),
+        ("(code text)", "'5'", "(code real)"),
+        ("(code text collate rtrim)", "'5 '", "(code int)"),
+        ("(code text)", "'1e3'", "(code date)"),
+        ("(code text)", "'99999999999999999999'", "(code int)"),
+        ("(code integer)", "9007199254740993", "(code real)"),
+        ("(code any) strict", "'00501'", "(code any)"),
+        ("(code text)", "'00501'", "(code int) strict"),
+        ("(code text)", "'00501'", "(code int primary key) without rowid"),
+        ("(code integer)", "null", "(code integer primary key)"),
+        ("(a, code)", "5", "(a, code as (a))"),
+        ("(code, a as (1))", "5", "(code, a as (2))"),
+    ],
+)
+def test_a_value_that_would_change_is_refused(tmp_path, given, value, declared):
+    with pytest.raises(MisuseError, match=r"the column t\.(code|a) would change a value"):
+        import_value(tmp_path, given, value, declared)
+
+
+@pytest.mark.parametrize(
+    ("given", "value", "declared"),
+    [
+        ("(code text)", "'501'", "(code integer)"),
+        ("(code text)", "'00501'", "(CODE varchar(9))"),
+        ("(code text)", "'tea'", "(code integer)"),
+        ("(code integer)", "501", "(code text)"),
+        ("(code real)", "2.0", "(code integer)"),
+        ("(code)", "x'00ff'", "(code real)"),
+        ("(code text)", "null", "(code integer)"),
+    ],
+)
+def test_a_value_that_converts_back_is_imported(tmp_path, given, value, declared):
+    import_value(tmp_path, given, value, declared)
+    assert (tmp_path / "backup").exists()
+
+
+def test_dropping_the_user_version_is_logged(tmp_path, caplog):
+    imported(tmp_path, "pragma user_version = 12")
+    assert "user_version of" in caplog.text

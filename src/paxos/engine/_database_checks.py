@@ -29,7 +29,8 @@ from paxos.state_machine._disk.migrations import (
 )
 from paxos.state_machine._disk.scripted import ScriptedStorage
 from paxos.state_machine._disk.stored import disk_machine_in, why_not_migrate
-from paxos.state_machine._revised_rules import REVISED_RULES, has_revised_rules
+from paxos.state_machine._heap_checks import objects_version_of
+from paxos.state_machine._revised_rules import REVISED_RULES, VERSION_8
 from paxos.state_machine._typed.versions import added_of, knows, parts_of, version_of
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import ActivateVersion, Outcome, Verdict, encode_request
@@ -73,6 +74,9 @@ _messages: msgpack.Decoder[_Message] = msgpack_decoder(_Message)
 class _Check:
     client: Client
     version: int
+    rules: int
+    """The version of the objects to activate first. All members support it."""
+
     question: _Question
     awaited: list[str]
     ask_at: float
@@ -136,11 +140,9 @@ class DatabaseChecks:
 
     def applies_to(self, version: int) -> bool:
         """Whether this activation runs migrations, and all nodes know how to check those."""
-        machine = self._replica.machine
-        supported = (machine.version, *self._connected.values())
-        if not self.exists or not all(knows(each, _REVISED) for each in supported):
+        if not self.exists or not self._all_know(_REVISED):
             return False
-        own = disk_machine_in(machine)
+        own = disk_machine_in(self._replica.machine)
         if own is None:
             return bool(added_of(version))
         _, own_version = parts_of(version)
@@ -155,7 +157,16 @@ class DatabaseChecks:
         elif objection := self._objection(question):
             self._decline(client, number, objection)
         else:
-            self._checks.append(_Check(client, version, question, sorted(self._connected), now))
+            rules = VERSION_8 if self._all_know(version_of(VERSION_8, 1)) else REVISED_RULES
+            peers = sorted(self._connected)
+            self._checks.append(_Check(client, version, rules, question, peers, now))
+
+    def _all_know(self, version: int) -> bool:
+        supported = (self._replica.machine.version, *self._connected.values())
+        return all(knows(each, version) for each in supported)
+
+    def _has_rules(self, check: _Check) -> bool:
+        return objects_version_of(self._replica.machine, self._replica.origin) >= check.rules
 
     def receive(self, sender: str, offer: Offer) -> None:
         """Handle a peer's message. One of a later release is ignored."""
@@ -181,7 +192,7 @@ class DatabaseChecks:
     def advance(self, now: float, timeout: float) -> Iterator[tuple[Client, Submit]]:
         """Send what is due, and yield the requests to propose. Heartbeats cause enough calls."""
         for check in self._checks.copy():
-            if not check.awaited and has_revised_rules(self._replica.machine):
+            if not check.awaited and self._has_rules(check):
                 yield from self._finish(check)
             elif now >= check.ask_at:
                 check.ask_at = now + timeout * 2**check.attempts
@@ -200,8 +211,9 @@ class DatabaseChecks:
         check.attempts += 1
         for node_id in check.awaited:
             self._send(node_id, check.question)
-        if not has_revised_rules(self._replica.machine) and self.applies_to(check.version):
-            request = encode_request(ActivateVersion(_REVISED, 0))
+        rules = version_of(check.rules, 1)
+        if not self._has_rules(check) and self._all_know(rules):
+            request = encode_request(ActivateVersion(rules, 0))
             yield _Requester(None, self._replica), Submit(0, request)
 
     def _on_answer(self, sender: str, answer: _Answer) -> None:

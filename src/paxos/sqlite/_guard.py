@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import re
 import shutil
 import sqlite3
 import sys
@@ -23,8 +24,15 @@ from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 from weakref import ref
 
 from paxos.errors import MisuseError
-from paxos.sqlite import _rows
-from paxos.sqlite._clock import at_time, reads_clock, why_ambiguous, with_explicit_time
+from paxos.sqlite import _rows, _search
+from paxos.sqlite._clock import (
+    at_time,
+    reads_clock,
+    why_ambiguous,
+    why_no_clock_yet,
+    with_explicit_time,
+)
+from paxos.sqlite._constraints import record_violation
 from paxos.sqlite._context import Context
 from paxos.sqlite._files import connect
 from paxos.sqlite._rowids import EXHAUSTED, MAX_ROWID_REFUSED, REPORT_LARGE_ID, Rowids
@@ -35,6 +43,7 @@ from paxos.sqlite._rules import (
     is_newly_allowed,
     why_refuse_action,
     why_refuse_call,
+    why_refuse_virtual,
 )
 from paxos.sqlite._schema import Schema, refers_to_own_table
 from paxos.sqlite._sql import (
@@ -85,6 +94,11 @@ _SELECT_DEFINITIONS: Final = """
 """
 
 _RESET_HISTORY: Final = "replace into _paxos_receipts values (0, null)"
+
+_FLUSH: Final = ("savepoint _paxos_flush", "release _paxos_flush")
+"""A savepoint makes FTS5 write the changes that it has kept in memory."""
+
+_MISSING_NAME: Final = re.compile(r"no such (table|column)|has no column named")
 
 _DAMAGED: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 
@@ -176,7 +190,15 @@ def _use_stack(frames: int) -> None:
 class Guard:
     """Enforces the rules on one connection."""
 
-    def __init__(self, connection: sqlite3.Connection, path: Path, context: Context) -> None:
+    def __init__(
+        self,
+        connection: sqlite3.Connection,
+        path: Path,
+        context: Context,
+        *,
+        is_trial: bool = False,
+    ) -> None:
+        """A trial assumes version 8, which the leader activates before a migration."""
         self.connection = connection
         self.context = context
         self.role = READER
@@ -203,6 +225,7 @@ class Guard:
         self.checkpoints_on_close = True
         self._own_cursor = connection.cursor()
         self._path = path
+        self._is_trial = is_trial
         self._process = os.getpid()
         self._deadline: float | None = None
         self._seconds = 0.0
@@ -211,6 +234,12 @@ class Guard:
         self._schema: Schema | None = None
         self._rowids: Rowids | None = None
         self._has_triggers = False
+        self._has_search = False
+        """Whether the schema had an FTS5 table when it was last read."""
+
+        self._is_probing = False
+        """Whether the authorizer sees only the user's SQL, and none that FTS5 runs for it."""
+
         self._has_changed_schema = False
         self._other_changes = 0
         self._changes_at_savepoints: list[int] = []
@@ -228,6 +257,10 @@ class Guard:
         self._builtins: sqlite3.Connection | None = None
         """A second connection, which has the built-in functions that this one overrides."""
 
+        self._set_callbacks()
+
+    def _set_callbacks(self) -> None:
+        connection = self.connection
         connection.set_authorizer(self._authorize)
         connection.create_function(REPORT_LARGE_ID, 0, self._see_large_id)
         for name, is_deterministic in CHECKED_FUNCTIONS.items():
@@ -242,6 +275,7 @@ class Guard:
         """The present definitions."""
         if self._schema is None:
             self._schema = self.inspect(Schema)
+            self._has_search = bool(self._schema.searches)
         return self._schema
 
     @property
@@ -332,12 +366,22 @@ class Guard:
                 self.close_cursors()
             self.raise_hidden()
             tables = self.schema.tables if self._has_changed_schema else self.written
+            if tables and self._has_search:
+                tables = self._end_searches(tables)
             if tables and self._has_maximum(tables):
                 self.refuse(MAX_ROWID_REFUSED)
         finally:
             if self._has_changed_schema or len(self._targets_of) > MAX_STATEMENTS:
                 self._has_changed_schema = False
                 self.forget_schema()  # the command may yet be undone
+
+    def _end_searches(self, tables: Iterable[str]) -> set[str]:
+        """Leave no change in memory. Return these tables, and the shadows that have their rows."""
+        written = set(tables)
+        searches = [table for table in self.schema.searches.values() if table.name in written]
+        if searches or self._has_changed_schema:
+            self.inspect(lambda connection: [*map(connection.execute, _FLUSH)])
+        return written.union(*(table.documents for table in searches))
 
     def _has_maximum(self, tables: Iterable[str]) -> bool:
         self.role = LIBRARY
@@ -421,6 +465,8 @@ class Guard:
             text = confined(self.role + sql, is_revised=self.is_revised)
         except MisuseError as error:
             self.refuse(str(error))
+        if self.schema.searches and self.schema.may_read_rank(sql):
+            text = _search.sorted_outside_of_index(text)
         if self.role is READER:
             # SQLite can count a whole table in one step, without calling the progress handler.
             if may_count_table(sql):
@@ -452,13 +498,40 @@ class Guard:
 
     def _write(self, execute: Callable[[str, Any], object], text: str, values: Any) -> None:
         outer_targets = self._targets  # the rows of `executemany` may come from other statements
-        self._targets = self._targets_of.setdefault(text, set())
+        is_new = text not in self._targets_of
+        self._targets = set() if is_new else self._targets_of[text]
         self._has_seen_large_id = False
         try:
+            if is_new:
+                self._check_searches(text)
+                self._targets_of[text] = self._targets
             self.call(_execute_unmasked, execute, text, values)
+        except sqlite3.IntegrityError as error:
+            record_violation(error, text, self._targets, self.schema)
+            raise
         finally:
             self.written |= self._targets
             self._targets = outer_targets
+
+    def _check_searches(self, text: str) -> None:
+        """Apply the rules that the authorizer cannot, because it also sees the SQL of FTS5."""
+        searches = self.schema.searches
+        if not self._may_search:
+            return
+        self.raise_hidden()
+        if _search.reads_data_version(text):
+            self.refuse("PRAGMA data_version is refused, because it differs between nodes")
+        is_migration = self.role is MIGRATION
+        if reason := _search.why_refuse_commands(text, searches, is_migration=is_migration):
+            self.refuse(reason)
+        if self.schema.may_use_shadows(text):
+            self._is_probing = True
+            try:
+                with suppress(sqlite3.Error, ValueError):  # running it will raise that again
+                    self.connection(text)  # compiles it, even if it is cached, and runs nothing
+            finally:
+                self._is_probing = False
+            self.raise_hidden()
 
     def _change_schema(self, execute: Callable[[str, Any], object], text: str, values: Any) -> None:
         if alters_rowid_name(text):
@@ -479,11 +552,14 @@ class Guard:
         finally:
             self._is_indexing = False
             self.forget_schema()
+        if reason := self.schema.why_refuse_searches():
+            self.refuse(reason)
         if self.is_revised:
             self.watch_counters()
 
     def _check_copies(self, changed: set[tuple[str, str]]) -> None:
-        for table in sorted({table for table, _ in changed}):
+        virtual = {table for table, sql in changed if _search.search_table_in(table, sql or "")}
+        for table in sorted({table for table, _ in changed} - virtual):
             try:
                 self.call(_rows.try_copy, self.connection, table)
             except sqlite3.Error as error:
@@ -512,7 +588,10 @@ class Guard:
             self._time_out()
         if self.refusal is not None:
             raise self.refusal from None
+        if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_CORRUPT_VTAB:
+            self.refuse(_search.INCONSISTENT)  # wrong SQL causes this on all nodes
         if code in _SAME_EVERYWHERE and not _is_denial(error):
+            self._mention_migrations(error)
             return
         is_unreadable = is_damage(error) or getattr(error, "sqlite_errorcode", 0) in _READ_ERRORS
         if self.role is READER and not is_unreadable:
@@ -526,6 +605,13 @@ class Guard:
                 self.refusal = overflow
                 raise
         self.fail(error)
+
+    def _mention_migrations(self, error: BaseException) -> None:
+        """Tell a unit test how to get the tables and columns that its instance lacks."""
+        if self.role in {COMMAND, READER} and _MISSING_NAME.search(str(error)):
+            advice = self.context.how_to_migrate()
+            if advice:
+                error.args = (f"{error}. {advice}",)
 
     def _has_run_out_of_ids(self) -> bool:
         """Whether that explains `SQLITE_FULL`. If the disk may be full too, it does not."""
@@ -629,14 +715,39 @@ class Guard:
         if may_write and action in _WRITES:
             self._targets.add(str(first))
         reason = why_refuse_action(action, first, second, schema, may_write=may_write)
-        if reason and may_write and self.is_revised:
-            is_migration = self.role is MIGRATION
-            if is_newly_allowed(action, first, second, is_migration=is_migration):
-                return sqlite3.SQLITE_OK
+        if reason:
+            reason = self._reconsider(reason, action, first, second, schema)
+        elif self._is_probing:
+            reason = _search.why_refuse_shadow(action, first, second, self.schema.searches)
         if reason and self.refusal is None:
             self.reason = reason
             self.refusal = MisuseError(reason)
         return sqlite3.SQLITE_DENY if reason else sqlite3.SQLITE_OK
+
+    def _reconsider(
+        self, reason: str, action: int, first: str | None, second: str | None, schema: str | None
+    ) -> str:
+        """Return what is left of a reason of `why_refuse_action` under the later rules."""
+        is_migration = self.role is MIGRATION
+        if _search.is_part_of_search(action, first, second, schema):
+            return "" if self._may_search or self.role is READER else reason
+        if self.role is READER or not self.is_revised:
+            return reason
+        if action == sqlite3.SQLITE_CREATE_VTABLE and self._knows_search:
+            return why_refuse_virtual(first, second, schema, is_migration=is_migration)
+        is_allowed = is_newly_allowed(action, first, second, is_migration=is_migration)
+        return "" if is_allowed else reason
+
+    @property
+    def _may_search(self) -> bool:
+        """Whether there is an FTS5 table, or the running statement may be creating one."""
+        return self._has_search or (self.role is MIGRATION and self._knows_search)
+
+    @property
+    def _knows_search(self) -> bool:
+        """Whether all nodes do. None can start without the first migration, so it has no gate."""
+        is_first_migration = self.role is MIGRATION and not self.has_clock
+        return self.context.has_version_8 or self._is_trial or is_first_migration
 
     def _see_large_id(self) -> None:
         self._has_seen_large_id = True
@@ -649,11 +760,16 @@ class Guard:
             raise
 
     def _call_builtin(self, name: str, arguments: Sequence[object]) -> Any:
+        # FTS5 replaces these functions wherever they have a meaning.
+        if self._has_search and name in _search.SEARCH_FUNCTIONS:
+            self.refuse(f"{name}() cannot be used here: call it in the SELECT of an FTS5 table")
         is_replicated = self.role in {COMMAND, MIGRATION}
         if is_replicated and self.has_clock and self.is_revised and reads_clock(name, arguments):
             if self._may_be_indexing(name):
                 self.refuse(why_ambiguous(name))
             name, arguments = at_time(name, arguments, self.context.now())
+        elif self.role is MIGRATION and not self.has_clock and reads_clock(name, arguments):
+            self.refuse(why_no_clock_yet(name))
         reason = why_refuse_call(name, arguments, is_replicated=is_replicated)
         if reason:
             self.refuse(reason)

@@ -2,6 +2,7 @@
 
 # ruff: noqa: S608 - all names are quoted
 
+import logging
 import sqlite3
 import time
 from contextlib import closing
@@ -16,12 +17,15 @@ from paxos.sqlite._files import connect, current_in
 from paxos.sqlite._machine import SQLiteStateMachine
 from paxos.sqlite._rowids import MAX_ROWID_REFUSED, Rowids
 from paxos.sqlite._rows import rowid_of
-from paxos.sqlite._schema import Schema
+from paxos.sqlite._schema import Schema, check_search_settings
+from paxos.sqlite._search import SearchTable, search_table_in
 from paxos.sqlite._sql import folded, quoted
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.storage import Place
 from paxos.state_machine.application import name_of
 from paxos.state_machine.sessions import DEFAULT_LIMITS
+
+log = logging.getLogger("paxos.runtime")
 
 _SELECT_PARTS: Final = """
     with parts as (
@@ -34,6 +38,18 @@ _SELECT_PARTS: Final = """
     from parts, pragma_table_xinfo(parts.name, '{0}') columns where parts.type = 'table'
 """
 
+_SELECT_REDECLARED: Final = """
+    select own.name
+    from pragma_table_xinfo(:table, 'main') own
+    join pragma_table_xinfo(:table, 'source') given on given.name = own.name collate nocase
+    where own.type != given.type collate nocase or own.type = 'any' collate nocase
+        or own.pk or own.hidden or given.hidden
+    order by own.cid
+"""
+"""The columns whose values an insert can change. ANY converts them unless the table is STRICT."""
+
+_TYPES: Final = ("integer", "real", "text", "blob", "null")
+
 
 def import_database(
     source: Path | str, backup: Path | str, machine: type[SQLiteStateMachine]
@@ -41,7 +57,8 @@ def import_database(
     """Write the rows of an SQLite file to a backup, from which a cluster can be restored.
 
     The class's migrations create the tables, and all count as active. The file's rows replace any
-    that they insert, and fire no triggers. This call blocks, and does not change the file.
+    that they insert, and fire no triggers. Its `user_version` is dropped. This call blocks, and
+    does not change the file.
 
     Args:
         source: A database with the tables and columns that the migrations create.
@@ -51,7 +68,8 @@ def import_database(
     Raises:
         BackupError: A file cannot be read or written.
         MachineError: A migration fails.
-        MisuseError: `backup` exists, or the database does not fit the migrations.
+        MisuseError: `backup` exists, or the database does not fit the migrations, as when a
+            column would change one of its values.
     """
     backup = Path(backup)
     if backup.exists():
@@ -94,20 +112,72 @@ def _copy(source: Path, target: Path) -> None:
         execute("pragma foreign_keys = off")
         execute("attach ? as source", [f"{source.absolute().as_uri()}?mode=ro"])
         execute("begin")
-        _compare_parts(connection)
         schema = Schema(connection)
-        triggers = {name: sql for kind, name, _, sql in schema.definitions if kind == "trigger"}
-        for name in triggers:
+        _compare_searches(connection, schema)
+        _compare_parts(connection)
+        for name in schema.triggers:
             execute(f"drop trigger main.{quoted(name)}")
         execute("delete from main.sqlite_sequence")
         for table in schema.tables:
             _copy_table(connection, table)
-        for sql in triggers.values():
+            _compare_values(connection, table)
+        for sql in schema.triggers.values():
             execute(sql)
+        check_search_settings(connection, schema)
         check_parents(connection)
         if Rowids(connection, schema).has_maximum(schema.tables):
             raise MisuseError(MAX_ROWID_REFUSED)
+        ((user_version,),) = execute("pragma source.user_version")
         execute("commit")
+    with closing(connect(target, "rw")) as connection:  # FTS5 has cached the earlier indexes
+        for search in schema.searches.values():
+            _check_index(connection, search)
+    if user_version:
+        log.warning("the user_version of %s is dropped: it was %d", source, user_version)
+
+
+def _compare_searches(connection: sqlite3.Connection, schema: Schema) -> None:
+    """Refuse a full-text index that was built for other columns or options."""
+    select = "select name, sql from source.sqlite_master where type = 'table'"
+    for name, sql in connection.execute(select).fetchall():
+        given = search_table_in(name, sql)
+        own = schema.searches.get(folded(name))
+        if given is None or own is None:
+            continue
+        if given.columns != own.columns or sorted(given.options) != sorted(own.options):
+            raise MisuseError(f"the file has other columns or options in the FTS5 table {name}")
+
+
+def _check_index(connection: sqlite3.Connection, search: SearchTable) -> None:
+    name = quoted(search.name)
+    try:
+        connection.execute(f"insert into {name}({name}) values ('integrity-check')")
+    except sqlite3.DatabaseError as error:
+        if error.sqlite_errorcode != sqlite3.SQLITE_CORRUPT_VTAB:
+            raise
+        raise MisuseError(f"the index of {search.name} is damaged, and needs 'rebuild'") from error
+
+
+def _compare_values(connection: sqlite3.Connection, table: str) -> None:
+    """Refuse a value that cannot be converted back from its copy, such as '00501' from 501."""
+    for (name,) in connection.execute(_SELECT_REDECLARED, {"table": table}).fetchall():
+        column = quoted(name)
+        for kind in _TYPES:
+            given = (
+                f"select {column} collate binary from source.{quoted(table)} "
+                f"where typeof({column}) = '{kind}'"
+            )
+            back = column if kind == "null" else f"cast({column} as {kind})"
+            lost = f"{given} except select {back} from main.{quoted(table)}"
+            if _has_rows(connection, given) and _has_rows(connection, lost):
+                raise MisuseError(
+                    f"the column {table}.{name} would change a value of the type {kind}, because "
+                    "the migrations declare it differently"
+                )
+
+
+def _has_rows(connection: sqlite3.Connection, select: str) -> bool:
+    return bool(connection.execute(f"select 1 from ({select}) limit 1").fetchall())
 
 
 def _compare_parts(connection: sqlite3.Connection) -> None:

@@ -6,6 +6,7 @@ from functools import lru_cache
 from paxos.sqlite._clock import at_time, reads_clock, why_ambiguous
 from paxos.sqlite._rules import CHECKED_FUNCTIONS, CLOCKS, why_refuse_call
 from paxos.sqlite._schema import Schema
+from paxos.sqlite._search import SEARCH_FUNCTIONS
 from paxos.sqlite._sql import calls_in, folded, unquoted, words_in
 from paxos.state_machine._effects import EPOCH
 
@@ -18,9 +19,11 @@ def warnings_about(before: Schema, after: Schema, *, has_clock: bool) -> list[st
 
 def _warnings(schema: Schema, *, has_clock: bool) -> Iterator[str]:
     for kind, name, _, sql in schema.definitions:
-        if kind not in {"table", "trigger"}:
+        if kind != "trigger" and not (kind == "table" and name in schema.tables):
             continue
         for function, arguments in _checked_calls(sql):
+            if function in SEARCH_FUNCTIONS and schema.searches:
+                continue
             if not has_clock or not reads_clock(function, arguments):
                 reason = why_refuse_call(function, arguments, is_replicated=True)
             elif _writes_any(kind, name, sql, schema.indexed_calls.get(function, set())):

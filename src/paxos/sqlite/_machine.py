@@ -23,6 +23,7 @@ class SQLiteStateMachine(DiskStateMachine):
     """One SQL script for each version, which runs when the cluster activates that version.
 
     Their number is the `version` of the class. Never edit one that has run: append another.
+    A plain instance runs only the first, until you set its `active_version`.
     """
 
     query_seconds: ClassVar[float] = 0.15

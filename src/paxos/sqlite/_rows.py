@@ -7,6 +7,9 @@ Each chunk is a msgpack array. They come in this order:
 - `["table", name, columns]`, and then `["rows", rows]`: each table in the order of its key, with
   its rowid as the first column, and `sqlite_sequence` last;
 - `["sql", statement]`: each trigger, so that none fires during a load.
+
+An FTS5 table has a statement, and the rows of its shadow tables. Each chunk of its index does
+depend on the layout, and is wrapped as `["local", chunk]`.
 """
 
 import sqlite3
@@ -20,7 +23,9 @@ from msgspec import Raw, Struct, msgpack
 from paxos.codec.decoders import msgpack_decoder
 from paxos.sqlite._files import begin_load
 from paxos.sqlite._rules import OWN_TABLES
+from paxos.sqlite._search import SearchTable, search_table_in
 from paxos.sqlite._sql import ROWID_NAMES, quoted, words_in
+from paxos.state_machine._disk.storage import LOCAL_HEAD
 from paxos.state_machine.errors import MachineError
 
 ROWS_BYTES: Final = 64 << 10
@@ -84,6 +89,12 @@ def dump(connection: sqlite3.Connection, migrations: list[bytes]) -> Iterator[by
     )
     omitted = STATISTICS.union(OWN_TABLES)
     schema = [(kind, name, sql) for kind, name, table, sql in everything if table not in omitted]
+    found = (search_table_in(name, sql or "") for _, name, sql in schema)
+    searches = {table.name: table for table in found if table is not None}
+    shadows = {name for table in searches.values() for name in table.shadows}
+    schema = [
+        (kind, name, sql) for kind, name, sql in schema if kind != "table" or name not in shadows
+    ]
     definitions = tuple(
         (name, sql)
         for kind, name, sql in schema
@@ -94,7 +105,10 @@ def dump(connection: sqlite3.Connection, migrations: list[bytes]) -> Iterator[by
         yield _encode(_Statement(sql))
     tables = [name for kind, name, _ in schema if kind == "table"]
     for name in sorted(tables, key=lambda name: name == "sqlite_sequence"):
-        yield from _dump_table(connection, name)
+        if name in searches:
+            yield from _dump_search(connection, searches[name])
+        else:
+            yield from _dump_table(connection, name)
     for kind, _, sql in schema:
         if kind == "trigger":
             yield _encode(_Statement(sql))
@@ -106,7 +120,7 @@ def _check_definitions(definitions: tuple[tuple[str, str], ...]) -> None:
     with closing(sqlite3.Connection(":memory:")) as scratch:
         begin_load(scratch)
         for name, sql in definitions:
-            if sql.startswith("CREATE VIRTUAL"):
+            if sql.startswith("CREATE VIRTUAL") and search_table_in(name, sql) is None:
                 raise _cannot_copy(name, "it is a virtual table")
             try:
                 scratch.execute(sql)
@@ -144,6 +158,13 @@ def _decode_text(data: bytes) -> str | msgpack.Ext:
         return data.decode()
     except UnicodeDecodeError:
         return msgpack.Ext(_RAW_TEXT, data)
+
+
+def _dump_search(connection: sqlite3.Connection, table: SearchTable) -> Iterator[bytes]:
+    for shadow in table.shadows:
+        head = LOCAL_HEAD if shadow in table.index else b""
+        for chunk in _dump_table(connection, shadow):
+            yield head + chunk
 
 
 def _dump_table(connection: sqlite3.Connection, table: str) -> Generator[bytes]:
@@ -245,14 +266,14 @@ def try_copy(connection: sqlite3.Connection, table: str) -> None:
 def load(connection: sqlite3.Connection, chunks: Iterable[bytes]) -> None:
     """Fill an empty database from the chunks after the first. Call `begin_load` first."""
     table = _Table("", [])
-    for chunk in map(_chunks.decode, without_statistics(chunks)):
-        match chunk:
+    for data in without_statistics(chunks):
+        match chunk := _chunks.decode(data.removeprefix(LOCAL_HEAD)):
             case _Statement(sql):
                 connection.execute(sql)
             case _Table(name):
                 table = chunk
-                if name == "sqlite_sequence":
-                    connection.execute(_CLEAR_COUNTERS)
+                # SQLite has put rows of its own into `sqlite_sequence`, and into shadow tables.
+                connection.execute(f"delete from {quoted(name)}")  # noqa: S608 - it is quoted
             case _Rows(rows):
                 _insert(connection, table, rows)
     if table.name != "sqlite_sequence":  # it was empty

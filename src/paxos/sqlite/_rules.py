@@ -165,6 +165,19 @@ def is_newly_allowed(
     return action == sqlite3.SQLITE_SAVEPOINT or (is_migration and action in _CREATIONS)
 
 
+def why_refuse_virtual(
+    name: str | None, module: str | None, schema: str | None, *, is_migration: bool
+) -> str:
+    """Return why CREATE VIRTUAL TABLE is refused even under version 8, or ""."""
+    if str(module).lower() != "fts5":
+        return f"CREATE VIRTUAL TABLE is refused for {module}: only fts5 can be copied"
+    if not is_migration:
+        return "CREATE VIRTUAL TABLE is refused in a command: use a migration"
+    if schema != "main" or str(name).lower().startswith("_paxos"):
+        return f"CREATE VIRTUAL TABLE is refused for {schema}.{name}: choose another name"
+    return ""
+
+
 def why_refuse_call(name: str, arguments: Sequence[object], *, is_replicated: bool) -> str:
     """Return why a call of one of the `CHECKED_FUNCTIONS` is refused, or ""."""
     if name in REFUSED_FUNCTIONS or (is_replicated and name in _BUILD):

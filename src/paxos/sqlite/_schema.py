@@ -2,12 +2,14 @@
 
 import re
 import sqlite3
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from itertools import pairwise
 from typing import Final
 
+from paxos.errors import MisuseError
 from paxos.sqlite._rules import DATE_FUNCTIONS, OWN_TABLES
-from paxos.sqlite._sql import calls_in, unquoted, words_in
+from paxos.sqlite._search import search_table_in, why_refuse_commands
+from paxos.sqlite._sql import all_names_in, calls_in, folded, quoted, unquoted, words_in
 
 _SELECT: Final = "select type, name, tbl_name, sql from sqlite_master where sql not null"
 
@@ -20,12 +22,56 @@ class Schema:
     def __init__(self, connection: sqlite3.Connection) -> None:
         self.definitions: list[tuple[str, str, str, str]]
         self.definitions = connection.execute(_SELECT).fetchall()
+        found = (search_table_in(name, sql) for _, name, _, sql in self.definitions)
+        self.searches = {folded(table.name): table for table in found if table is not None}
+        """The FTS5 tables, by their `folded` names."""
+
+        self.shadows = {name for table in self.searches.values() for name in table.shadows}
+        """The tables that those have created."""
+
+        omitted = {*OWN_TABLES, "sqlite_sequence", *(it.name for it in self.searches.values())}
         self.tables = {
             name: sql
             for kind, name, _, sql in self.definitions
-            if kind == "table" and name not in {*OWN_TABLES, "sqlite_sequence"}
+            if kind == "table" and name not in omitted
         }
-        """The definitions of the user's tables."""
+        """The definitions of the tables that store the user's rows."""
+
+        self.triggers = {name: sql for kind, name, _, sql in self.definitions if kind == "trigger"}
+
+    def why_refuse_searches(self) -> str:
+        """Return why an FTS5 table, or a trigger that writes one, is refused, or ""."""
+        reasons = [table.why_refuse_options() for table in self.searches.values()]
+        if self.searches:
+            why_refuse = partial(why_refuse_commands, tables=self.searches, is_migration=False)
+            reasons += map(why_refuse, self.triggers.values())
+        return next(filter(None, reasons), "")
+
+    def may_read_rank(self, statement: str) -> bool:
+        """Whether a statement may read the rank of an FTS5 table, also through a view."""
+        names = self._names_reached_by(statement)
+        return "rank" in names and not names.isdisjoint(self.searches)
+
+    def _names_reached_by(self, statement: str) -> frozenset[str]:
+        names = all_names_in(statement)
+        return names if names.isdisjoint(self._views) else names | self._names_in_views
+
+    @cached_property
+    def _views(self) -> dict[str, str]:
+        return {folded(name): sql for kind, name, _, sql in self.definitions if kind == "view"}
+
+    @cached_property
+    def _names_in_views(self) -> frozenset[str]:
+        return frozenset[str]().union(*map(all_names_in, self._views.values()))
+
+    def may_use_shadows(self, statement: str) -> bool:
+        """Whether a statement may use a shadow table by itself, or through a view or trigger."""
+        names = self._names_reached_by(statement) | self._names_in_triggers
+        return not names.isdisjoint(map(folded, self.shadows))
+
+    @cached_property
+    def _names_in_triggers(self) -> frozenset[str]:
+        return frozenset[str]().union(*map(self._names_reached_by, self.triggers.values()))
 
     @cached_property
     def indexed_calls(self) -> dict[str, set[str]]:
@@ -64,6 +110,14 @@ def _indexed_calls_in(kind: str, sql: str) -> frozenset[str]:
         for call in calls_in(sql)
         if call.name in DATE_FUNCTIONS and (kind == "index" or "as" in call.enclosing)
     )
+
+
+def check_search_settings(connection: sqlite3.Connection, schema: Schema) -> None:
+    """Raise `MisuseError` if an FTS5 table has a setting that is unsafe."""
+    for table in schema.searches.values():
+        select = f"select k, v from main.{quoted(table.config)}"  # noqa: S608 - it is quoted
+        if reason := table.why_refuse_settings(dict(connection.execute(select))):
+            raise MisuseError(reason)
 
 
 def refers_to_own_table(sql: str) -> bool:

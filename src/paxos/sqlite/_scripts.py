@@ -14,6 +14,7 @@ from paxos.errors import MisuseError
 from paxos.sqlite._children import ChildRows, check_parents
 from paxos.sqlite._database import Database
 from paxos.sqlite._guard import Guard, Role
+from paxos.sqlite._schema import check_search_settings
 from paxos.sqlite._sql import folded, names_in, quoted, special_verb, statements_in, words_in
 from paxos.state_machine.errors import is_from_signal, words
 
@@ -124,6 +125,7 @@ class Batch:
         guard = self._guard
         statements = [it for it in statements_in(script) if not _is_skipped(it)]
         run_statements(guard, statements, children)
+        guard.inspect(partial(check_search_settings, schema=guard.schema))
         self._changed.update(map(folded, guard.written))
         for statement in statements:
             self._changed.update(_relinked_by(statement))

@@ -2,7 +2,7 @@
 
 import re
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from functools import lru_cache
 from itertools import islice, pairwise
 from string import ascii_lowercase, ascii_uppercase
@@ -68,6 +68,43 @@ def _tokens(sql: str) -> Iterator[re.Match[str]]:
 def words_in(sql: str) -> list[str]:
     """Return the tokens in lowercase, without comments. A quoted one keeps its quotes."""
     return [token[0].lower().lstrip("\ufeff") for token in _tokens(sql)]
+
+
+def find_tokens(sql: str) -> list[re.Match[str]]:
+    """Find the tokens, without comments. A quoted one includes its doubled quotes."""
+    return [it for it in _NAME.finditer(sql) if it["comment"] is None and it[0] != "\ufeff"]
+
+
+def tokens_in(sql: str) -> list[str]:
+    """Return the tokens as they are written."""
+    return [token[0].lstrip("\ufeff") for token in find_tokens(sql)]
+
+
+@lru_cache(maxsize=CACHED_STATEMENTS)
+def all_names_in(sql: str) -> frozenset[str]:
+    """Return all tokens, `folded` and without quotes."""
+    return frozenset(folded(unquoted(token)) for token in tokens_in(sql))
+
+
+def list_at(
+    tokens: list[str], start: int, ends: Container[str] = ()
+) -> tuple[list[list[str]], int]:
+    """Split the tokens after `start` at their commas, up to a closing parenthesis or one of `ends`.
+
+    Return the items, and the position after the end.
+    """
+    items: list[list[str]] = [[]]
+    depth = 0
+    for position in range(start + 1, len(tokens)):
+        token = tokens[position]
+        if depth == 0 and (token == ")" or folded(token) in ends):  # noqa: S105 - not a password
+            return items, position + 1
+        depth += {"(": 1, ")": -1}.get(token, 0)
+        if depth == 0 and token == ",":  # noqa: S105 - not a password
+            items.append([])
+        else:
+            items[-1].append(token)
+    return items, len(tokens)
 
 
 def names_in(statement: str) -> list[str]:

@@ -16,6 +16,7 @@ from paxos.errors import MisuseError
 from paxos.runtime._large_files import sync_periodically
 from paxos.runtime._resources import lacks_descriptors
 from paxos.sqlite import _rows
+from paxos.sqlite._constraints import violation_in
 from paxos.sqlite._context import Context
 from paxos.sqlite._database import Database
 from paxos.sqlite._files import (
@@ -175,7 +176,8 @@ class SQLiteStorage(ScriptedStorage):
 
     def _new_scratch(self) -> Guard:
         """Return a guard of an empty database in one of SQLite's temporary files."""
-        return Guard(sqlite3.Connection("", isolation_level=None), self._path, self._context)
+        connection = sqlite3.Connection("", isolation_level=None)
+        return Guard(connection, self._path, self._context, is_trial=True)
 
     def _reconnect(self) -> None:
         close_earlier = self._close
@@ -210,7 +212,13 @@ class SQLiteStorage(ScriptedStorage):
         self._check_migrations(checksums)
         if _rows.STATISTICS.intersection(names):
             _rows.drop_statistics(execute)
+        self._check_searches()
         return Progress(commands, len(checksums))
+
+    def _check_searches(self) -> None:
+        """Stop a node whose SQLite lacks FTS5, or else only its own commands would fail."""
+        for table in self._guard.schema.searches.values():
+            self._guard.execute("select * from pragma_table_xinfo(?)", [table.name])
 
     def _create_own_tables(self, execute: Callable[..., object], commands: int) -> None:
         for statement in _OWN_SCHEMA:
@@ -299,8 +307,11 @@ class SQLiteStorage(ScriptedStorage):
             if scripts and lacks_descriptors(MIGRATION_DESCRIPTORS):  # it would stop the node
                 return "too few file descriptors are free: look for a leak, or raise `ulimit -n`"
             if self._is_open:
-                everything = self._guard.schema.definitions
-                definitions += [sql for _, name, _, sql in everything if name != "sqlite_sequence"]
+                schema = self._guard.schema
+                implicit = {"sqlite_sequence", *schema.shadows}
+                definitions += [
+                    sql for _, name, _, sql in schema.definitions if name not in implicit
+                ]
             if self._fit == (version, definitions):  # a slow trial must not depose each leader
                 return ""
             with closing(self._new_scratch()) as guard:
@@ -390,6 +401,8 @@ class SQLiteStorage(ScriptedStorage):
         return self._guard.changes > 0
 
     def why_refused(self, error: BaseException) -> str:
+        if self._context.has_version_8 and (violation := violation_in(error)):
+            return violation
         is_refusal = self._is_open and error is self._guard.refusal
         return self._guard.reason if is_refusal and self._context.is_revised else ""
 

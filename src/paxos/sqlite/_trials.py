@@ -17,7 +17,7 @@ SCHEMA_SECONDS: Final = 1.0
 """The time limit of a trial without rows. Only a script that generates rows can reach it."""
 
 _EARLIER_RULES: Final = (
-    "Pragmas, BEGIN and the clock need all nodes to run 0.9.0 or later, and `serve_log` to get "
+    "Pragmas, BEGIN, FTS5 and the clock need all nodes to be upgraded, and `serve_log` to get "
     "`with_objects`"
 )
 

@@ -18,6 +18,7 @@ from msgspec import msgpack
 from paxos.state_machine._composite import OBJECTS, OWN, components_of, own_machine
 from paxos.state_machine._disk.machine import DiskStateMachine
 from paxos.state_machine._disk.receipts import PARTIAL_HEAD
+from paxos.state_machine._disk.storage import LOCAL_HEAD
 from paxos.state_machine._fingerprints import meanings_in, schema_of
 from paxos.state_machine._typed.running_rules import hosts_machines
 from paxos.state_machine._typed.shapes import Shape
@@ -75,6 +76,7 @@ class Checksummer:
         components = components_of(machine)
         own = components.get(OWN)
         self._has_objects = OBJECTS in components
+        self._has_storage = isinstance(own, DiskStateMachine)
         self._keys = {} if own is None else _keys_of(own)
 
     def tap(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -124,7 +126,8 @@ class Checksummer:
 
     def _add(self, component: str, chunk: bytes) -> Key:
         key = self._own_key(chunk) if component == OWN else _OBJECTS_KEY
-        self.checksums[key] = crc32(chunk, self.checksums.get(key, 0))
+        if not (self._has_storage and key.name == DATABASE and chunk.startswith(LOCAL_HEAD)):
+            self.checksums[key] = crc32(chunk, self.checksums.get(key, 0))
         self.sizes[component] += len(chunk)
         return key
 

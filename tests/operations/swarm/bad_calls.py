@@ -16,7 +16,7 @@ LARGEST_ID = 2**63 - 1
 REFUSED_SQL = (
     ("update events set number = random()", "random()"),
     ("update events set kind = randomblob(8)", "randomblob()"),
-    ("create virtual table search using fts5(text)", "cannot be copied"),
+    ("create virtual table search using fts5(text)", "CREATE VIRTUAL TABLE is refused"),
 )
 """Each statement, with a part of the reason that its caller gets."""
 

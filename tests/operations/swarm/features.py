@@ -25,6 +25,7 @@ FEATURES = {
     "starts_at_newest": 0.3,
     "idioms": 0.3,
     "bare_rebuild": 0.3,
+    "search": 0.7,
     # The cluster.
     "older_peers": 0.3,
     "earlier_objects": 0.15,
@@ -67,6 +68,7 @@ CONFLICTS = {
     "earlier_objects": {"idioms"},
     "tries_replays": {"sqlite"},  # a database runs only its uncommitted commands again
     "small_ticks": {"older_peers"},
+    "search": {"idioms", "older_peers"},
     "older_peers": {"idioms", "atomic", "starts_at_newest", "message_network"},
 }
 """A feature is off in a seed that has any of these."""

@@ -53,4 +53,4 @@ class ScriptedStorage(Storage):
 
     @abstractmethod
     def why_refused(self, error: BaseException) -> str:
-        """Return the rule that has just failed a command with this error, for its result, or ""."""
+        """Return the rule or constraint behind the error of a command, for its result, or ""."""

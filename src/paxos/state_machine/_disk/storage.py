@@ -18,6 +18,11 @@ STORAGE_DIR: Final = "database"
 JOURNAL_BYTES: Final = 64 << 20
 """The disk space that a storage may keep for its journal after a sync, such as SQLite's WAL."""
 
+LOCAL_HEAD: Final = b"\x92\xa5local"
+"""Starts each chunk of an export that may differ between equal states. In msgpack, the whole chunk
+is `["local", rest]`.
+"""
+
 REMEDY: Final = (
     "Stop this node, and run `paxos repair` to copy the state of another member. If no member has "
     "an intact state, stop all nodes and restore a backup"
@@ -132,8 +137,8 @@ class Storage(ABC):
     def export(self) -> Iterator[bytes]:
         """Return the last commit, or the result of `load`, in small chunks without receipts.
 
-        Later commits do not affect them. Equal states have equal chunks, which never start with
-        the byte 0xC1.
+        Later commits do not affect them. Equal states have equal chunks, except for those with
+        `LOCAL_HEAD`. None starts with the byte 0xC1.
         """
 
     def peek(self) -> Iterator[bytes]:
