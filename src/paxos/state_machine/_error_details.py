@@ -123,12 +123,13 @@ def _with_working_repr(error: Exception) -> Exception:
         repr(error)
     except Exception:  # noqa: BLE001 - it is the user's code
         with suppress(Exception):  # the class may forbid subclasses
-            error.__class__ = _incomplete(type(error))
+            cls: type = type(error)
+            error.__class__ = _incomplete(cls)
     return error
 
 
 @lru_cache(maxsize=256)
-def _incomplete(cls: type[Exception]) -> type[Exception]:
+def _incomplete(cls: type) -> type:
     members = {
         "__module__": cls.__module__,
         "__qualname__": cls.__qualname__,
