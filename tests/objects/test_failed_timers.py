@@ -1,8 +1,11 @@
 """A timer that fails through a bug is logged and kept, and can run again."""
 
+import re
+
 import pytest
 from msgspec.msgpack import encode
 
+from paxos.engine._incident_log import NAMED_TIMERS
 from paxos.objects._machine.failed_calls import MAX_FAILED
 from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
@@ -14,6 +17,8 @@ from paxos.state_machine import (
     UnknownCommandError,
     command,
 )
+from paxos.state_machine._incidents import MAX_RECORD_LENGTH
+from paxos.testing import LocalCluster
 from state_machine.replicas import logged, replica_of, restarted, run
 
 BUGS = [KeyError, RecursionError, SystemExit, UnknownCommandError, MalformedCommandError]
@@ -73,11 +78,10 @@ def test_it_survives_a_snapshot_and_a_failed_retry_and_then_runs_once(error):
 
 @pytest.mark.parametrize(("objects", "remedy"), [(6, "yourself"), (7, "--retry")])
 def test_each_key_is_logged_without_the_arguments(objects, remedy):
-    first, second = logged(after_failures(["ann", 7], objects=objects))
-    assert "timers['ann']" in first
-    assert "timers[7]" in second
-    assert remedy in first
-    assert "hunter2" not in first
+    (record,) = logged(after_failures(["ann", 7], objects=objects))
+    assert "timers['ann'], timers[7]" in record
+    assert remedy in record
+    assert "hunter2" not in record
 
 
 def test_a_rejected_timer_is_not_kept():
@@ -105,4 +109,38 @@ def test_timers_beyond_the_limits_are_only_logged(count, size):
     users = [f"{number}{'é' * 200}" for number in range(count + 1)]
     replica = after_failures(users, note="x" * size)
     assert len(kept(replica)) == count
-    assert "cannot be kept" in logged(replica)[count]
+    assert "cannot be kept" in logged(replica)[-1]
+
+
+def errors_of_a_node(count, caplog, seconds=0.0):
+    """Return the errors that a node logs if this many timers fail, within about `seconds`."""
+    with LocalCluster(Billing, nodes="A", seed=1) as cluster:
+        for first in range(0, count, 50):
+            cluster.call(Billing.subscribe.call(list(range(first, first + 50))))
+            cluster.sleep(seconds * 50 / count)
+        cluster.sleep(5)
+    return [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
+
+
+@pytest.mark.parametrize("seconds", [0, 2])
+def test_a_node_names_a_few_kept_timers_and_counts_the_rest(seconds, caplog):
+    errors = errors_of_a_node(500, caplog, seconds)
+    named = [text for text in errors if "has a failed timer" in text]
+    counts = re.findall(r"has more failed timers: (\d+)", "".join(errors))
+    assert len(named) == NAMED_TIMERS
+    assert len(named) + sum(map(int, counts)) == 500
+    assert len(errors) < 10
+
+
+def test_a_node_names_every_timer_that_is_not_kept_in_a_few_records(caplog):
+    errors = errors_of_a_node(MAX_FAILED + 500, caplog)
+    lost = [text for text in errors if "cannot be kept" in text]
+    keys = re.findall(r"timers\[(\d+)\]", "".join(lost))
+    assert sorted(map(int, keys)) == list(range(MAX_FAILED, MAX_FAILED + 500))
+    assert len(lost) <= 10
+
+
+def test_a_record_of_timers_with_long_keys_stays_short():
+    records = logged(after_failures([f"{number}{'x' * 500}" for number in range(90)], objects=6))
+    assert "".join(records).count("timers[") == 90
+    assert max(map(len, records)) < MAX_RECORD_LENGTH + 500
