@@ -305,3 +305,19 @@ def test_a_renewal_finds_the_new_leader_while_old_replies_still_arrive(links, cr
 
     links.buffer_per_connection = True
     run(scenario)
+
+
+@pytest.mark.parametrize("round_trip", [0.04, pytest.param(0.1, marks=pytest.mark.long)])
+def test_planned_transfers_cause_no_warning(links, caplog, round_trip):
+    async def scenario(cluster, client):
+        await client.counter("hits").add()
+        caplog.clear()
+        for node in "ABC" * 8:
+            await client.client.transfer_leadership(node)
+            await asyncio.sleep(0.7)
+            assert cluster.program(node).server.leads
+        assert caplog.messages == []
+
+    links.round_trip = round_trip
+    with caplog.at_level(logging.WARNING):
+        run(scenario)

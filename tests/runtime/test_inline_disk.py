@@ -22,6 +22,7 @@ from runtime.event_loop import TIMEOUT, end_of_disk_threads, in_real_time, until
 from runtime.loopback import free_addresses
 from runtime.slow_store import DISK_FAILED, Clock
 from runtime.test_log_processes import leader, until_equal
+from support.hosts import poll
 
 
 @pytest.fixture(autouse=True)
@@ -133,6 +134,20 @@ async def test_a_hung_save_is_reported_from_the_thread(clock):
 
     async with busy_disk(0.01, reported.set) as disk:
         assert disk.perform_soon(hang, fail)
+
+
+@in_real_time
+async def test_a_pause_of_the_process_is_not_reported_as_a_hung_save(clock, monkeypatch):
+    reported = []
+
+    def pause():
+        monkeypatch.setattr(disk_thread, "SLOW", 0.02)
+        clock.now += 40
+        poll(lambda: reported or disk._watched_until > clock.now)
+
+    async with busy_disk(0.01, lambda: reported.append(True)) as disk:
+        disk.perform_soon(pause, lambda *_: None)
+    assert not reported
 
 
 @contextmanager

@@ -62,6 +62,7 @@ class Hosts:
         self.root = root
         self.processes = {}
         self.acknowledged = set()
+        self._earlier_logs = []
         self.configure(settings)
 
     @classmethod
@@ -129,6 +130,8 @@ class Hosts:
         command = command or f"paxos node --node {host}"
         print(f"{host}$ {command} &")
         assert host not in self.processes
+        if self.path(host, "log").exists():
+            self._earlier_logs.append(self.log_of(host))
         with self.path(host, "log").open("w") as log:
             self.processes[host] = subprocess.Popen(
                 ["/bin/bash", "-c", f"exec {command}"],
@@ -163,6 +166,11 @@ class Hosts:
 
     def log_of(self, host):
         return self.path(host, "log").read_text()
+
+    def all_logs(self):
+        """Return what all nodes have logged, also before their restarts."""
+        latest = [log.read_text() for log in sorted(self.root.glob("*/log"))]
+        return "".join(self._earlier_logs + latest)
 
     def has_started(self, host, address):
         """Wait until a node listens or exits, and return whether it listens."""

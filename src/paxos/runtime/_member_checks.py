@@ -1,16 +1,25 @@
 """The checks that compare the members, or a membership change, with a node's settings."""
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from typing import Any, Final
 
 from paxos.engine.identity import why_not_grow
+from paxos.engine.log_service import LogService
 from paxos.engine.rpc import AskForMembers
 from paxos.errors import MisuseError
 from paxos.log.entries import Configuration
+from paxos.runtime._driver.background import Background
 from paxos.runtime._net.access_control import AccessControl
 from paxos.runtime.address import NodeName
 from paxos.runtime.cluster_file import Address, Cluster, read_cluster_file
+
+CHECK_INTERVAL: Final = 2.0
+"""Seconds between the checks of a node's own address."""
+
+LEADERLESS_CHECKS: Final = 15
+"""A node that has no leader for this many checks stops waiting for a newer member list."""
 
 log = logging.getLogger("paxos.runtime")
 
@@ -71,7 +80,7 @@ def warn_of_ignored_settings(cluster: Cluster, node_id: str, stored: Configurati
     if missing or removed:
         log.warning(
             "%s ignores the nodes in its settings (%s): its data directory has the members %s. "
-            "Update the settings",
+            "Update the settings, unless the members have changed while this node was down",
             node_id,
             ", ".join(cluster.addresses),
             ", ".join(members),
@@ -84,3 +93,46 @@ def warn_of_ignored_settings(cluster: Cluster, node_id: str, stored: Configurati
             stored.quorums.phase1,
             stored.quorums.phase2,
         )
+
+
+class OwnAddressCheck:
+    """Warns if a node's address differs between its settings and the member list.
+
+    A node that was moved while it was down starts with an old list, so it catches up first.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        service: LogService[Any],
+        members: Callable[[], Mapping[str, str]],
+        is_ready: Callable[[], bool],
+        background: Background,
+    ) -> None:
+        self._service = service
+        self._node_id = service.node.node_id
+        self._configured = cluster.addresses[self._node_id]
+        self._members = members
+        self._is_ready = is_ready
+        self._background = background
+        self._leaderless_checks = 0
+        self._reported = ""
+        background.call_later(CHECK_INTERVAL, self._check)
+
+    def _check(self) -> None:
+        self._background.call_later(CHECK_INTERVAL, self._check)
+        self._leaderless_checks = 0 if self._service.leader else self._leaderless_checks + 1
+        listed = self._members().get(self._node_id, "")
+        if not listed or listed == self._reported or not self._service.node.log.is_member:
+            return
+        if Address.parse(listed) == self._configured:
+            self._reported = ""
+        elif self._is_ready() or self._leaderless_checks >= LEADERLESS_CHECKS:
+            self._reported = listed
+            log.warning(
+                "the address of %s is %s in the member list, but %s in its cluster file. "
+                "Correct one of them",
+                self._node_id,
+                listed,
+                self._configured,
+            )

@@ -13,11 +13,12 @@ from contextlib import suppress
 from math import ceil
 from pathlib import Path
 from time import thread_time
-from typing import Never
+from typing import Never, Protocol
 
 from paxos._forks import delaying_forks
 from paxos.engine.round_trips import RoundTrips
 from paxos.heartbeat import NEVER, Heartbeats
+from paxos.messages import NO_PROPOSAL, ProposalID
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._net.outbound import Peers
 
@@ -39,7 +40,33 @@ LEADERLESS_TIMEOUT = 10.0
 LOSS_SPAN = 60.0
 """The period in which the losses of a connected leader are counted, in seconds."""
 
+MAX_ADVISED_TIMEOUT = 10.0
+"""No warning advises an election timeout above this many seconds, because failovers wait for it."""
+
 log = logging.getLogger("paxos.runtime")
+
+
+class Promised(Protocol):
+    """The durable state of a node."""
+
+    @property
+    def promised(self) -> ProposalID:
+        """The highest ID that the node has promised."""
+        ...
+
+
+class Follower(Protocol):
+    """A node that exchanges heartbeats."""
+
+    @property
+    def heartbeats(self) -> Heartbeats:
+        """The node's leader election state."""
+        ...
+
+    @property
+    def durable(self) -> Promised:
+        """The node's durable state."""
+        ...
 
 
 class RepeatDetector:
@@ -65,6 +92,14 @@ def longer_timeout(seconds: float) -> float:
     return ceil(20 * seconds) / 10  # the same, in tenths of a second
 
 
+def _or_longer_timeout(seconds: float) -> str:
+    """Return the alternative of tolerating such delays, to end a remedy, or "" if they are long."""
+    window = longer_timeout(seconds)
+    if window > MAX_ADVISED_TIMEOUT:
+        return ""
+    return f", or set window = {window:g} under [timing] in all cluster files and restart all nodes"
+
+
 class EarlyWarnings:
     """Logs the early warnings of one node."""
 
@@ -75,18 +110,29 @@ class EarlyWarnings:
         self._slow_saves = RepeatDetector()
         self._late_wakes = RepeatDetector()
         self._cpu_time = 0.0
+        self.saved_slowly_at = -NEVER
+        self.stalled_at = -NEVER
+        """When a stall ended that counts toward the warning."""
+
+        self._stall = (-NEVER, -NEVER)
+        """When the longest recent delay of a tick began and ended, whatever its cause."""
+
+    def stall_since(self, start: float) -> float:
+        """Return how many seconds of a recent stall lie after this time."""
+        began, ended = self._stall
+        return ended - max(began, start) if ended > start else 0.0
 
     def saved_slowly(self, seconds: float, now: float) -> None:
         """Record a save that exceeded the election timeout, and warn if that is frequent."""
+        self.saved_slowly_at = now
         if self._slow_saves.is_new(now):
             log.warning(
                 "%s: its disk took %.1f s for a save, longer than the election timeout of %g s. "
-                "This slows down writes and elections. Use a faster disk, or set window = %g "
-                "under [timing] in all cluster files and restart all nodes",
+                "This slows down writes and elections. Use a faster disk%s",
                 self._node_id,
                 seconds,
                 self.election_timeout,
-                longer_timeout(seconds),
+                _or_longer_timeout(seconds),
             )
 
     def woke(self, late: float, now: float) -> None:
@@ -100,18 +146,21 @@ class EarlyWarnings:
         cpu_used = self._cpu_time - cpu_at_last_wake
         is_minor = late < self.election_timeout / 2
         was_computing = cpu_used > late / 2
+        if late > self.stall_since(now - self.election_timeout):
+            self._stall = (now - late, now)
         if is_minor or was_computing:
             return
+        self.stalled_at = now
         if self._late_wakes.is_new(now):  # stalls have just become frequent
             log.warning(
-                "%s: this node stalled for %.1f s, and another node takes over after %g s. If your "
-                "application blocks the event loop (with time.sleep, for example), move that code "
-                "to a thread or use paxos.blocking. If the host is overloaded, give it more CPU, "
-                "or set window = %g under [timing] in all cluster files and restart all nodes",
+                "%s: this node stalled for %.1f s, and another node takes over after %g s. Unless "
+                "its process was paused, find the cause. If your application blocks the event loop "
+                "(with time.sleep, for example), move that code to a thread or use paxos.blocking. "
+                "If the host is overloaded, give it more CPU%s",
                 self._node_id,
                 late,
                 self.election_timeout,
-                longer_timeout(max(late, self.election_timeout)),
+                _or_longer_timeout(max(late, self.election_timeout)),
             )
         elif late >= self.election_timeout:
             log.info("%s: this node stalled for %.1f s", self._node_id, late)
@@ -143,8 +192,9 @@ class ElectionWarnings:
     A node that is not connected to a quorum gets a warning from its links instead.
     """
 
-    def __init__(self) -> None:
-        self._leader = ""
+    def __init__(self, early: EarlyWarnings) -> None:
+        self._early = early
+        self._leader: ProposalID = NO_PROPOSAL
         self._leaderless_since = NEVER
         self._losses = deque[float](maxlen=TIMES)
         self._quiet_until = -NEVER
@@ -154,17 +204,12 @@ class ElectionWarnings:
         self._leaderless_since = NEVER
         self._losses.clear()
 
-    def check(
-        self,
-        heartbeats: Heartbeats,
-        peers: Peers,
-        round_trips: RoundTrips,
-        now: float,
-    ) -> None:
+    def check(self, node: Follower, peers: Peers, round_trips: RoundTrips, now: float) -> None:
         """Call this after each tick."""
+        heartbeats = node.heartbeats
         previous_leader = self._leader
-        self._leader = heartbeats.follows(now).node_id
-        if self._leader:
+        self._leader = heartbeats.follows(now)
+        if self._leader != NO_PROPOSAL:
             self._leaderless_since = NEVER
             return
         own_id = heartbeats.node_id
@@ -175,9 +220,12 @@ class ElectionWarnings:
         if not may_elect or not quorums.is_member(own_id):
             self._leaderless_since = NEVER
             return
+        if now < self._early.stalled_at + heartbeats.timeout:  # which has a warning of its own
+            self._leaderless_since = NEVER
+            return
         self._leaderless_since = min(self._leaderless_since, now)
-        if previous_leader in reachable:  # a leader was just lost, although it is connected
-            self._losses.append(now)
+        if previous_leader.node_id in reachable and not _is_replaced(previous_leader, node):
+            self._losses.append(now)  # a leader was just lost, although it is connected
         if now < self._quiet_until:
             return
         # With a long election timeout, allow time for several elections.
@@ -189,18 +237,26 @@ class ElectionWarnings:
         else:
             return
         self._quiet_until = now + SPAN
-        cause = _why_elections_fail(heartbeats, round_trips.latest, now)
+        has_slow_disk = bool(heartbeats.disk_lag) and now < self._early.saved_slowly_at + SPAN
+        cause = _why_elections_fail(
+            heartbeats, round_trips.latest, now, has_slow_disk=has_slow_disk
+        )
         log.warning("%s cannot keep a leader: %s, because %s", own_id, symptom, cause)
 
 
+def _is_replaced(leader: ProposalID, node: Follower) -> bool:
+    """Whether a higher ballot has ended this one, as in a transfer, and not its own silence."""
+    return max(node.durable.promised, node.heartbeats.ballot) > leader
+
+
 def _why_elections_fail(
-    heartbeats: Heartbeats, round_trips: Mapping[str, float], now: float
+    heartbeats: Heartbeats, round_trips: Mapping[str, float], now: float, *, has_slow_disk: bool
 ) -> str:
     """Return the most likely cause, and its remedy."""
     timeout = heartbeats.timeout
     how_to_apply = "under [timing] in all cluster files and restart all nodes"
     is_save_overdue = now >= heartbeats.persist_due
-    if is_save_overdue or heartbeats.disk_lag:
+    if is_save_overdue or has_slow_disk:
         return "its disk is slow or hangs. Check the disk, or move the data directory to another"
     slowest_peer = max(round_trips, key=lambda peer: round_trips[peer], default=None)
     if slowest_peer is not None and round_trips[slowest_peer] > timeout / 2:

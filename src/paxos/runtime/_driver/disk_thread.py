@@ -87,6 +87,9 @@ class DiskThread:
     is_inline = False
     """Whether a task is running on the event loop's own thread."""
 
+    inline_hangs = 0
+    """How many tasks were seen to block the event loop, while the process itself was running."""
+
     on_hang: tuple[float, Callable[[], object]] = (0.0, _do_nothing)
     """The seconds after which an inline task counts as hung, and the callback to run then."""
 
@@ -301,13 +304,22 @@ class InlineDisk(DiskThread):
             with self._handoff:  # keeps the event loop blocked during the callback
                 seconds_left = self._watched_until - perf_counter()
                 if seconds_left <= 0 and self.is_inline:
-                    _, callback = self.on_hang
-                    with suppress(Exception):  # the log handler may raise
-                        callback()
+                    seconds_left = self._on_overdue(late=-seconds_left)
             if seconds_left <= 0:
                 return super()._next()
             with suppress(queue.Empty):
                 return self._tasks.get(timeout=seconds_left)
+
+    def _on_overdue(self, late: float) -> float:
+        """Report a hung task, unless this thread was stalled too. Return how long to watch on."""
+        hang_timeout, callback = self.on_hang
+        if late > max(hang_timeout / 4, SLOW):  # the whole process was paused
+            self._watched_until = perf_counter() + hang_timeout
+            return hang_timeout
+        self.inline_hangs += 1
+        with suppress(Exception):  # the log handler may raise
+            callback()
+        return 0.0
 
 
 async def off_the_loop(call: Callable[[], R], discard: Discard[R] = lambda _: None) -> R:

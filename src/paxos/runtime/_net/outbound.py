@@ -279,15 +279,6 @@ class Peers:
         """Record a reported address of a node. Raises `MisuseError` if it is invalid."""
         address = Address.parse(text)
         if node_id == self._own.node_id:
-            (configured,) = self._addresses[node_id]  # nothing is added for this node itself
-            if address != configured:
-                log.warning(
-                    "the address of %s is %s in the member list, but %s in its cluster file. "
-                    "Correct one of them",
-                    node_id,
-                    address,
-                    configured,
-                )
             return
         others = [known for known in self._addresses.get(node_id, ()) if known != address]
         self._addresses[node_id] = [address, *others[: MAX_ADDRESSES - 1]]
