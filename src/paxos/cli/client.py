@@ -172,7 +172,7 @@ def _list_keys(options: argparse.Namespace, out: Output) -> Answer:
         Output(stderr=True, quiet=out.quiet).print(f"There are no keys. {OBJECTS_HINT}")
     if not out.quiet:
         for key in keys:
-            write_line(key)
+            write_line(key.replace("\n", r"\n"))  # in a pipe too, each key has one line
     return OK, {"keys": keys}
 
 

@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from types import TracebackType
 from typing import Any
 
+from paxos._printable import EscapedMessage
 from paxos.cli.output import Output
 from paxos.cli.terminal import PrintableFormatter
 from paxos.runtime._background_output import finish_output, write_output_in_background
@@ -21,11 +22,12 @@ class JSONLines(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the record as JSON, with any traceback as a string field."""
+        message = record.msg.original if type(record.msg) is EscapedMessage else record.getMessage()
         line = {
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
             "level": record.levelname.lower(),
             "logger": record.name,
-            "message": record.getMessage(),
+            "message": message,
         }
         if record.exc_info:
             line["traceback"] = self.formatException(record.exc_info)

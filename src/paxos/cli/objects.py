@@ -22,6 +22,7 @@ from uuid import UUID
 
 import msgspec
 
+from paxos._printable import one_line
 from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
 from paxos.cli.values import parse_json, value_of
@@ -60,7 +61,7 @@ def objects(options: argparse.Namespace, out: Output) -> Answer:
 async def _list(cluster: ObjectCluster, out: Output) -> Answer:
     infos = await cluster.list_objects()
     rows = [("NAME", "TYPE", "SIZE")]
-    rows += [(info.name, info.type, str(info.size)) for info in infos]
+    rows += [(one_line(info.name), one_line(info.type), str(info.size)) for info in infos]
     name_width = max(len(name) for name, _, _ in rows)
     type_width = max(len(kind) for _, kind, _ in rows)
     for name, kind, size in rows:

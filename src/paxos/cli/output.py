@@ -18,7 +18,7 @@ from rich.live import Live
 from rich.segment import Segment
 from rich.text import Text
 
-from paxos.cli.terminal import CONTROL, printable
+from paxos._printable import CONTROL, one_line, printable
 from paxos.errors import FaultError, MisuseError
 
 if TYPE_CHECKING:
@@ -48,12 +48,22 @@ class InconclusiveError(FaultError):
 class Output(Console):
     """A console without markup, emoji codes or highlighting. It escapes control characters."""
 
-    def __init__(self, *, stderr: bool = False, quiet: bool = False) -> None:
+    def __init__(
+        self, *, stderr: bool = False, quiet: bool = False, keeps_newlines: bool = True
+    ) -> None:
+        """Without `keeps_newlines`, each string is printed on one line, whatever it quotes."""
+        self._keeps_newlines = keeps_newlines
         super().__init__(
             stderr=stderr, quiet=quiet, soft_wrap=True, highlight=False, markup=False, emoji=False
         )
         if not self.is_terminal:
             self.width = WIDTH_IN_A_PIPE
+
+    def print(self, *objects: Any, **options: Any) -> None:
+        """Print these objects."""
+        if not self._keeps_newlines:
+            objects = tuple(one_line(each) if isinstance(each, str) else each for each in objects)
+        super().print(*objects, **options)
 
     def render(
         self, renderable: RenderableType, options: ConsoleOptions | None = None

@@ -11,6 +11,7 @@ from time import monotonic, sleep, time
 from rich.live import Live
 from rich.table import Table
 
+from paxos._printable import one_line
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, stop_if_killed, write_line
 from paxos.cli.status import (
     Described,
@@ -237,7 +238,7 @@ def table_of(view: Comparison) -> Table:
     writes = ""
     if view.writes_per_second is not None:
         writes = f"{view.writes_per_second:,.0f} writes/s"
-    caption = "; ".join(view.problems) or "all members answer and follow a leader"
+    caption = one_line("; ".join(view.problems)) or "all members answer and follow a leader"
     if view.access is not None:
         caption += f"\n{view.access.text}"
     table = Table(
@@ -252,7 +253,7 @@ def table_of(view: Comparison) -> Table:
     for node_id, row in view.rows.items():
         # The column of remarks has an empty heading.
         cells = {"node": node_id, "": _remarks(row, view.at)} | _cells(row)
-        table.add_row(*(cells.get(name, "") for name in COLUMNS))
+        table.add_row(*(one_line(cells.get(name, "")) for name in COLUMNS))
     return table
 
 

@@ -1,28 +1,22 @@
-"""Escapes control characters, so that text from users and peers cannot control the terminal."""
+"""Keeps text from users and peers from controlling the terminal, or forging a line."""
 
 import logging
 import re
-from typing import Final
 
-CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
-"""Control characters, line separators, and characters that reverse the direction of text."""
+from paxos._printable import escape_record, printable
+
+__all__ = ["PrintableFormatter", "printable", "with_indented_lines"]
 
 
-def printable(text: str, keep: str = "\n\t") -> str:
-    """Replace each control character that is not in `keep` with its Python escape sequence."""
-
-    def escape(match: re.Match[str]) -> str:
-        character = match[0]
-        if character in keep:
-            return character
-        return ascii(character).strip("'")
-
-    return CONTROL.sub(escape, text)
+def with_indented_lines(text: str) -> str:
+    """Escape each newline that would begin an unindented line. An error may quote indented code."""
+    return re.sub(r"\n(?!\n? )", r"\\n", text)
 
 
 class PrintableFormatter(logging.Formatter):
-    """Formats log records without control characters."""
+    """Formats log records without control characters. Only a traceback adds lines."""
 
     def format(self, record: logging.LogRecord) -> str:
         """Format the record, and escape its control characters."""
+        escape_record(record)  # it may come from the application
         return printable(super().format(record))

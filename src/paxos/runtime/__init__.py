@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from paxos._lazy import lazy_exports
 from paxos._legacy.exports import old_exports
+from paxos._printable import escape_records
 from paxos.engine.identity import NodeInfo
 from paxos.engine.rpc import LogStatus
 from paxos.log import Member
@@ -130,4 +131,5 @@ __all__ = [
 ]
 
 
+escape_records()
 old_exports(globals())
