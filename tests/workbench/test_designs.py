@@ -1,17 +1,22 @@
 """The grader assumes no design. `PAXOS_SEED` selects the first seed."""
 
 import os
+from collections.abc import Iterator
 
 import pytest
 
 from paxos.workbench._cluster import ProcessCluster
 from paxos.workbench._episodes import Episodes
+from paxos.workbench._failure import Failure
 from paxos.workbench._grader import RUNS, grade_stage
 from paxos.workbench._plan import Stage
 from paxos.workbench._submission import load
+from paxos.workbench._terms import Terms
 from workbench.classic_bugs import CLASSIC_BUGS, DESIGNS, SOLUTIONS, planted
 
 SEED = int(os.environ.get("PAXOS_SEED", "0"))
+
+STALE = "a leader counts stale acknowledgments"
 
 
 def problem_of(submission, stage: Stage, runs: int) -> str | None:
@@ -43,11 +48,35 @@ def test_episodes_use_the_fault_of_their_stage_and_no_later_one(stage):
     assert max(map(worst_fault, clusters)) is stage, f"seed {SEED}"
 
 
-@pytest.mark.long
+def problems_with_a_delayed_reply(submission, runs: int) -> Iterator[str]:
+    for seed in range(SEED, SEED + runs):
+        cluster = ProcessCluster(submission, 5, seed)
+        try:
+            with submission.supervised():
+                cluster.start()
+                Terms(cluster, Stage.DELAY, heals=False).play()
+        except Failure as failure:
+            yield failure.problem
+
+
 @pytest.mark.parametrize("design", DESIGNS)
-def test_a_correct_design_passes(design):
+def test_a_delayed_reply_exposes_a_leader_that_counts_it(design, tmp_path):
+    submission = planted(design, CLASSIC_BUGS[STALE][DESIGNS.index(design)], tmp_path)
+    assert next(problems_with_a_delayed_reply(submission, 200), None) == "agreement", f"seed {SEED}"
+
+
+@pytest.mark.parametrize("design", DESIGNS)
+def test_a_delayed_reply_does_not_harm_a_correct_design(design):
     submission = load(str(SOLUTIONS / f"{design}.py"))
-    assert problem_of(submission, Stage.CRASHES, 150) is None, f"seed {SEED}"
+    assert list(problems_with_a_delayed_reply(submission, 20)) == [], f"seed {SEED}"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("stage", [Stage.DELAY, Stage.CRASHES], ids=lambda stage: stage.title)
+@pytest.mark.parametrize("design", DESIGNS)
+def test_a_correct_design_passes(design, stage):
+    submission = load(str(SOLUTIONS / f"{design}.py"))
+    assert problem_of(submission, stage, 150) is None, f"seed {SEED}"
 
 
 @pytest.mark.long
@@ -57,6 +86,7 @@ def test_a_correct_design_passes(design):
     [
         ("a restart forgets the promise", Stage.CRASHES),
         ("an election ignores the age of entries", Stage.LOSS),
+        (STALE, Stage.DELAY),
     ],
 )
 def test_a_classic_bug_is_found_in_each_design(bug, stage, design, tmp_path):

@@ -12,6 +12,7 @@ from paxos.workbench._failure import Failure, FailureKind
 from paxos.workbench._plan import Stage
 from paxos.workbench._run import PlayedRun, Run, Shrinker, finish, stopped
 from paxos.workbench._submission import Submission
+from paxos.workbench._terms import Terms
 
 RUNS = {
     Stage.NO_FAULTS: 150,
@@ -25,7 +26,7 @@ RUNS = {
 class _Schedule(NamedTuple):
     """A way to generate the faults of a run."""
 
-    driver: type[Adversary] | type[Episodes]
+    driver: type[Adversary] | type[Episodes] | type[Terms]
     four_nodes_from: float
     five_nodes_from: float
     """Shares of a stage. Small clusters come first, since their failures are shorter."""
@@ -42,6 +43,10 @@ class _Schedule(NamedTuple):
 
 _ATTEMPTS = _Schedule(Adversary, 0.85, 0.93, healing_interval=10)
 _EPISODES = _Schedule(Episodes, 0.75, 0.85, healing_interval=5)
+_TERMS = _Schedule(Terms, 0, 0, healing_interval=10)
+
+_SEEDS_PER_TERMS_RUN = 20
+"""The stage with delays ends with extra runs of `_TERMS`, one for so many seeds."""
 
 _AUDITED_RUNS = 10
 """The first runs of each stage are also checked for the use of real time."""
@@ -76,7 +81,7 @@ def grade(
 
 
 def grade_stage(submission: Submission, stage: Stage, seeds: range, *, is_log: bool) -> StageResult:
-    """Play as many runs as there are seeds, until a short failure is found."""
+    """Play about as many runs as there are seeds, until a short failure is found."""
     with submission.supervised(), without_output():
         result = _search(submission, stage, seeds, is_log)
     shared_state = submission.shared_state_failure()
@@ -120,6 +125,10 @@ def _empty_runs(stage: Stage, seeds: range, is_log: bool) -> Iterator[tuple[_Sch
         schedule = schedules[position]
         heals = not has_faults or turn % schedule.healing_interval == 0
         yield schedule, Run(schedule.size(index / len(seeds)), seeds[turn], is_log, heals=heals)
+    if stage is Stage.DELAY:  # these come last, because their failures are the longest
+        for turn, seed in enumerate(seeds[::_SEEDS_PER_TERMS_RUN]):
+            heals = turn % _TERMS.healing_interval == 0
+            yield _TERMS, Run(_TERMS.size(1), seed, is_log, heals=heals)
 
 
 def _play(submission: Submission, stage: Stage, schedule: _Schedule, run: Run) -> PlayedRun:
