@@ -24,7 +24,12 @@ needs_dask = pytest.mark.skipif(
 )
 
 TIMEOUT = 300.0
-"""How long a process may take to exit after it is terminated, in seconds."""
+"""How long a process may take to connect, or to exit after it is terminated, in seconds."""
+
+
+@pytest.fixture(autouse=True)
+def long_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(campaign, "DASK_TIMEOUT", TIMEOUT)
 
 
 def address_told_by(scheduler: subprocess.Popen[str]) -> str:
@@ -116,7 +121,14 @@ def test_a_campaign_stops_when_no_worker_is_left(
     address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This test must come last in the file, because it kills the workers."""
-    monkeypatch.setattr(campaign, "DASK_TIMEOUT", 2.0)
+    watch = campaign._close_without_workers
+
+    def watch_closely(*arguments) -> None:
+        """The client has connected, so the timeout is now only an interval."""
+        monkeypatch.setattr(campaign, "DASK_TIMEOUT", 0.5)
+        watch(*arguments)
+
+    monkeypatch.setattr(campaign, "_close_without_workers", watch_closely)
     with campaign.dask_workers(address) as (executor, parallel):
         executor._client.retire_workers(list(executor._client.nthreads()))
         with pytest.raises(FaultError, match="has lost its scheduler or all workers"):
