@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import replace
 
 import pytest
 
+from paxos.engine.rpc import Overloaded
 from paxos.proof.rules.table import rule_of
+from paxos.proof.scenario.trace import Replied, TraceEvent
 from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.log import sharing
 from paxos.proof.sim.log._behavior import BEHAVIORS, CURRENT_BEHAVIOR
@@ -36,11 +39,11 @@ TEN_TIMES = Overload(value_bytes=25_000, factor=10, writers=3)
 
 
 def idle_cluster(
-    hardware: Hardware, members: str = "ABC", breaks: str | None = None
+    hardware: Hardware, members: str = "ABC", breaks: str | None = None, **settings: object
 ) -> LogWorkload:
     """Return a run of a cluster with the default limits and a leader, but no faults or clients."""
     plan = draw_log_plan(0, LogSimOptions(faults=()))
-    cluster = LogCluster(tuple(members), typed=WITH_OBJECTS, origins=1, breaks=breaks)
+    cluster = LogCluster(tuple(members), typed=WITH_OBJECTS, origins=1, breaks=breaks, **settings)
     plan = replace(
         plan,
         cluster=with_default_limits(cluster),
@@ -151,13 +154,14 @@ def test_a_run_over_pipes_can_be_played_as_a_scenario() -> None:
 def test_seed_7044_passes_at_full_load(extra_activities, monkeypatch):
     """Four clients saturate a leader that admits two calls. None of them may starve."""
     monkeypatch.setattr(sharing, "EXTRA_ACTIVITIES", extra_activities)
-    assert simulate(7044, LogSimOptions(plan="long")).broken is None
+    replies = Counter()
 
+    def count_reply(event: TraceEvent) -> None:
+        if isinstance(event, Replied):
+            replies[type(event.reply)] += 1
 
-@pytest.mark.long
-def test_the_first_write_waits_for_a_large_open_entry_on_a_slow_link() -> None:
-    """In this run, 256 KiB take two seconds from one node to another, in each of three ballots."""
-    assert simulate(8000013, LogSimOptions(plan="timers")).broken is None
+    assert simulate(7044, LogSimOptions(plan="long"), count_reply).broken is None
+    assert replies[Overloaded] > replies.total() / 10
 
 
 @pytest.mark.long
@@ -172,12 +176,6 @@ def test_large_writes_do_not_time_out_behind_each_other(seed: int) -> None:
     outcome = simulate(seed, LogSimOptions())
     assert outcome.broken is None
     assert "goodput-under-overload" in outcome.reached
-
-
-@pytest.mark.long
-def test_a_node_with_an_extended_election_timeout_gets_longer_to_reply() -> None:
-    """In this run, a removed node holds a read until its election timeout of 3 s expires."""
-    assert simulate(30977, LogSimOptions(plan="long")).broken is None
 
 
 @pytest.mark.long

@@ -6,13 +6,22 @@ from dataclasses import replace
 
 import pytest
 
-from paxos.engine.rpc import ForceMembers
+from paxos.engine.rpc import Ask, ForceMembers, LogCall, Submit
+from paxos.proof.sim.decision.application import Application
+from paxos.proof.sim.log import workload
+from paxos.proof.sim.log.checker import LogChecker
+from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
+from paxos.proof.sim.log.nodes import FULL_SIZES
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
-from paxos.proof.sim.log.workload import LogWorkload
+from paxos.proof.sim.log.workload import WINDOWS_TO_DRAIN, LogHealing, LogWorkload
 from paxos.proof.sim.outcome import simulate
-from paxos.proof.sim.plan import SimOptions
+from paxos.proof.sim.plan import CALM, SimOptions
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run
+from paxos.state_machine.sessions import ClientRequest, encode_request
+from sim.test_log_overload import SLOW_DISKS, SLOW_LINKS, idle_cluster
+
+PAIRS = [["A", "B"], ["A", "C"], ["B", "C"]]
 
 BEHIND_A_JOB = """
 timeout A
@@ -40,14 +49,26 @@ def test_a_node_whose_save_had_to_wait_gives_its_disk_more_time() -> None:
 
 
 @pytest.mark.long
-def test_a_new_leader_gets_the_timeout_that_it_had_when_it_was_elected() -> None:
+def test_a_new_leader_gets_the_timeout_that_it_had_when_it_was_elected(monkeypatch) -> None:
     """A reply shortens Y's timeout in the middle of the step that elects it."""
     assert simulate(10000237, LogSimOptions()).broken is None
+    monkeypatch.setattr(LogChecker, "_record_leader_timeout", lambda *_: None)
+    broken = simulate(10000237, LogSimOptions()).broken
+    assert broken is not None, "this seed no longer reaches the situation"
+    assert broken.invariant == "leader-can-commit"
 
 
-def test_a_proposer_keeps_what_it_learns_from_nacks_after_the_faults_end() -> None:
+def test_a_proposer_keeps_what_it_learns_from_nacks_after_the_faults_end(monkeypatch) -> None:
     """A restarts far below the promises of B and D, and hears from no other member."""
+
+    def restart_and_ask(application, node_id, ask=Application._ask) -> None:
+        if not application._has_ballot_ended(node_id):
+            application.restart(node_id)
+        ask(application, node_id)
+
     assert simulate(14000359, SimOptions(3, 5)).broken is None
+    monkeypatch.setattr(Application, "_ask", restart_and_ask)
+    assert simulate(14000359, SimOptions(3, 5)).broken.invariant == "progress"
 
 
 def broken_for_cut_off_clients(*new_members: str) -> list[str]:
@@ -75,26 +96,75 @@ def test_a_client_is_excused_if_all_nodes_that_it_knows_are_shut_down() -> None:
     assert broken_for_cut_off_clients("X") == []
 
 
-@pytest.mark.long
 def test_permanent_faults_spare_the_quorum_of_an_undelivered_change() -> None:
-    """A paused leader is asked to leave only C and E, and resumes when the faults end."""
-    assert simulate(2419, LogSimOptions(plan="long")).broken is None
+    """Paused nodes are asked to remove a member, and will resume when the faults end."""
+    driver = idle_cluster(SLOW_DISKS)
+    healing = LogHealing(driver)
+    assert all(map(healing._are_quorums, PAIRS))
+    for node_id in "ABC":
+        driver.time.schedules[node_id].paused_until = 100
+    driver.members.act("remove")
+    (change,) = driver.members.asked
+    remaining = [member.node_id for member in change.members]
+    assert list(filter(healing._are_quorums, PAIRS)) == [remaining]
 
 
-@pytest.mark.long
+def timeouts_until_reply(driver: LogWorkload, node_id: str, call: LogCall) -> float:
+    """Make a call just before the final check, which must wait for the reply."""
+    time = driver.time
+    replied_at = []
+    driver.calls.ask(node_id, call, lambda _: replied_at.append(time.now))
+    time.run_until(time.now + 0.001)
+    began = time.now
+    healing = LogHealing(driver)
+    healing.healthy = [node_id]
+    healing._check_answers()
+    assert driver.run.verdicts.broken == []
+    return (replied_at[0] - began) / driver.plan.cluster.timing.window
+
+
+def largest_write() -> Submit:
+    ask = encode_ask(KeyValueAsk("put", "key", "v" * (FULL_SIZES.value - 100)))
+    return Submit(1, encode_request(ClientRequest(None, 1, 0, ask)))
+
+
 def test_the_time_limit_for_a_reply_includes_transfer_time() -> None:
-    """A value of 266 kB needs 2.1 s on a link, and arrives just before the final check."""
-    plan = draw_log_plan(5696, LogSimOptions())
-    run = Run(plan)
-    driver = LogWorkload(run, plan)
-    run.begin(driver)
-    run.time.run_until(plan.lasts)
-    driver.plan = replace(plan, overload=None)  # that phase is long, and follows the check
-    driver.check_progress()
-    assert run.verdicts.broken == []
+    driver = idle_cluster(SLOW_LINKS)
+    leader = driver.run.stage.leaders.newest
+    assert timeouts_until_reply(driver, leader, largest_write()) > WINDOWS_TO_DRAIN
 
 
 @pytest.mark.long
-def test_followers_that_the_leader_outruns_still_reply_to_reads_in_time() -> None:
-    """The leader is a phase 2 quorum by itself, and gets 200 slots ahead of all followers."""
+def test_a_node_with_an_extended_election_timeout_gets_longer_to_reply() -> None:
+    driver = idle_cluster(SLOW_DISKS, adaptive=True)
+    driver.time.network.set_conditions(replace(CALM, latency=(0.5, 0.5)))
+    driver.time.run_until(60.0)
+    follower = min({*"ABC"} - {driver.run.stage.leaders.newest})
+    read = Ask(1, encode_ask(KeyValueAsk("get", "key")), False)
+    assert timeouts_until_reply(driver, follower, read) > WINDOWS_TO_DRAIN
+
+
+def test_the_first_write_waits_for_a_large_open_entry_on_a_slow_link(monkeypatch) -> None:
+    monkeypatch.setattr(workload, "WINDOWS_TO_WRITE", 2)
+    driver = idle_cluster(SLOW_LINKS)
+    driver.calls.ask(driver.run.stage.leaders.newest, largest_write())
+    driver.time.run_until(driver.time.now + 0.1)
+    driver.clients.clear()  # they are stopped, and would get no replies
+    driver.check_progress()
+    assert driver.run.verdicts.broken == []
+    assert driver.run.took["write"] > workload.WINDOWS_TO_WRITE
+
+
+@pytest.mark.long
+def test_followers_that_the_leader_outruns_still_reply_to_reads_in_time(monkeypatch) -> None:
+    """The leader is a phase 2 quorum by itself, and gets far ahead of all followers."""
+    leads = []
+
+    def check_answers(healing, real=LogHealing._check_answers) -> None:
+        *_, second, first = sorted(map(healing._applied, healing.healthy))
+        leads.append(first - second)
+        real(healing)
+
+    monkeypatch.setattr(LogHealing, "_check_answers", check_answers)
     assert simulate(3421, LogSimOptions(plan="long")).broken is None
+    assert leads[0] > 100
