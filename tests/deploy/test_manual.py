@@ -16,6 +16,7 @@ from dataclasses import replace
 
 import pytest
 
+from deploy.explained_warnings import check_warnings
 from docs.manual import advice_in, blocks_of, commands_in
 from docs.pages import ROOT
 from paxos.durable.store import STATE_FILE
@@ -82,16 +83,18 @@ def history(tmp_path_factory, addresses):
             hosts.remove(old)
             hosts.check()
         hosts.stop(*"ABC")
+        check_warnings(hosts.all_logs(), "history")
         yield hosts
 
 
 @pytest.fixture
-def stopped(history, tmp_path):
+def stopped(history, tmp_path, request):
     with closing(Hosts(tmp_path, history.settings)) as hosts:
         hosts.acknowledged |= history.acknowledged
         for node in "ABC":
             shutil.copytree(history.data_dir(node), hosts.data_dir(node))
         yield hosts
+        check_warnings(hosts.all_logs(), request.node.originalname)
 
 
 @pytest.fixture

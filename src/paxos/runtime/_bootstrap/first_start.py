@@ -338,7 +338,12 @@ async def bootstrap_log(
         plan = bootstrapper.record.plan
         assert plan is not None  # noqa: S101 - `_agree` returns only once there is a plan
         names = ", ".join(member.node_id for member in plan.configuration.members)
-        log.warning("%s: bootstrapping a new cluster with the initial members %s", node_id, names)
+        if plan.state:
+            log.info("%s: starting the restored cluster with the members %s", node_id, names)
+        else:
+            log.warning(
+                "%s: bootstrapping a new cluster with the initial members %s", node_id, names
+            )
         create = partial(_create_log, cluster, bootstrapper.record, plan, data_dir, make, disk)
         await worker.run_blocking(create)
     await worker.run_blocking(partial(_discard_record, data_dir, disk))
