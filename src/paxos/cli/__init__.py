@@ -38,13 +38,26 @@ from paxos.cli.output import (
     encode_json,
     write_line,
 )
-from paxos.cli.terminal import PrintableFormatter
+from paxos.cli.terminal import PrintableFormatter, with_indented_lines
 from paxos.errors import PaxosError
 
 if TYPE_CHECKING:
     from paxos.runtime import MessageNetwork
 
 __all__ = ["main"]
+
+_TEACHING = {
+    "_grade",
+    "check",
+    "demo.command",
+    "explore",
+    "lab",
+    "prove",
+    "replay",
+    "rules",
+    "simulate",
+}
+"""The modules whose commands print paragraphs. Others print lines that quote a cluster's data."""
 
 
 def main(arguments: Sequence[str] | None = None, *, network: MessageNetwork | None = None) -> int:
@@ -89,13 +102,16 @@ def _run_node(options: argparse.Namespace) -> int:
 def _run(options: argparse.Namespace, error_output: Output) -> int:
     """Run the command, print its result, and return its exit code."""
     text_stream = sys.stderr if files_on_stdout(options) else sys.stdout
+    is_teaching = options.function.partition(":")[0] in _TEACHING
     try:
         with redirect_stdout(text_stream):
-            code, result = _dispatch(options, Output(quiet=options.json))
+            out = Output(quiet=options.json, keeps_newlines=is_teaching)
+            code, result = _dispatch(options, out)
         if isinstance(result, dict):
             result = {"ok": code == OK, **result}
             if "error" in result:
-                error_output.print(f"paxos: {result['error']}")
+                text = f"paxos: {result['error']}"
+                error_output.print(text if is_teaching else with_indented_lines(text))
         if options.json and result is not None:
             write_line(encode_json(result))
     except OSError as error:  # not handled by any command, such as stdout on a full disk

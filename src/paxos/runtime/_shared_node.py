@@ -128,7 +128,7 @@ class SharedNode:
         self.failure = words(error)
         is_expected = isinstance(error, PaxosError) and error.__cause__ is None
         log.error(
-            "node %s cannot run: %s\nProcess %d uses the other nodes, and retries in %g s",
+            "node %s cannot run: %s. Process %d uses the other nodes, and retries in %g s",
             self._node_id,
             self.failure,
             os.getpid(),
