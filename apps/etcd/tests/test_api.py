@@ -298,6 +298,19 @@ def test_a_node_serves_while_nothing_reads_its_log(tmp_path):
     assert process.returncode == 0
 
 
+def test_a_node_outside_a_terminal_survives_sighup(tmp_path):
+    node = free_endpoint()
+    command = [sys.executable, "-m", "paxos_etcd", f"--listen=127.0.0.1:{node.port}"]
+    with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.DEVNULL) as process:
+        try:
+            eventually(lambda: [node.get("key")])
+            process.send_signal(signal.SIGHUP)
+            node.put("key", "served")
+        finally:
+            process.terminate()
+    assert process.returncode == 0
+
+
 def test_a_node_without_configuration_keeps_its_data_across_a_restart(tmp_path):
     node = free_endpoint()
     values = []

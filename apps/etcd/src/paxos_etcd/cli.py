@@ -165,10 +165,18 @@ def _collect_less_often() -> None:
 
 
 async def _run_until_signal(settings: Settings) -> None:
+    loop = asyncio.get_running_loop()
     stop = asyncio.Event()
     for number in signal.SIGTERM, signal.SIGINT:
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+        loop.add_signal_handler(number, stop.set)
+    if signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:  # not under nohup
+        # Log rotation may send it to all nodes at once. A terminal sends it when it closes.
+        loop.add_signal_handler(signal.SIGHUP, stop.set if os.isatty(2) else _ignore_hangup)
     await race(serve(settings), stop.wait())
+
+
+def _ignore_hangup() -> None:
+    logging.getLogger("paxos_etcd").warning("SIGHUP is ignored: to stop this node, send SIGTERM")
 
 
 def _import(options: argparse.Namespace) -> None:
