@@ -22,7 +22,7 @@ from paxos.state_machine import (
     query,
 )
 from paxos.state_machine._disk.machine import receipts_of
-from paxos.state_machine._disk.stored import why_not_migrate
+from paxos.state_machine._disk.migrations import try_activation
 
 FOREVER = "with recursive n(i) as (select 1 union all select i + 1 from n) select max(i) from n"
 
@@ -488,24 +488,25 @@ def test_a_trial_finds_the_error_of_a_migration_and_changes_nothing(script, caus
 
     replica = Replica(Broken)
     apply(replica, Scripts.run.call("insert into t values (1)"))
-    reason = why_not_migrate(replica.machine, 3, has_time_limit=True)
+    reason = try_activation(replica.machine, 3).failure
     assert "migration 3 would fail" in reason
     assert cause in reason
-    assert why_not_migrate(replica.machine, 2, has_time_limit=True) == ""
+    assert try_activation(replica.machine, 2).failure == ""
     apply(replica, Scripts.run.call("insert into t values (3)"))
     assert values(replica) == ["earlier", 1, 3]
 
 
-def test_a_slow_trial_gives_up_and_leaves_the_database_usable():
+def test_a_trial_runs_for_longer_than_a_query_may():
     class Slow(Scripts):
-        migrations = (*Scripts.migrations, f"insert into t {FOREVER}")
-        query_seconds = 0.01
+        migrations = (
+            *Scripts.migrations,
+            "create table u(x unique); insert into u select 1 from t",
+        )
+        query_seconds = 0
 
     replica = Replica(Slow)
     apply(replica, Scripts.run.call("insert into t values (1)"))
-    assert why_not_migrate(replica.machine, 2, has_time_limit=True) == ""
-    apply(replica, Scripts.run.call("insert into t values (2)"))
-    assert values(replica) == ["earlier", 1, 2]
+    assert "UNIQUE" in try_activation(replica.machine, 2).failure
 
 
 def test_a_failed_migration_stops_the_node_with_the_remedy():

@@ -17,9 +17,11 @@ from msgspec import Struct, msgpack
 from paxos.codec.decision import UNREADABLE, Number
 from paxos.codec.decoders import msgpack_decoder
 from paxos.engine._extensions import OfferKind
+from paxos.engine._migration_trials import MAX_REASON_LENGTH, MigrationTrials
 from paxos.engine.events import Client, Note, Outputs
 from paxos.engine.rpc import UNIQUE_NUMBERS, Answered, Declined, LogReply, Offer, Overloaded, Submit
 from paxos.errors import MisuseError
+from paxos.log.log import Log
 from paxos.state_machine._composite import own_machine
 from paxos.state_machine._disk.migrations import (
     REFUSED,
@@ -28,10 +30,10 @@ from paxos.state_machine._disk.migrations import (
     why_failed,
 )
 from paxos.state_machine._disk.scripted import ScriptedStorage
-from paxos.state_machine._disk.stored import disk_machine_in, why_not_migrate
+from paxos.state_machine._disk.stored import disk_machine_in
 from paxos.state_machine._heap_checks import objects_version_of
 from paxos.state_machine._revised_rules import REVISED_RULES, VERSION_8
-from paxos.state_machine._typed.versions import added_of, knows, parts_of, version_of
+from paxos.state_machine._typed.versions import knows, parts_of, version_of
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import ActivateVersion, Outcome, Verdict, encode_request
 
@@ -43,8 +45,6 @@ MAX_ATTEMPTS: Final = 4
 
 REPORT_INTERVAL: Final = 1.0
 """Seconds between two looks at this process's adapters."""
-
-MAX_REASON_LENGTH: Final = 1000
 
 _SUCCESSES: Final = (Verdict.ACTIVATED, Verdict.ANSWERED)
 
@@ -117,6 +117,7 @@ class DatabaseChecks:
         connected: Mapping[str, int],
         out: Outputs,
         entry_bytes: int,
+        trials: MigrationTrials,
     ) -> None:
         """`connected` maps each connected peer to the highest version that it supports."""
         self.exists = scripted_storage_of(replica.machine) is not None
@@ -126,6 +127,7 @@ class DatabaseChecks:
         self._connected = connected
         self._out = out
         self._entry_bytes = entry_bytes
+        self._trials = trials
         self._checks: list[_Check] = []
         self._report_at = 0.0
         self._reported: dict[str, dict[str, str]] = {}
@@ -138,18 +140,11 @@ class DatabaseChecks:
         assert storage is not None  # noqa: S101 - all machines of a replica have the same class
         return storage
 
-    def applies_to(self, version: int) -> bool:
-        """Whether this activation runs migrations, and all nodes know how to check those."""
-        if not self.exists or not self._all_know(_REVISED):
-            return False
-        own = disk_machine_in(self._replica.machine)
-        if own is None:
-            return bool(added_of(version))
-        _, own_version = parts_of(version)
-        return own_version > own.active_version
-
     def begin(self, client: Client, number: int, version: int, now: float) -> None:
-        """Start an activation that all nodes support. Call `advance` next."""
+        """Start an activation that all nodes support, and that migrates. Call `advance` next."""
+        if not self._all_know(_REVISED):
+            self._trials.begin(client, number, version)
+            return
         _, own_version = parts_of(version)
         question = _Question(number, self._checksums(own_version))
         if len(self._checks) >= MAX_CHECKS:
@@ -189,7 +184,9 @@ class DatabaseChecks:
         self._reported.pop(node_id, None)
         self._uncompared.pop(node_id, None)
 
-    def advance(self, now: float, timeout: float) -> Iterator[tuple[Client, Submit]]:
+    def advance(
+        self, log: Log[bytes], now: float, timeout: float
+    ) -> Iterator[tuple[Client, Submit]]:
         """Send what is due, and yield the requests to propose. Heartbeats cause enough calls."""
         for check in self._checks.copy():
             if not check.awaited and self._has_rules(check):
@@ -197,6 +194,7 @@ class DatabaseChecks:
             elif now >= check.ask_at:
                 check.ask_at = now + timeout * 2**check.attempts
                 yield from self._ask(check)
+        yield from self._trials.advance(log, now, timeout)
         if self.exists and now >= self._report_at:
             self._report_at = now + REPORT_INTERVAL
             self._compare_conversions()
@@ -240,14 +238,9 @@ class DatabaseChecks:
         request = encode_request(request_for(self._storage, versions, number))
         is_active = disk_machine_in(machine) is not None
         if is_active and versions and len(request) <= self._entry_bytes:
-            reason = ""
-        else:  # each node runs its own scripts, as in a new cluster
-            request = encode_request(ActivateVersion(check.version, number))
-            reason = why_not_migrate(machine, check.version, has_time_limit=False)
-        if reason:
-            self._decline(check.client, number, reason)
-        else:
             yield _Requester(check.client, self._replica), Submit(number, request)
+        else:  # each node runs its own scripts, as in a new cluster
+            self._trials.begin(_Requester(check.client, self._replica), number, check.version)
 
     def _objection(self, question: _Question) -> str:
         version = len(question.checksums)

@@ -196,9 +196,9 @@ class Guard:
         path: Path,
         context: Context,
         *,
-        is_trial: bool = False,
+        assumes_version_8: bool = False,
     ) -> None:
-        """A trial assumes version 8, which the leader activates before a migration."""
+        """A trial may assume version 8, which the leader activates before a migration."""
         self.connection = connection
         self.context = context
         self.role = READER
@@ -225,7 +225,7 @@ class Guard:
         self.checkpoints_on_close = True
         self._own_cursor = connection.cursor()
         self._path = path
-        self._is_trial = is_trial
+        self._assumes_version_8 = assumes_version_8
         self._process = os.getpid()
         self._deadline: float | None = None
         self._seconds = 0.0
@@ -499,7 +499,7 @@ class Guard:
     def _write(self, execute: Callable[[str, Any], object], text: str, values: Any) -> None:
         outer_targets = self._targets  # the rows of `executemany` may come from other statements
         is_new = text not in self._targets_of
-        self._targets = set() if is_new else self._targets_of[text]
+        self._targets = set[str]() if is_new else self._targets_of[text]
         self._has_seen_large_id = False
         try:
             if is_new:
@@ -747,7 +747,7 @@ class Guard:
     def _knows_search(self) -> bool:
         """Whether all nodes do. None can start without the first migration, so it has no gate."""
         is_first_migration = self.role is MIGRATION and not self.has_clock
-        return self.context.has_version_8 or self._is_trial or is_first_migration
+        return self.context.has_version_8 or self._assumes_version_8 or is_first_migration
 
     def _see_large_id(self) -> None:
         self._has_seen_large_id = True

@@ -7,7 +7,6 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from hashlib import blake2b
-from math import inf
 from pathlib import Path
 from threading import Lock
 from typing import Final, TypeVar
@@ -174,10 +173,10 @@ class SQLiteStorage(ScriptedStorage):
     def _new_guard(self) -> Guard:
         return Guard(connect(self._path, "rwc", LOCK_TIMEOUT), self._path, self._context)
 
-    def _new_scratch(self) -> Guard:
+    def _new_scratch(self, *, assumes_version_8: bool = True) -> Guard:
         """Return a guard of an empty database in one of SQLite's temporary files."""
         connection = sqlite3.Connection("", isolation_level=None)
-        return Guard(connection, self._path, self._context, is_trial=True)
+        return Guard(connection, self._path, self._context, assumes_version_8=assumes_version_8)
 
     def _reconnect(self) -> None:
         close_earlier = self._close
@@ -253,7 +252,7 @@ class SQLiteStorage(ScriptedStorage):
             cause = error.cause if isinstance(error, ScriptError) else error
             raise MachineError(
                 f"migration {version} failed, and was rolled back: {words(cause)}. Correct its "
-                "script on all nodes, and restart them"
+                'script on all nodes, or replace it with "", and restart them'
             ) from cause
         self._record_migrations(version, [script], before)
 
@@ -322,30 +321,39 @@ class SQLiteStorage(ScriptedStorage):
         return reason
 
     def try_migrations(self, version: int) -> MigrationTrial:
+        if self._context.may_be_revised:
+            return self._try_on_copy(version, assumes_version_8=True)
+        return self._try_as_commands(version)
+
+    def try_activation(self, version: int) -> MigrationTrial:
+        if self._context.is_revised:
+            return self._try_on_copy(version, assumes_version_8=False)
+        return self._try_as_commands(version)
+
+    def _try_on_copy(self, version: int, *, assumes_version_8: bool) -> MigrationTrial:
         first, scripts = self._pending(version)
         if not scripts:
             return MigrationTrial()
-        if not self._context.may_be_revised:
-            return self._try_as_commands(first, scripts, inf)
-        with self._local_errors(), closing(self._new_scratch()) as guard:
+        with (
+            self._local_errors(),
+            closing(self._new_scratch(assumes_version_8=assumes_version_8)) as guard,
+        ):
             self._guard.connection.backup(guard.connection)
             self._configure(guard)
             return try_on_copy(guard, first, scripts)
 
-    def why_migrations_fail(self, versions: range, *, has_time_limit: bool) -> str:
-        if has_time_limit:
-            return self._try_as_commands(*self._pending(versions[-1]), self._query_seconds).failure
-        return self.try_migrations(versions[-1]).failure
-
-    def _try_as_commands(self, first: int, scripts: list[str], seconds: float) -> MigrationTrial:
+    def _try_as_commands(self, version: int) -> MigrationTrial:
+        first, scripts = self._pending(version)
+        if not scripts:
+            return MigrationTrial()
         if self.missing_files():
             return MigrationTrial(failure=_DELETED)
-        # The time limit can leave a connection unusable, so the trial has its own.
+        # An error can leave a connection unusable, so the trial has its own.
         with self._local_errors(), closing(self._new_guard()) as guard:
             self._configure(guard)
             with self._write_lock:
                 guard.execute("begin immediate")
-            return try_as_commands(guard, first, scripts, seconds)
+            return try_as_commands(guard, first, scripts)
 
     def script(self, version: int) -> str:
         if version > max(len(self._migrations), 1):

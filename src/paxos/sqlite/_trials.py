@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 from time import monotonic
 from typing import Final
 
@@ -54,10 +55,8 @@ def try_without_rows(
     return _first_failure(guard, Role.MIGRATION, first, steps, SCHEMA_SECONDS)
 
 
-def try_as_commands(
-    guard: Guard, first: int, scripts: Sequence[str], seconds: float
-) -> MigrationTrial:
-    """Run scripts as a log without the revised rules does, and give up after this time."""
+def try_as_commands(guard: Guard, first: int, scripts: Sequence[str]) -> MigrationTrial:
+    """Run scripts as a log without the revised rules does."""
 
     def run(script: str) -> None:
         children = ChildRows(guard) if first > 1 else None
@@ -66,12 +65,11 @@ def try_as_commands(
     steps = [partial(run, script) for script in scripts]
     before = guard.schema
     started = monotonic()
-    failure = _first_failure(guard, Role.COMMAND, first, steps, seconds)
+    failure = _first_failure(guard, Role.COMMAND, first, steps, inf)
     took = monotonic() - started
     if failure:
         return MigrationTrial(f"{failure}. {_EARLIER_RULES}", took)
-    after = before if guard.failure else guard.schema
-    return MigrationTrial("", took, warnings_about(before, after, has_clock=False))
+    return MigrationTrial("", took, warnings_about(before, guard.schema, has_clock=False))
 
 
 def _first_failure(

@@ -48,6 +48,10 @@ class ScriptedStorage(Storage):
         """Run the migrations up to a version on a copy of the last commit."""
 
     @abstractmethod
+    def try_activation(self, version: int) -> MigrationTrial:
+        """Like `try_migrations`, but under the log's present rules, and not its newest ones."""
+
+    @abstractmethod
     def conversions(self) -> dict[str, str]:
         """Describe how this process stores each Python type that is in use, by its name."""
 

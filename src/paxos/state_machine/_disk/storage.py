@@ -105,13 +105,6 @@ class Storage(ABC):
         """Change the state as this version requires, between two commits."""
 
     @abstractmethod
-    def why_migrations_fail(self, versions: range, *, has_time_limit: bool) -> str:
-        """Run migrations right after a commit, undo them, and return their error or "".
-
-        With a time limit, it gives up before the node is blocked for too long, and returns "".
-        """
-
-    @abstractmethod
     def commit(self, progress: Progress, receipts: bytes) -> None:
         """Atomically write all changes, `progress`, and a page of receipts unless it is empty.
 

@@ -1,0 +1,88 @@
+"""Activations whose entry cannot carry the scripts, as under a plain `serve_log`. No I/O.
+
+Each node runs its own scripts, and stops if they fail. So the leader refuses new commands, waits
+for the earlier ones, and tries the scripts on the state that the next entry will find.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import Any, Final, NamedTuple
+
+from paxos.engine.admission import Admission
+from paxos.engine.events import Client, Outputs
+from paxos.engine.rpc import Declined, LogReply, Submit
+from paxos.heartbeat import NEVER
+from paxos.log.log import Log
+from paxos.state_machine._disk.migrations import try_activation
+from paxos.state_machine.replica import Replica
+from paxos.state_machine.sessions import ActivateVersion, encode_request
+
+MAX_WAITING: Final = 16
+MAX_REASON_LENGTH: Final = 1000
+
+SLOW_TRIAL_LIFETIME: Final = 100
+"""A slow trial counts for so many times its duration. Repeating it would depose every leader."""
+
+
+class _Request(NamedTuple):
+    client: Client
+    number: int
+    version: int
+
+
+class MigrationTrials:
+    """Proposes an activation only after its migrations have passed a trial."""
+
+    def __init__(
+        self,
+        replica: Replica[Any],
+        admission: Admission,
+        refusal: Callable[[int], LogReply],
+        out: Outputs,
+    ) -> None:
+        """`refusal` returns the reply that makes a client try again, given its number."""
+        self._replica = replica
+        self._admission = admission
+        self._refusal = refusal
+        self._out = out
+        self._waiting = deque[_Request]()
+        self._slow_version = 0
+        self._slow_until = -NEVER
+        """The latest trial that has passed, but may have cost this node its leadership."""
+
+    def begin(self, client: Client, number: int, version: int) -> None:
+        """Start an activation that all nodes support. Call `advance` next."""
+        if len(self._waiting) < MAX_WAITING:
+            self._waiting.append(_Request(client, number, version))
+        else:
+            self._out.replies.append((client, self._refusal(number)))
+
+    def advance(
+        self, log: Log[bytes], now: float, timeout: float
+    ) -> Iterator[tuple[Client, Submit]]:
+        """Yield the requests to propose at once."""
+        while self._waiting:
+            if log.leads and not self._is_drained(log):
+                self._admission.pause()
+                return
+            self._admission.resume()
+            client, number, version = self._waiting.popleft()
+            if not log.leads:
+                self._out.replies.append((client, self._refusal(number)))
+            elif failure := self._try(version, now, timeout):
+                self._out.replies.append((client, Declined(number, failure[:MAX_REASON_LENGTH])))
+            else:
+                yield client, Submit(number, encode_request(ActivateVersion(version, number)))
+
+    def _is_drained(self, log: Log[bytes]) -> bool:
+        return self._admission.is_idle and log.proposer.next_slot <= self._replica.applied_below
+
+    def _try(self, version: int, now: float, timeout: float) -> str:
+        """Return why the migrations fail, or ""."""
+        if version == self._slow_version and now < self._slow_until:
+            return ""
+        trial = try_activation(self._replica.machine, version)
+        if not trial.failure and trial.seconds > timeout / 2:
+            self._slow_version = version
+            self._slow_until = now + SLOW_TRIAL_LIFETIME * trial.seconds
+        return trial.failure
