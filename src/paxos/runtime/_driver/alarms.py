@@ -40,6 +40,9 @@ LEADERLESS_TIMEOUT = 10.0
 LOSS_SPAN = 60.0
 """The period in which the losses of a connected leader are counted, in seconds."""
 
+USUAL_DELAY = 0.005
+"""Seconds by which a timer may be late on a healthy host."""
+
 MAX_ADVISED_TIMEOUT = 10.0
 """No warning advises an election timeout above this many seconds, because failovers wait for it."""
 
@@ -143,6 +146,8 @@ class EarlyWarnings:
         """
         cpu_at_last_wake = self._cpu_time
         self._cpu_time = thread_time()
+        if late < USUAL_DELAY:
+            return
         cpu_used = self._cpu_time - cpu_at_last_wake
         is_minor = late < self.election_timeout / 2
         was_computing = cpu_used > late / 2
