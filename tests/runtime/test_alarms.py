@@ -5,12 +5,15 @@ import shutil
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
+from paxos.runtime import _member_checks
 from paxos.runtime._driver import alarms
 from paxos.runtime._driver.alarms import MIN_FREE_BYTES, EarlyWarnings, longer_timeout, space_of
 from paxos.runtime._driver.disk_thread import DiskThread
 from runtime.event_loop import in_event_loop, until
-from runtime.log_loopback import Ledger, LogLoopback
+from runtime.log_loopback import Ledger, LogLoopback, change_members, log_loopback
+from runtime.loopback import free_addresses
 
 Said = pytest.LogCaptureFixture
 
@@ -143,3 +146,53 @@ def test_required_free_space_includes_the_current_data_size(tmp_path: Path) -> N
 
 def test_a_missing_data_directory_needs_no_space(tmp_path: Path) -> None:
     assert space_of(tmp_path / "missing") == (0, 0)
+
+
+def test_no_long_pause_or_save_leads_to_the_advice_of_a_long_election_timeout(caplog, monkeypatch):
+    monkeypatch.setattr(alarms, "thread_time", lambda: 0.0)
+    warnings = EarlyWarnings("A", election_timeout=0.3)
+    for now in (0.0, 50.0, 100.0):
+        warnings.woke(40.0, now)
+        warnings.saved_slowly(40.0, now)
+    assert len(caplog.messages) == 2
+    assert "window =" not in caplog.text
+
+
+@pytest.mark.parametrize("ticks_first", [False, True])
+@pytest.mark.parametrize("seconds", [0.7, 40.0])
+@in_event_loop
+async def test_a_pause_during_a_save_is_not_blamed_on_the_disk(
+    log_of_one, caplog, seconds, ticks_first
+):
+    async with log_of_one.serving("A") as servers:
+        world = servers["A"].world
+        for _ in range(alarms.TIMES):
+            await asyncio.sleep(1)
+            world._timer.cancel()
+            world._timer_at = world.now() - seconds  # the process has just resumed
+            if ticks_first:
+                world._tick()
+            world.disk.took = seconds
+            world._saved(None, None, None)
+            if not ticks_first:
+                world._tick()
+    assert "this node stalled" in caplog.text
+    assert "its disk" not in caplog.text
+
+
+@pytest.mark.parametrize("is_moved", [False, True])
+@in_event_loop
+async def test_a_node_reports_its_address_only_if_the_current_member_list_has_another(
+    tmp_path, caplog, is_moved
+):
+    with log_loopback(tmp_path, "ABC") as shop, free_addresses(1) as (address,):
+        moved = shop.with_cluster(addresses={**shop.cluster.addresses, "C": address})
+        async with shop.serving("AB") as servers, shop.client() as client:
+            async with shop.serve("C") as server:
+                await until(lambda: not server.not_ready_reason())
+            if is_moved:
+                *others, old = servers["A"].node.log.configurations.newest.members
+                await change_members(client, [*others, replace(old, address=str(address))])
+            async with moved.serve("C"):
+                await asyncio.sleep(3 * _member_checks.CHECK_INTERVAL)
+    assert caplog.text.count("in the member list, but") == (0 if is_moved else 1)
