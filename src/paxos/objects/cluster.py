@@ -609,8 +609,9 @@ async def _sharing_node(
     session_ttl: float,
 ) -> AsyncGenerator[ObjectCluster]:
     """Open a client that acts as its node, and run that node whenever no other process does."""
-    from paxos.runtime._shared_node import SharedNode  # noqa: PLC0415 - not for clients
+    from paxos.runtime import _shared_node  # noqa: PLC0415 - not for clients
 
+    _shared_node.import_for_node(settings)
     directory = directory.absolute()  # noqa: ASYNC240 - no I/O. A takeover may follow a `chdir`
     combined = with_objects(machine)
 
@@ -626,7 +627,7 @@ async def _sharing_node(
     without_token = dataclasses.replace(settings, token_context=None)
     client = LogClient(without_token, node_id=node, tls=connecting)
     opened = ObjectCluster(settings, client, None, timeout, session_ttl, _shared_node_id=node)
-    shared_node = SharedNode(node, directory, serve, lambda: opened.locks.is_closing)
+    shared_node = _shared_node.SharedNode(node, directory, serve, lambda: opened.locks.is_closing)
     opened._shared_node = shared_node  # pyright: ignore[reportPrivateUsage] - its own factory
     async with AsyncExitStack() as node_stack:
         await node_stack.enter_async_context(shared_node.competing())

@@ -9,7 +9,8 @@ import asyncio
 import logging
 import os
 from collections.abc import AsyncGenerator, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
+from importlib import import_module
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +19,7 @@ from paxos.durable.errors import LockedError
 from paxos.errors import MisuseError, PaxosError
 from paxos.runtime._driver.cleanup import run_to_completion
 from paxos.runtime._driver.disk_thread import off_the_loop
+from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_server import LogServer
 from paxos.state_machine.errors import words
 
@@ -135,6 +137,19 @@ class SharedNode:
             delay,
             exc_info=None if is_expected else error,
         )
+
+
+def import_for_node(settings: Cluster) -> None:
+    """Import now what the node would import later, when the program may be forking its workers.
+
+    A child waits forever for a module that another thread was importing at the fork.
+    """
+    names = ["ctypes", "encodings.idna", "importlib.metadata", "resource"]
+    if settings.http is not None:
+        names.append("paxos.runtime._http.metrics")
+    for name in names:
+        with suppress(ImportError):  # the node does without it, or reports it
+            import_module(name)
 
 
 def _release(reservation: Reservation | None) -> None:
