@@ -17,7 +17,7 @@ import signal
 import time
 from collections import deque
 from contextlib import suppress
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from paxos._forks import call_in_children
 from paxos.blocking.base import Connected
@@ -107,7 +107,8 @@ class _Stop:
         request = StopOnlyNode()
         # A cluster that is already closing ignores the request, and stops its node anyway.
         leaving = asyncio.create_task(self._root.leave(request))
-        await asyncio.wait([leaving, request.done], return_when=asyncio.FIRST_COMPLETED)
+        either: list[asyncio.Future[Any]] = [leaving, request.done]
+        await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
         self.stopping.release()
         try:
             while self._records:

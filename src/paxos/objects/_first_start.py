@@ -37,6 +37,7 @@ async def ending_on_stop_signal(has_log: Callable[[], bool]) -> AsyncGenerator[N
         return
     loop = asyncio.get_running_loop()
     limit = asyncio.timeout(None)
+    timer: asyncio.TimerHandle
 
     def poll(signals: list[str]) -> None:
         nonlocal timer

@@ -99,19 +99,20 @@ def recording_stop_signals() -> Generator[list[str]]:
         if not received:
             received.append(signal.Signals(number).name)
 
-    wrappers: dict[int, partial[None]] = {}
+    replaced: dict[signal.Signals, tuple[Callable[..., object], object]] = {}
     try:
         with suppress(ValueError):  # raised outside the main thread
             for number in signal.SIGINT, signal.SIGTERM:
                 handler = signal.getsignal(number)
                 if callable(handler) and not _interrupts_waits(handler):
-                    wrappers[number] = partial(record, handler)
-                    signal.signal(number, wrappers[number])
+                    wrapper = partial(record, handler)
+                    signal.signal(number, wrapper)
+                    replaced[number] = handler, wrapper
         yield received
     finally:
-        for number, wrapper in wrappers.items():
-            if signal.getsignal(number) is wrapper:
-                signal.signal(number, wrapper.args[0])
+        for number, (original, installed) in replaced.items():
+            if signal.getsignal(number) is installed:
+                signal.signal(number, original)
 
 
 def _interrupts_waits(handler: object) -> bool:

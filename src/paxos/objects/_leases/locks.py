@@ -47,7 +47,7 @@ from paxos.objects.records import PLAIN, READ, Retry, Source, Taken, Terms
 from paxos.objects.signals import is_crash, observe_shutdown
 
 if TYPE_CHECKING:
-    from paxos.runtime.log_server import LogServer
+    pass
 
 R = TypeVar("R")
 
@@ -85,7 +85,7 @@ class _Owner(CallSender, Protocol):
     """The `ObjectClient` of a `Locks`. In a forked child, it replaces both of these members."""
 
     locks: Locks
-    server: LogServer | None
+    _default_note: str
 
 
 class Locks(Holds, OldItemMethods, OldLocksMethods):
