@@ -3,7 +3,7 @@
 Write a cluster.toml, as the README shows. Then run this on each of the three hosts:
 
     pip install flask gunicorn
-    NODE=A gunicorn --preload --workers 4 flask_shop:app
+    NODE=A gunicorn --workers 4 flask_shop:app
 
 Without NODE, the service is a client of the cluster in $PAXOS_CLUSTER.
 """
@@ -14,9 +14,8 @@ from flask import Flask, abort, request
 
 from paxos import FaultError, blocking
 
-# This runs once, in gunicorn's master. Each forked worker reconnects by itself.
 node = os.environ.get("NODE")
-cluster = blocking.join("cluster.toml", node) if node else blocking.connect()
+cluster = blocking.join("cluster.toml", node, shared=True) if node else blocking.connect()
 numbers = cluster.counter("order-numbers")
 orders = cluster.dict[int, str]("orders")
 

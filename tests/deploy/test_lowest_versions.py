@@ -39,7 +39,8 @@ def test_the_readme_program_runs_with_the_lowest_versions(python: str, tmp_path:
 
     readme = (ROOT / "README.md").read_text()
     blocks = re.findall(r"```python\n(.*?)```", readme, re.DOTALL)
-    (tmp_path / "shop.py").write_text(next(block for block in blocks if "join(" in block))
+    (shop,) = [block for block in blocks if "async with join(" in block]
+    (tmp_path / "shop.py").write_text(shop)
     with free_addresses(3) as addresses, ExitStack() as stack:
         sections = [
             f'[nodes.{n}]\naddress = "{a}"\n' for n, a in zip("ABC", addresses, strict=True)

@@ -1,4 +1,4 @@
-"""A newcomer follows the README, the tutorial and the job queue guide on one cluster."""
+"""A newcomer follows the README and the job queue guide on one cluster."""
 
 import os
 import re
@@ -36,10 +36,8 @@ def running(directory, program, *arguments):
 
 
 @pytest.mark.long
-def test_the_first_three_pages_work_in_order_on_three_nodes(tmp_path):
-    (shop,) = [program for program in programs_of("README.md") if "join(" in program]
-    *steps, _in_one_process, on_a_real_cluster = programs_of("docs/start/tutorial.md")
-    tutorial = "\n".join([*steps, on_a_real_cluster])
+def test_the_first_pages_work_in_order_on_three_nodes(tmp_path):
+    (shop,) = [program for program in programs_of("README.md") if "async with join(" in program]
     worker, producer, *_ = programs_of("docs/objects/queues.md")
 
     with free_addresses(3) as addresses, ExitStack() as stack:
@@ -50,9 +48,8 @@ def test_the_first_three_pages_work_in_order_on_three_nodes(tmp_path):
         for node in nodes:
             assert "A 3\n" in node.stdout
 
-        for program in (tutorial, producer):
-            with running(tmp_path, program) as process:
-                assert process.wait() == 0
+        with running(tmp_path, producer) as process:
+            assert process.wait() == 0
         with running(tmp_path, worker) as process:
             assert "hello\n" in process.stdout
 

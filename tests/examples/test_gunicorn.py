@@ -54,10 +54,11 @@ def test_the_django_test_on_the_page_passes(tmp_path):
 class Service:
     """A gunicorn master and its workers."""
 
-    def __init__(self, shop, module, *options, **environment):
+    def __init__(self, shop, module, *options, preload=True, **environment):
         (self.port,) = free_ports(1)
         self._log = shop.directory / f"{self.port}.log"
-        command = ["gunicorn", "--preload", f"--workers={WORKERS}", f"--timeout={TIMEOUT}"]
+        command = ["gunicorn", f"--workers={WORKERS}", f"--timeout={TIMEOUT}"]
+        command += ["--preload"] if preload else []
         command += ["--no-control-socket", f"--pythonpath={ROOT / 'examples'}", *options]
         command += [f"--bind=127.0.0.1:{self.port}", f"{module}:app"]
         with self._log.open("w") as log:
@@ -161,12 +162,27 @@ def running():
         yield stack
 
 
+@pytest.fixture
+def unshared_shop(tmp_path):
+    """The Flask service with a plain `join`."""
+    program = (ROOT / "examples" / "flask_shop.py").read_text()
+    (tmp_path / "unshared_shop.py").write_text(program.replace(", shared=True", ""))
+
+
 @pytest.mark.long
-def test_flask_with_nodes_in_its_masters_survives_a_reload_and_a_crash(tmp_path, running):
+@pytest.mark.usefixtures("unshared_shop")
+@pytest.mark.parametrize(
+    ("module", "preload"), [("unshared_shop", True), ("flask_shop", True), ("flask_shop", False)]
+)
+def test_flask_with_embedded_nodes_survives_a_reload_and_a_crash(
+    tmp_path, running, module, preload
+):
     shop = Shop(tmp_path, running, "ABC")
-    hosts = {node: Service(shop, "flask_shop", NODE=node) for node in "ABC"}
+    hosts = {node: Service(shop, module, preload=preload, NODE=node) for node in "ABC"}
     for host in hosts.values():
         host.wait_for("Booting worker", WORKERS)
+    with blocking.connect(shop.url, timeout=TIMEOUT) as cluster:
+        cluster.counter("order-numbers").get()  # wait for the bootstrap
     with shop.load(hosts["A"]):
         hosts["A"].reload()
     with blocking.connect(shop.url, timeout=TIMEOUT) as cluster:
@@ -182,9 +198,31 @@ def test_flask_with_nodes_in_its_masters_survives_a_reload_and_a_crash(tmp_path,
 
 
 @pytest.mark.long
-def test_a_master_with_a_node_keeps_serving_after_usr2(tmp_path, running):
+def test_a_new_master_takes_over_a_shared_node_after_usr2(tmp_path, running):
     shop = Shop(tmp_path, running, "A")
     service = Service(shop, "flask_shop", NODE="A")
+    with shop.load(service):
+        service.master.send_signal(signal.SIGUSR2)
+        service.wait_for("Booting worker", 2 * WORKERS)
+        service.stop()
+    shop.check(service)
+
+
+@pytest.mark.long
+def test_recycled_workers_pass_on_a_shared_node(tmp_path, running):
+    shop = Shop(tmp_path, running, "A")
+    service = Service(shop, "flask_shop", "--max-requests=15", preload=False, NODE="A")
+    with shop.load(service):
+        service.wait_for("Worker exiting", WORKERS + 1)
+    shop.check(service)
+    service.stop()
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("unshared_shop")
+def test_a_master_with_its_own_node_keeps_serving_after_usr2(tmp_path, running):
+    shop = Shop(tmp_path, running, "A")
+    service = Service(shop, "unshared_shop", NODE="A")
     with shop.load(service):
         service.master.send_signal(signal.SIGUSR2)
         service.wait_for("another process has this store open", 1)

@@ -26,7 +26,7 @@ PROGRAM = ROOT / "examples" / "objects.py"
 def test_the_readme_shows_the_whole_program() -> None:
     text = (ROOT / "README.md").read_text()
     blocks = re.findall(r"^```python\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
-    (shown,) = [block for block in blocks if "join(" in block]
+    (shown,) = [block for block in blocks if "async with join(" in block]
     assert PROGRAM.read_text().endswith(shown)
 
 

@@ -92,7 +92,6 @@ def page_of(address: str, link: str) -> str:
     "page",
     [
         "README.md",
-        "docs/start/tutorial.md",
         "docs/learn/paxos-in-ten-minutes.md",
         "docs/learn/the-roles.md",
         "docs/learn/from-one-decision-to-a-log.md",
