@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 from inspect import signature
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from paxos._legacy.claims import OldItemMethods
 from paxos._legacy.exports import old_exports
@@ -45,9 +45,6 @@ from paxos.objects.lock_handle import HeldLock, UnavailableError
 from paxos.objects.machine import Objects
 from paxos.objects.records import PLAIN, READ, Retry, Source, Taken, Terms
 from paxos.objects.signals import is_crash, observe_shutdown
-
-if TYPE_CHECKING:
-    pass
 
 R = TypeVar("R")
 
