@@ -39,7 +39,6 @@ TEST_FILES = (
     "docs/*/*.md",
     "README.md",
 )
-GENERATED = "docs/parts/"
 
 DEFAULT_SECONDS = {Kind.QUICK: 0.5, Kind.SAMPLE: 3.0, Kind.LONG: 15.0}
 """The estimate for a file without a recorded time."""
@@ -77,8 +76,7 @@ def source_seed() -> int:
 def find_test_files() -> list[str]:
     """Return each file that pytest would collect."""
     paths = [path for pattern in TEST_FILES for path in ROOT.glob(pattern)]
-    names = [path.relative_to(ROOT).as_posix() for path in paths]
-    return sorted(name for name in names if not name.startswith(GENERATED))
+    return sorted(path.relative_to(ROOT).as_posix() for path in paths)
 
 
 def read_times(path: Path) -> dict[Kind, dict[str, float]]:
