@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import shutil
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 from operations.hosts import simulated
 from paxos import Timing
@@ -107,6 +107,12 @@ class Deployment(logging.Handler):
         for path, copy in zip(paths, copies, strict=True):
             shutil.rmtree(path)
             copy.rename(path)
+
+    async def crash(self, node_id):
+        """End a node at once. Unlike after `kill_all`, a leader has not handed over."""
+        self.servers[node_id].world.fail(InterruptedError())
+        with suppress(InterruptedError):
+            await self.stop(node_id)
 
     async def restart(self, node_ids, machine):
         for node_id in node_ids:

@@ -4,17 +4,29 @@ import asyncio
 import os
 import shutil
 import sqlite3
-import sys
 from contextlib import closing, suppress
 from itertools import count
 from unittest.mock import Mock, patch
 
 import pytest
-from msgspec import msgpack
 
 from divergence.banks import CLOSE, PUT, Bank, Doubling, Reworded, WithBonus, deployment
+from divergence.shops import (
+    COMMENT,
+    LARGE,
+    MIGRATION,
+    RANDOM,
+    REJECTS_EARLY,
+    REWORDED,
+    REWRITES,
+    SAFE_EDIT,
+    SQLITE,
+    is_refused,
+    renew,
+    stored,
+    take_snapshots,
+)
 from divergence.test_replay import drop_unsynced_results, files_in
-from paxos._own_files import imported
 from paxos.engine import _storage_upkeep
 from paxos.engine._divergence.probation import PROBATION_TIME
 from paxos.engine._divergence.rewrites import ChangedReplayError
@@ -22,13 +34,11 @@ from paxos.engine._divergence.verdict import Span, is_within
 from paxos.engine._timeouts import stretched
 from paxos.engine.log_service import LogService
 from paxos.log.entries import Member
-from paxos.objects import with_objects
 from paxos.runtime import (
     LogClient,
     RefusedError,
     UnreachableError,
     _probation_driver,
-    create_backup_from_dir,
     create_store,
     log_server,
     serve_log,
@@ -44,108 +54,6 @@ from paxos.state_machine.replica import Replica, is_at_rest
 from paxos.store.disk_tasks import FinishSnapshot
 from paxos.store.task_results import TaskRefusedError
 from runtime.event_loop import in_event_loop, until, with_threads
-
-COMMON = """
-from uuid import uuid4
-from paxos.sqlite import SQLiteStateMachine
-from paxos.state_machine import CommandError, Outbox, Timers, TypedStateMachine, command, query
-
-PRICES = {"basic": 900, "free": 0}
-PADDING = 0
-
-class InMemory(TypedStateMachine):
-    padding: bytes = bytes(PADDING)
-    rows: list[str]
-
-    def store(self, row):
-        self.rows.append(row)
-
-    @query
-    def stored(self) -> list[str]:
-        return self.rows
-
-class InSQLite(SQLiteStateMachine):
-    migrations = [f"create table rows(row); create table padding as select zeroblob({PADDING})"]
-    query_seconds = 60
-
-    def store(self, row):
-        self.db.execute("insert into rows values (?)", [row])
-
-    @query
-    def stored(self) -> list[str]:
-        return [row for (row,) in self.db.execute("select row from rows order by rowid")]
-
-class Shop(InMemory):
-    charges: Outbox[str]
-    timers: Timers
-
-    @command
-    def renew(self, plan: str) -> str:
-        self.store(str(PRICES[plan]))
-        self.charges.put(plan)
-        self.timers.set(plan, 3600, Shop.expire.call())
-        return "done"
-
-    @command
-    def expire(self) -> None:
-        pass
-"""
-
-SQLITE = ("Shop(InMemory)", "Shop(InSQLite)")
-LARGE = ("PADDING = 0", "PADDING = 3 << 20")
-RANDOM = ("str(PRICES[plan])", "str((PRICES[plan], uuid4()))")
-REWORDED = ('"done"', '"renewed"')
-REJECTS_EARLY = ("self.charges.put(plan)", "raise CommandError")
-MIGRATION = ('({PADDING})"', '({PADDING})", "create table later(row)"')
-COMMENT = ("        return", "        # a comment\n        return")
-
-REWRITES = {
-    "now succeeds": ('"free"', '"pro"'),
-    "now crashes": ('"basic"', '"other"'),
-    "now rejects": ('return "done"', "raise CommandError"),
-    "job": ("put(plan)", "put(plan * 2)"),
-    "no job": ("self.charges.put(plan)", ""),
-    "timer": ("3600", "7200"),
-    "state": ("900", "1200"),
-}
-
-
-@pytest.fixture
-def shop(tmp_path_factory, monkeypatch):
-    """Return a function that imports the class from a new file, with some edits."""
-    monkeypatch.setattr(sys, "path", list(sys.path))
-    directory = tmp_path_factory.mktemp("code")
-    numbers = count()
-
-    def load(*edits):
-        source = COMMON
-        for old, new in edits:
-            source = source.replace(old, new)
-        file = directory / f"shop_{next(numbers)}.py"
-        file.write_text(source)
-        return with_objects(imported(file).Shop)
-
-    return load
-
-
-async def renew(nodes, machine):
-    async with nodes.log.client() as client:
-        with suppress(CommandError):
-            await client.call(machine.make.renew.call("pro"))
-        with suppress(CommandError):
-            await client.call(machine.make.renew.call("basic"))
-    await asyncio.sleep(0.3)  # of virtual time, in which the results are recorded
-
-
-async def stored(nodes, machine, node_id="A"):
-    async with LogClient(nodes.log.cluster, node_id=node_id, pinned=True) as client:
-        return await client.ask(machine.make.stored.call())
-
-
-async def take_snapshots(nodes):
-    for node_id, server in nodes.servers.items():
-        async with LogClient(nodes.log.cluster, node_id=node_id, pinned=True) as client:
-            await client.snapshot_part(0, server.replica.applied_below, 0)
 
 
 async def check_refusal_and_return(nodes, old, new):
@@ -243,9 +151,6 @@ async def test_a_database_keeps_rows_whose_results_a_power_cut_has_lost(tmp_path
         lose_commits(tmp_path / "A")
         drop_unsynced_results(tmp_path / "A")
         await check_refusal_and_return(nodes, old, shop(SQLITE, REWRITES["now crashes"]))
-
-
-SAFE_EDIT = ('"free": 0', '"free": 1')
 
 
 async def kill_after_a_bug(nodes, machine):
@@ -507,10 +412,12 @@ async def test_a_node_that_never_had_an_attribute_accepts_its_timers(tmp_path, s
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("leader", "AC")
-@pytest.mark.parametrize("edit", ["now crashes", "job", "state"])
+@pytest.mark.parametrize(
+    ("edit", "leader"), [("now crashes", "A"), ("job", "A"), ("state", "A"), ("now crashes", "C")]
+)
 @in_event_loop
 async def test_a_node_that_ran_new_calls_wrongly_can_go_back(tmp_path, shop, edit, leader):
+    """A leader can too, if its clients saw only failures."""
     old = shop(LARGE)
     async with deployment(tmp_path, "ABC") as nodes:
         await nodes.start("ABC", old)
@@ -570,9 +477,11 @@ async def test_a_peer_confirms_the_last_entry_before_a_kill(tmp_path):
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_waiting_node_votes_but_neither_serves_nor_takes_a_snapshot(tmp_path):
+async def test_a_node_that_goes_back_votes_but_neither_serves_nor_takes_a_snapshot(tmp_path):
     async with deployment(tmp_path, "ABC", snapshot_entries=10) as nodes:
-        await nodes.start("AB", Bank)
+        await nodes.start("AB", Doubling)
+        await nodes.restart("AB", Bank)
+        await nodes.elect("A")
         await nodes.call(PUT)
         await nodes.settle()
         restart = asyncio.create_task(nodes.restart("B", Doubling))
@@ -607,6 +516,7 @@ async def test_going_back_keeps_the_calls_that_wrong_code_ran_on_all_nodes(tmp_p
     async with deployment(tmp_path, "ABC") as nodes:
         await nodes.start("ABC", Bank)
         await nodes.restart("ABC", Doubling)
+        await nodes.elect("B")
         await nodes.call(PUT)
         await nodes.settle()
         with pytest.raises(ChangedReplayError, match=r"new calls on all nodes\. To keep.*backup"):
@@ -730,16 +640,6 @@ async def test_a_follower_does_not_confirm_the_crash_of_a_rejected_call(tmp_path
         lose_commits(tmp_path / "A")
         await nodes.start("B", new)
         assert await is_refused(nodes, "A", new)
-
-
-async def is_refused(nodes, node_id, machine):
-    try:
-        await nodes.start(node_id, machine)
-        await asyncio.sleep(2 * stretched(PROBATION_TIME, nodes.log.cluster.timing))
-        await nodes.stop(node_id)
-    except ChangedReplayError:
-        return True
-    return False
 
 
 @pytest.mark.long
@@ -1045,24 +945,10 @@ async def test_a_follower_does_not_spread_its_edit_by_proposing_an_entry_again(
             assert await is_refused(nodes, restarted, new)
 
 
-@pytest.mark.long
-@in_event_loop
-async def test_a_leader_keeps_its_history_if_a_quorum_confirms_an_edit(tmp_path, shop):
-    old = shop()
-    new = shop(REWRITES["now crashes"])
-    async with deployment(tmp_path, "ABC") as nodes:
-        await nodes.start("A", old)
-        await nodes.start("BC", new)
-        await nodes.elect("A")
-        await renew(nodes, old)
-        await nodes.restart("A", new)
-        await take_snapshots(nodes)
-    create_backup_from_dir(tmp_path / "A" / "earlier-state", tmp_path / "kept", old)
-    assert msgpack.encode(["900"]) in (tmp_path / "kept").read_bytes()
-
-
 async def serve_with_the_votes_of_a_waiting_node(nodes, old, new, *, code_of_c):
-    await nodes.start("ABC", old)
+    """B votes while it waits, because it goes back to a class that it has run before."""
+    await nodes.start("ABC", new)
+    await nodes.restart("ABC", old)
     await nodes.elect("A")
     await nodes.stop("C")
     await renew(nodes, old)

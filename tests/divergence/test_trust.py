@@ -8,6 +8,7 @@ from paxos.state_machine._trust import Doubt, Rights, Trust
 
 FORBIDDEN = {
     Doubt.UNCONFIRMED: {"commit", "snapshot", "regular_snapshot", "lead"},
+    Doubt.NEW_EDIT: {"vote"},
     Doubt.UNCHECKED: {"commit", "snapshot", "regular_snapshot"},
     Doubt.UNCOMPARED: {"regular_snapshot"},
     Doubt.OUTVOTED: {"send_snapshot"},

@@ -18,7 +18,9 @@ from paxos.engine._divergence.findings import (
     FINDINGS,
     HAS_FINDINGS,
     Findings,
+    describe_overwritten,
     describe_replay,
+    describe_unchecked,
     unique,
 )
 from paxos.engine._timeouts import stretched
@@ -168,7 +170,18 @@ def _reported_differences(members: Collection[str], details: Mapping[str, Detail
             problems.append(str(node.findings.divergence))
         if node.findings.replay is not None:
             problems.append(describe_replay(node_id, node.findings.replay))
+        if node.findings.overwritten is not None:
+            problems.append(describe_overwritten(node_id, node.findings.overwritten))
     return list(unique(problems))
+
+
+def unchecked_replays(details: Mapping[str, Details]) -> list[str]:
+    """Describe the replays that nothing could check. They are not known to be a problem."""
+    return [
+        describe_unchecked(node_id, node.findings.unchecked)
+        for node_id, node in details.items()
+        if node.findings is not None and node.findings.unchecked is not None
+    ]
 
 
 def access_in(

@@ -26,6 +26,7 @@ from paxos.cli.status import (
     problems_in_details,
     status_as_json,
     survey,
+    unchecked_replays,
     wait_for_leader,
     with_node_ids,
 )
@@ -59,7 +60,7 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
     problems = problems_in(statuses, members, _diverged_pairs(statuses, details))
     problems += problems_in_details(cluster, members, details)
     notices, class_problems = class_findings(members, statuses, details)
-    for notice in notices:
+    for notice in [*notices, *unchecked_replays(details)]:
         out.print(notice)
     problems += class_problems
     result: dict[str, object] = {"nodes": _nodes_as_json(statuses, details)}
@@ -145,6 +146,8 @@ def _nodes_as_json(
         if node_details.findings is not None:
             fields["divergence"] = to_builtins(node_details.findings.divergence)
             fields["replay_difference"] = to_builtins(node_details.findings.replay)
+            fields["overwritten"] = to_builtins(node_details.findings.overwritten)
+            fields["unchecked_replay"] = to_builtins(node_details.findings.unchecked)
         if node_details.info.access is not None:
             fields["access"] = structs.asdict(node_details.info.access)
     return described

@@ -218,6 +218,8 @@ class Verdict(Enum):
     ACTIVATED = 10
 
 
+SUCCESSES: Final = (Verdict.ANSWERED, Verdict.TOO_LARGE)
+
 _ANSWERED: Final = Verdict.ANSWERED  # before Python 3.12, looking up a member is slow
 
 

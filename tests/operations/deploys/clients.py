@@ -4,6 +4,7 @@ from contextlib import suppress
 from itertools import count
 
 from operations.deploys.app import till_of
+from operations.deploys.traces import committed_sales_on, sampled_below_on
 from paxos import PaxosError
 from paxos.state_machine import CommandError
 
@@ -13,6 +14,13 @@ class Clients:
         self.acknowledged = {}
         """The price of each sale, as the client read it back at once. None if it did not."""
 
+        self._applied_below = {}
+        """For each sale, how far the log was when it was acknowledged."""
+
+        self._traced = set()
+        """The sales whose price has left a trace on the disk of a process that has ended."""
+
+        site.before_end = self._record_traces
         self._site = site
         self._connection = connection
         self._till = till_of(site.plan.state, site.plan.edit, "old")
@@ -40,6 +48,8 @@ class Clients:
             return None
         self._site.note(f"  sale {number} ({item}) succeeds")
         self.acknowledged[number] = None
+        servers = [node.server for node in self._site.nodes if node.server]
+        self._applied_below[number] = max((it.replica.applied_below for it in servers), default=0)
         return number
 
     def missing_on(self, node):
@@ -50,6 +60,26 @@ class Clients:
             for number, cents in self.acknowledged.items()
             if number not in sales or cents not in {None, sales[number]}
         }
+
+    def _record_traces(self, node, way):
+        if node.server is None:
+            return
+        sampled_below = sampled_below_on(node)
+        committed = committed_sales_on(node)
+        for number in self.acknowledged.keys() - self.missing_on(node):
+            is_sampled = self._applied_below[number] <= sampled_below
+            if way == "stop" or is_sampled or number in committed:
+                self._traced.add(number)
+
+    def excuse_untraced(self):
+        """Give up the sales that no node can know to have changed: see `traces.py`."""
+        site = self._site
+        running = [node for node in site.nodes if node.server]
+        if not running or not site.has_reported_unchecked_replay:
+            return
+        lost = set.intersection(*map(self.missing_on, running))
+        repriced = {number for number in lost if all(number in node.sales for node in running)}
+        self.give_up(repriced - self._traced)
 
     def give_up(self, numbers):
         for number in sorted(numbers):

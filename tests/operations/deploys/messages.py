@@ -26,5 +26,9 @@ def automatic_repair_in(logged):
     return found[0] if found else ""
 
 
+def reports_unchecked_replay(logged):
+    return "could not check its replay" in logged
+
+
 def is_alarm(logged_error):
     return bool(re.search(r"diverged|outvot|rewrite", logged_error))

@@ -72,6 +72,7 @@ class Operator:
 
     def _missing_by_node(self):
         """Leave out the nodes that do not run. Without a quorum, the others may be behind."""
+        self._clients.excuse_untraced()
         running = [node for node in self._site.nodes if node.server]
         return {node: self._clients.missing_on(node) for node in running}
 

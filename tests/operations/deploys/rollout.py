@@ -29,6 +29,7 @@ async def check_status(site, clients, *, may_disagree=False):
     """
     if not all(map(site.has_caught_up, site.nodes)):
         return
+    clients.excuse_untraced()
     missing = {node.name: clients.missing_on(node) for node in site.nodes}
     if set.intersection(*missing.values()):
         kind = f"a call is undone, and status succeeds ({site.last_repair})"

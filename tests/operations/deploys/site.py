@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from unittest.mock import patch
 
 from operations.deploys.app import till_of
-from operations.deploys.messages import automatic_repair_in, is_alarm
+from operations.deploys.messages import automatic_repair_in, is_alarm, reports_unchecked_replay
 from operations.hosts import TIMEOUT, LogsByName, Node, Site
 from operations.swarm import threads
 from paxos import PaxosError, Timing
@@ -76,6 +76,8 @@ class TillSite(Site):
         self.history = []
         self.refusals = []
         self.alarms = []
+        self.before_end = lambda node, way: None
+        self.has_reported_unchecked_replay = False
         self.last_repair = "no node has reported a repair"
         self.disks.before_sync = lambda: None
         # Heartbeats would otherwise be most of the work.
@@ -98,6 +100,8 @@ class TillSite(Site):
         if words := automatic_repair_in(text):
             (node,) = self.named(current_host().name)
             self.last_repair = f'"{words}" with the {node.release} code'
+        if reports_unchecked_replay(text):
+            self.has_reported_unchecked_replay = True
         if record.levelno >= logging.ERROR and is_alarm(text):
             self.alarms.append(text)
         elif record.levelno >= logging.ERROR and record.name == "asyncio":
@@ -136,6 +140,7 @@ class TillSite(Site):
         self._observe_readiness()
         if node.is_running:
             self.note(f"  {way} {node}")
+            self.before_end(node, way)
             process = node.process
             if way == "kill":
                 self.kill(node)

@@ -8,6 +8,7 @@ deterministic, or was edited. So a node compares itself with its own past, and w
 | `record` | what a node records about the first run of each entry |
 | `replay` | the comparison of a replay with that record |
 | `rewrites` | which differences of a replay keep a node from starting |
+| `answers` | which calls a node may have answered, and so must never undo |
 | `probation` | which peer can confirm such a replay |
 | `comparison` | the comparison with peers, and its messages |
 | `sampler` | when a state is small enough to compare between snapshots |

@@ -14,17 +14,17 @@ from msgspec.structs import replace
 
 from paxos.codec.decision import UNREADABLE, MalformedError, Name, Number
 from paxos.codec.decoders import msgpack_decoder
-from paxos.engine._divergence.findings import Difference, Divergence, unique
+from paxos.engine._divergence.findings import Difference, Divergence, Span, unique
 from paxos.engine._divergence.record import Sample
 from paxos.engine._divergence.verdict import (
     MAX_RUNS,
     RESULTS,
     QuorumVerdict,
-    Span,
     earliest_of,
     is_within,
 )
 from paxos.engine._extensions import OfferKind
+from paxos.engine._terms import MAX_TERMS
 from paxos.engine.rpc import Offer
 from paxos.quorum import Quorums
 from paxos.state_machine._checksums import Checksums
@@ -64,11 +64,22 @@ class FirstRun(Struct, frozen=True, omit_defaults=True):
     """A checksum of the fingerprints of its commands."""
 
     inherited: Annotated[tuple[Span, ...], Meta(max_length=1024)] = ()
-    """The slots that it has taken over from earlier leaders."""
+    """For 0.9.0 only: the slots for which it must not take the sender for the leader."""
 
-    def has_inherited(self, slot: int) -> bool:
-        """Whether clients may have an earlier leader's results, even if this node proposed it."""
-        return is_within(Span(slot, slot), self.inherited)
+    led: Annotated[tuple[Span, ...], Meta(max_length=MAX_TERMS)] = ()
+    """The slots that were new while it led, in any process."""
+
+    unchecked: Span | None = None
+    """The slots that it may have answered, and then replayed with an edit that nothing checked."""
+
+    def has_led(self, slots: Span) -> bool:
+        """Whether it led while all of these slots were new."""
+        return is_within(slots, self.led)
+
+    def has_kept(self, slots: Span) -> bool:
+        """Whether it still has the effects of all calls that it has answered in these slots."""
+        unchecked = self.unchecked
+        return unchecked is None or unchecked.last < slots.first or slots.last < unchecked.first
 
     def covers(self, replayed: Difference) -> bool:
         """Whether the node ran the entries of this difference when they were new."""
@@ -94,6 +105,9 @@ class DigestReport(Struct, frozen=True):
 
     log_end: Number | UnsetType = UNSET
     """The slot after its last vote. Earlier ones may be chosen, even if nobody knows it anymore."""
+
+    answered_below: Number | UnsetType = UNSET
+    """It has answered no command with a success in this slot or a later one."""
 
     def ran_when_new(self, slots: Span) -> bool:
         """Whether the sender's database ran all of these entries when they were new."""
@@ -279,7 +293,8 @@ class Comparison:
 
         self._epoch = epoch
         self._peers: dict[str, _Peer] = {}
-        self._acknowledged_below = 0
+        self.acknowledged_below = 0
+        """The slot after the last acknowledgment that this process has applied."""
 
     # This node.
 
@@ -295,7 +310,7 @@ class Comparison:
     def acknowledge(self, applied_below: int, digest: bytes) -> None:
         """Forget all differences in results, because the chain of digests restarts."""
         self.history = DigestHistory(applied_below, digest)
-        self._acknowledged_below = applied_below
+        self.acknowledged_below = applied_below
         for peer in self._peers.values():
             peer.results = _Bounds()
             peer.differing.clear()
@@ -459,7 +474,7 @@ class Comparison:
         """Drop the parts of a verdict that were acknowledged, or that a quorum has since shared."""
         resolved: list[str] = []
         for part, span in verdict.parts.items():
-            is_acknowledged = part == RESULTS and span.last < self._acknowledged_below - 1
+            is_acknowledged = part == RESULTS and span.last < self.acknowledged_below - 1
             if is_acknowledged or self._is_shared(part, span.last, own_id, quorums):
                 resolved.append(part)
         return verdict.without(resolved)
@@ -561,12 +576,31 @@ class Comparison:
                 return peer.difference()
         return None
 
-    def sources(self, cause: Span, node_ids: Collection[str], quorums: Quorums) -> list[str]:
-        """Return who can send a database, from a quorum in which one ran these slots when new."""
+    def sides_with_first_run(
+        self, cause: Span, node_ids: Collection[str], quorums: Quorums
+    ) -> Iterator[dict[str, DigestReport]]:
+        """Yield the quorums that agree, and in which one database ran these slots when new."""
         for side in self._agreeing_quorums(node_ids, quorums):
-            if any(peer.report.ran_when_new(cause) for peer in side.values()):
-                return [name for name, peer in side.items() if peer.report.first_runs is not UNSET]
-        return []
+            reports = {name: peer.report for name, peer in side.items()}
+            if any(report.ran_when_new(cause) for report in reports.values()):
+                yield reports
+
+    def answering_since(self, slot: int, members: Collection[str]) -> list[str]:
+        """Return the other members that may have answered a call in this slot or a later one."""
+        return [
+            node_id
+            for node_id, peer in self._peers.items()
+            if node_id in members and (peer.report.answered_below or 0) > slot
+        ]
+
+    def difference_from_senders(self, members: Collection[str]) -> Difference | None:
+        """Return how this node differs from a member that would send it a snapshot."""
+        for node_id, peer in sorted(self._peers.items()):
+            verdict = peer.report.verdict
+            is_sender = node_id in members and (verdict is UNSET or not verdict.distrusts_state)
+            if is_sender and (difference := peer.difference()):
+                return difference
+        return None
 
     def _is_shared(self, part: str, slot: int, own_id: str, quorums: Quorums) -> bool:
         """Whether a quorum was equal to this node in this part, at some time after this slot."""
@@ -598,7 +632,7 @@ class Comparison:
     def agreeing_on(self, replayed: Difference, members: Collection[str]) -> dict[str, FirstRun]:
         """Return the members that match this node's replay, and whose own has not differed."""
         agreeing: dict[str, FirstRun] = {}
-        if replayed.in_results and replayed.first < self._acknowledged_below:
+        if replayed.in_results and replayed.first < self.acknowledged_below:
             return agreeing  # the digest no longer covers those results
         for node_id, peer in self._peers.items():
             first_run = peer.report.first_run

@@ -79,6 +79,7 @@ class Observer(ReplicaObserver):
         if self.after_install is not None:
             self.after_install()
         self.replay.skip_to(applied_below)
+        self.replay.forget_unchecked()
         self.comparison.start_over(applied_below, self._replica.digest)
         self.on_snapshot(applied_below, checksummer)
 

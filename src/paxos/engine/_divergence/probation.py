@@ -1,14 +1,19 @@
-"""Decides whether a peer confirms a replay that rewrites this node's history.
+"""Decides whether a node may give up its own history for the one that its peers have.
 
-The node's own first run may have been the wrong one, in which case the replay has repaired it.
-Until that is known, the node is on *probation*: it votes and compares itself, but does not serve.
+The node's first run may have been the wrong one, in which case a replay repairs it, or a copy of a
+peer's database does. But clients got the results of the leader, so a majority is no witness.
+
+Before any of these rules, the node checks its own `Answers`: it never gives up a call that it may
+have answered with a success.
 """
 
-from typing import Final
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from paxos.engine._divergence.comparison import FirstRun
+from paxos.engine._divergence.findings import Span
 from paxos.engine._divergence.observer import Observer
 from paxos.engine._divergence.rewrites import Rewrite
 from paxos.quorum import Quorums
@@ -17,30 +22,69 @@ PROBATION_TIME: Final = 10.0
 """Seconds for which a node waits for a confirmation."""
 
 
+class Case(NamedTuple):
+    """The slots in which a node would give up its history, and who has the new one."""
+
+    slots: Span
+    agreeing: Mapping[str, FirstRun]
+    own_id: str
+    quorums: Quorums
+
+
+Rule = Callable[[Case], list[str]]
+"""Returns the members that confirm the new history."""
+
+
+def leader_agrees(case: Case) -> list[str]:
+    """A member that led while those entries were new has the results that clients got."""
+    return [
+        node_id
+        for node_id, run in case.agreeing.items()
+        if run.has_led(case.slots) and run.has_kept(case.slots)
+    ]
+
+
+def all_others_agree(case: Case) -> list[str]:
+    """Whoever has answered those calls is among all other members, and has kept the results."""
+    sure = [node_id for node_id, run in case.agreeing.items() if run.has_kept(case.slots)]
+    is_unanimous = set(case.quorums.members) <= {case.own_id, *sure}
+    return sure if is_unanimous else []
+
+
+def first_run_agrees(case: Case) -> list[str]:
+    """Any member that ran a new command first will do, because the old code only failed on it."""
+    return [node_id for node_id, run in case.agreeing.items() if run.start <= case.slots.first]
+
+
+def a_voter_agrees(case: Case) -> list[str]:
+    """If the rest is no quorum, one of these members has voted for the entry, and checked it."""
+    rest = [node_id for node_id in case.quorums.members if node_id not in case.agreeing]
+    return [] if case.quorums.has_phase2(rest) else list(case.agreeing)
+
+
+def confirms(case: Case, rules: list[Rule]) -> str | None:
+    """Return a member that confirms the new history by one of these rules."""
+    witnesses = [node_id for rule in rules for node_id in rule(case)]
+    return witnesses[0] if witnesses else None
+
+
 def confirming_member(
-    observer: Observer, rewrite: Rewrite, quorums: Quorums, proposer: str
+    observer: Observer, rewrite: Rewrite, own_id: str, quorums: Quorums
 ) -> str | None:
-    """Return a member that vouches for the replay. `proposer` last proposed the suspect entry."""
-    if observer.replay.is_replaying:
+    """Return a member that confirms a replay that rewrites this node's history."""
+    replay = observer.replay
+    if replay.is_replaying:
         return None
-    agreeing = _agreeing(observer, rewrite, quorums)
-    is_quorum = quorums.has_phase1(agreeing) and quorums.has_phase2(agreeing)
-    is_rollback = observer.replay.rewrites.is_rollback
-    if is_rollback and is_quorum:
-        return min(agreeing)
-    rest = [node_id for node_id in quorums.members if node_id not in agreeing]
-    if rewrite.is_unrecorded and not quorums.has_phase2(rest):
-        return min(agreeing)  # one of them has voted for that entry, and has passed this check
-    # Otherwise, the first follower with a bad edit would spread it through a rolling deploy,
-    # although clients got the results of the leader.
-    trusts_followers = is_rollback or is_quorum or rewrite.is_new_command
-    for node_id, first_run in agreeing.items():
-        suspects = rewrite.difference
-        ran_first = first_run.start <= suspects.first or first_run.covers(suspects)
-        has_led = node_id == proposer and not first_run.has_inherited(suspects.last)
-        if ran_first and (trusts_followers or has_led):
-            return node_id
-    return None
+    rules: list[Rule] = [leader_agrees]
+    if replay.rewrites.is_rollback or not replay.rewrites.edited:
+        rules.append(all_others_agree)
+    if rewrite.is_new_command:
+        rules.append(first_run_agrees)
+    if rewrite.is_unrecorded:
+        rules.append(a_voter_agrees)
+    slots = Span(rewrite.difference.first, replay.rewrites.last_suspect_slot)
+    case = Case(slots, _agreeing(observer, rewrite, quorums), own_id, quorums)
+    return confirms(case, rules)
 
 
 def differs_from_all(observer: Observer, own_id: str, quorums: Quorums) -> bool:

@@ -8,6 +8,7 @@ result only means that the replay of its entry is not checked.
 import struct
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import pairwise
 from operator import attrgetter, countOf
 from typing import Final, NamedTuple, TypeAlias
 from zlib import crc32
@@ -20,14 +21,13 @@ from paxos.engine._divergence.findings import Difference
 from paxos.state_machine._checksums import Checksums
 from paxos.state_machine._command_code import Fingerprints
 from paxos.state_machine._interface import Interface
-from paxos.state_machine.sessions import Outcome, Verdict
+from paxos.state_machine.sessions import SUCCESSES, Outcome, Verdict
 
 VERSION: Final = 1
 
 MAX_DEPLOYS: Final = 8
 
 _FRAME = struct.Struct(">IIq")  # the CRC-32 and the length of the body, and its highest slot
-_SUCCESSES: Final = (Verdict.ANSWERED, Verdict.TOO_LARGE)
 
 Result: TypeAlias = tuple[int, tuple[int, ...]]
 """The checksum of an entry's outcomes, and the indexes of the commands that did not succeed."""
@@ -70,6 +70,9 @@ class Code(Struct, frozen=True, omit_defaults=True):
     interface: Interface = ()
     """What `paxos try-deploy` compares a new class with."""
 
+    tolerated: Difference | None = None
+    """An unresolved difference with which the node has served under 0.8.0, which refused none."""
+
     @property
     def fingerprints(self) -> Fingerprints:
         """The fingerprints of the commands of this class, as far as they are known."""
@@ -84,6 +87,15 @@ class Code(Struct, frozen=True, omit_defaults=True):
         """Whether these belong to a class that the node ran before it first ran this one."""
         history = [deploy.fingerprints for deploy in self.deploys]
         return bool(history) and fingerprints in history[: history.index(self.fingerprints)]
+
+    def given_up_at(self, fingerprints: Fingerprints, by: int) -> int:
+        """Return the latest slot up to `by` at which another class replaced this one, or 0."""
+        slots = [
+            following.first
+            for deploy, following in pairwise(self.deploys)
+            if deploy.fingerprints == fingerprints and following.first <= by
+        ]
+        return max(slots, default=0)
 
     def deploys_with(self, deploy: Deploy) -> tuple[Deploy, ...]:
         """Return `deploys` after a start."""
@@ -124,6 +136,12 @@ class Page(Struct, omit_defaults=True):
     crashes: set[int] = set()
     """The slots in `results` in which a command failed with a bug."""
 
+    unchecked: Difference | None = None
+    """The edited calls that a replay ran without a sample to compare. Every page repeats them."""
+
+    stopped_below: int | None = None
+    """How many slots the node had applied, if this is the last page of a clean stop."""
+
 
 class RunRecord(NamedTuple):
     """The contents of the file, or an addition to them."""
@@ -156,7 +174,7 @@ def result_of(outcomes: list[Outcome]) -> Result:
 
 
 def _failures_in(outcomes: list[Outcome]) -> tuple[int, ...]:
-    return tuple(index for index, each in enumerate(outcomes) if each.verdict not in _SUCCESSES)
+    return tuple(index for index, each in enumerate(outcomes) if each.verdict not in SUCCESSES)
 
 
 def encode_page(page: Page) -> bytes:
@@ -187,6 +205,8 @@ def decode_record(data: bytes, owner: RecordOwner) -> RunRecord:
             merged.stop_state = page.stop_state or merged.stop_state
             merged.state = page.state or merged.state
             merged.difference = page.difference
+            merged.unchecked = page.unchecked
+            merged.stopped_below = page.stopped_below
     return RunRecord(header.code, merged)
 
 

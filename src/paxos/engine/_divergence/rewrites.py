@@ -1,9 +1,10 @@
 """Decides which differences of a replay rewrite history, so that the node must not serve."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from enum import Enum, auto
 from typing import NamedTuple
 
+from paxos.codec.decision import MAX_NUMBER
 from paxos.engine._divergence.findings import MAX_NAMES, Difference
 from paxos.engine._divergence.record import Code
 from paxos.errors import FaultError
@@ -55,6 +56,14 @@ class Rewrites:
         """The slots and the names of the edited commands that were replayed so far."""
 
         self._has_restored_calls = False
+        self._restored_below = 0
+        """After going back: the slots below this one have been run by this class before."""
+
+        if self.is_rollback:
+            self._restored_below = old.given_up_at(new.fingerprints, by=MAX_NUMBER)
+        self._first_changed_success = MAX_NUMBER
+        self._first_edited_success = MAX_NUMBER
+        """The first slots of a success that is known to have changed, and of one that may have."""
 
     @property
     def is_possible(self) -> bool:
@@ -69,19 +78,55 @@ class Rewrites:
         """
         return self._has_restored_calls and self._edited_calls is None
 
-    def record_calls(self, slot: int, names: Collection[str]) -> None:
-        """Note the commands of a replayed entry, before its differences are judged."""
+    @property
+    def is_new_edit(self) -> bool:
+        """Whether a rewrite was found that only the code of this deploy can have caused."""
+        found = self.found
+        if found is None or self.is_rollback:
+            return False
+        return not (found.is_new_command or found.is_unrecorded)
+
+    def changes_answers(self, answered_below: int) -> bool:
+        """Whether the rewrite changes a success, in a slot that the node may have answered."""
+        return self._first_success_at_stake < answered_below
+
+    @property
+    def _first_success_at_stake(self) -> int:
+        if self.found is not None and self.found.is_unrecorded:  # the edit may well be harmless
+            return self._first_changed_success
+        return min(self._first_changed_success, self._first_edited_success)
+
+    def record_calls(self, slot: int, names: Collection[str]) -> Difference | None:
+        """Note the commands of a replayed entry, before it is judged. Return the edited ones."""
         edited = tuple(name for name in dict.fromkeys(names) if self._is_edited(name, slot))
-        if edited:
-            calls = Difference(slot, slot, commands=edited[: MAX_NAMES + 1])
-            self._edited_calls = calls.merge(self._edited_calls)
-        elif any(self._key_of(name) in self.edited for name in names):
-            self._has_restored_calls = True
+        if not edited:
+            if any(self._key_of(name) in self.edited for name in names):
+                self._has_restored_calls = True
+            return None
+        calls = Difference(slot, slot, commands=edited[: MAX_NAMES + 1])
+        self._edited_calls = calls.merge(self._edited_calls)
+        return calls
+
+    def record_successes(
+        self, slot: int, names: Mapping[int, str], failed: Collection[int]
+    ) -> None:
+        """Note the calls of a replayed entry that had succeeded. An edit may change any of them."""
+        for index, name in names.items():
+            if index not in failed and self._is_edited(name, slot) and not self._is_new(name):
+                self._first_edited_success = min(self._first_edited_success, slot)
+
+    def record_changed_success(self, slot: int) -> None:
+        """Note that a call that had succeeded in this slot, or a later one, has another effect."""
+        self._first_changed_success = min(self._first_changed_success, slot)
 
     def judge_outcome(self, slot: int, name: str, *, has_failed: bool) -> None:
         """Judge a command that has changed between success and failure."""
         change = "succeeded, but now fails" if has_failed else "failed, but now succeeds"
-        is_new = self._old.signatures.get(name) != self._new.signatures.get(name)
+        if self._is_tolerated(slot) and not self._is_edited(name, slot):
+            return
+        if has_failed:
+            self.record_changed_success(slot)
+        is_new = self._is_new(name)
         difference = Difference(slot, slot, in_results=True)
         cause = f"the command {name} in slot {slot} {change}"
         self._add(Rewrite(cause, difference, is_new_command=is_new and not has_failed))
@@ -102,6 +147,8 @@ class Rewrites:
         """Judge a state that differs, or the timers and jobs of an entry."""
         calls = self._edited_calls
         if calls is None:
+            if self.found is None:  # or else a changed outcome explains it
+                self.record_changed_success(difference.first)
             self.judge_meaning(difference)
             return
         first = max(calls.first, difference.first)
@@ -111,50 +158,77 @@ class Rewrites:
 
     def judge_meaning(self, difference: Difference) -> None:
         """Judge a difference in the state that no edited command is known to have caused."""
+        tolerated = self._new.tolerated
+        if tolerated is not None and set(difference.attributes) <= set(tolerated.attributes):
+            return
         if self.refusing is Refusing.ANY_STATE:
             self._add(Rewrite(f"{difference}, and stop_serving is set", difference))
 
-    def error(self, rewrite: Rewrite, node_id: str, *, is_everywhere: bool) -> ChangedReplayError:
+    def error(
+        self, rewrite: Rewrite, node_id: str, answered_below: int, *, is_everywhere: bool
+    ) -> ChangedReplayError:
         """Return the refusal. `is_everywhere` means that no member has the replayed state."""
+        text = (
+            f"the replay on {node_id} would rewrite history: {rewrite.cause}. The data directory "
+            f"is intact. {self._advice(rewrite, is_everywhere=is_everywhere)}. "
+        )
+        if self.changes_answers(answered_below):
+            text += (
+                f"{node_id} may have answered calls from slot {self._first_success_at_stake} on. "
+                f"To keep this node's state, start it with the code that it ran last, and run "
+                f"`paxos repair DATA_DIR --from {node_id}` for each member that differs. To give "
+                "up those calls instead, run `paxos repair DATA_DIR --from MEMBER` for this node. "
+            )
+        else:
+            text += (
+                "If only this node's history is wrong, run `paxos repair DATA_DIR --from MEMBER`. "
+            )
+        return ChangedReplayError(
+            f"{text}To change the past on purpose, set accept_changed_replay = true under "
+            "[divergence] in this node's cluster file"
+        )
+
+    def _advice(self, rewrite: Rewrite, *, is_everywhere: bool) -> str:
         snapshot = "stop making such calls, run `paxos backup --node NODE FILE` for each node"
         if self._new.fingerprints and self._new.fingerprints == self._old.fingerprints:
-            advice = (
+            return (
                 "No command seems to be edited. If you have changed anything that one depends on, "
                 "such as a library, go back to the old code. Otherwise, a command is not "
                 "deterministic: repair this node if a member runs, or else accept the change"
             )
-        elif rewrite.is_unrecorded:
-            advice = (
+        if rewrite.is_unrecorded:
+            return (
                 "Start the node with the old code, which it ran last. If that call fails there "
                 "too, stop the node cleanly, and deploy again. Otherwise, make the change in a "
                 "new version"
             )
-        elif self.is_rollback:
+        if self.is_rollback:
             where = "all nodes" if is_everywhere else "this node, and perhaps on all nodes"
-            advice = (
+            return (
                 f"The code that you are rolling back has already run new calls on {where}. To keep "
                 "their effects, start the node with that old code, which it ran last. If you "
                 f"still want to go back, {snapshot}, and then deploy"
             )
-        else:
-            advice = (
-                "Start the node with the old code, which it ran last, and make the change in a new "
-                "version. If that code is not deterministic, or has already run new calls wrongly "
-                f"on all nodes, keep their effects: start it, {snapshot}, and then deploy"
-            )
-        return ChangedReplayError(
-            f"the replay on {node_id} would rewrite history: {rewrite.cause}. The data directory "
-            f"is intact. {advice}. If only this node's history is wrong, run `paxos repair "
-            "DATA_DIR --from MEMBER`. To change the past on purpose, set accept_changed_replay = "
-            "true under [divergence] in this node's cluster file"
+        return (
+            "Start the node with the old code, which it ran last, and make the change in a new "
+            "version. If that code is not deterministic, or has already run new calls wrongly "
+            f"on all nodes, keep their effects: start it, {snapshot}, and then deploy"
         )
+
+    def _is_new(self, name: str) -> bool:
+        """Whether the code that ran last did not have this command, or these parameters."""
+        return self._old.signatures.get(name) != self._new.signatures.get(name)
+
+    def _is_tolerated(self, slot: int) -> bool:
+        tolerated = self._new.tolerated
+        return tolerated is not None and tolerated.first <= slot <= tolerated.last
 
     def _key_of(self, name: str) -> str:
         return ANY_COMMAND if ANY_COMMAND in self.edited else name
 
     def _is_edited(self, name: str, slot: int) -> bool:
         key = self._key_of(name)
-        if key not in self.edited:
+        if key not in self.edited or slot < self._restored_below:
             return False
         # Going back to the code that first ran this slot restores its history.
         return self._old.fingerprints_at(slot).get(key) != self._new.fingerprints[key]

@@ -1,26 +1,20 @@
-"""What a node remembers across restarts: that a quorum has outvoted it, and when it was running."""
+"""What a node remembers across restarts: that a quorum has outvoted it, and when it ran and led."""
 
 from collections.abc import Container, Iterable
 from itertools import zip_longest
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from paxos.codec.decision import MAX_NUMBER, Name, Number
-from paxos.engine._divergence.findings import Difference, Divergence, unique
+from paxos.engine._divergence.answers import NO_ANSWERS, Answers
+from paxos.engine._divergence.findings import Difference, Divergence, Overwritten, Span, unique
 
 RESULTS: Final = "the results"
 """The part of a verdict that is no attribute. It is stored and sent, so it never changes."""
 
 MAX_RUNS: Final = 64
-
-
-class Span(NamedTuple):
-    """A range of slots, with both ends."""
-
-    first: Number
-    last: Number
 
 
 class QuorumVerdict(Struct, frozen=True, omit_defaults=True):
@@ -92,11 +86,13 @@ class Run(Struct, frozen=True):
     """It was running before this slot and all later ones were chosen."""
 
 
-class NodeHistory(Struct, frozen=True):
-    """A node's verdict, and the latest runs that have built its database."""
+class NodeHistory(Struct, frozen=True, omit_defaults=True):
+    """A node's verdict, the latest runs that have built its database, and its answers."""
 
     verdict: QuorumVerdict | None = None
     runs: tuple[Run, ...] = ()
+    answers: Answers = NO_ANSWERS
+    overwritten: Overwritten | None = None
 
     def with_run(self, run: Run) -> "NodeHistory":
         """Add or update the present run. Runs that have left no entry are dropped."""

@@ -1,0 +1,34 @@
+"""No deploy undoes an acknowledged call: see `deploys/__init__.py`."""
+
+import os
+from random import Random
+
+import pytest
+
+from operations.deploys.plans import Space, plan_named
+from operations.deploys.run import run_plan
+
+SEED = int(os.environ.get("PAXOS_SEED", "0"))
+
+SHARE = 60
+
+KNOWN_TRAPS = (
+    # Only the node with a snapshot accepts a fix, and answers a call. Then all nodes go back.
+    "fixes-memory-together-snapshotA-stop-calm-backtogether-early-deploy1wait",
+    # Both followers share an edit, and the leader answers a call before the deploy reaches it.
+    "rejects-memory-BCA-same-stop-hasty-nothing-deploy2done-no",
+    "crashes-sqlite-BCA-same-stop-calm-back-deploy2done-no",
+    # Calls that fail with both releases are in flight at a clean stop.
+    "harmless-sqlite-together-same-stop-busy-nothing-ready-deploy1done",
+)
+
+
+@pytest.mark.parametrize("name", KNOWN_TRAPS)
+def test_a_known_trap_violates_nothing(name):
+    run_plan(plan_named(name))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("plan", Space().share(SHARE, Random(SEED)), ids=str)
+def test_a_random_deploy_violates_nothing(plan):
+    run_plan(plan, SEED)
