@@ -108,7 +108,7 @@ class SharedNode:
                     await self._run_node()
 
     def _reserve(self) -> Reservation | None:
-        """Create the directory only once: if it vanishes later, the node must not begin anew."""
+        """Create the directory only once: if it vanishes later, the node must not start empty."""
         if not self._has_directory:
             parent = self._directory.parent
             if not parent.exists():
