@@ -39,7 +39,7 @@ A release sends and understands each row from the one that introduced it.
 | `AskToAcknowledge` | 0.8.0 | `paxos acknowledge` fails | `cli._divergence` |
 | `OfferKind.CLOCK` | 0.9.0 | its wall clock is not compared | `engine._wall_clocks` |
 | `OfferKind.UNREACHABLE` | 0.9.0 | as the leader, it gets no report | `runtime._reachability` |
-| `OfferKind.WANT_COPY` | 0.9.0 | it is not asked for a copy | `engine._divergence.containment` |
+| `OfferKind.WANT_COPY` | 0.9.0 | it is not asked for a copy | `engine._divergence.database` |
 | `OfferKind.DATABASE` | 0.9.0 | it is not asked | `engine._database_checks` |
 | `Migrate` | 0.9.0 | the leader logs a plain activation | `engine._database_checks` |
 """

@@ -13,7 +13,7 @@ from paxos.engine._capacity import footprint
 from paxos.engine._capacity.footprint import Footprint
 from paxos.engine._capacity.quota import Quota
 from paxos.engine._client.liveness import Liveness
-from paxos.engine._divergence.containment import Containment
+from paxos.engine._divergence.database import Replacement
 from paxos.engine._divergence.rewrites import Rewrites
 from paxos.engine._host_health import HostHealth
 from paxos.engine._storage_upkeep import StorageUpkeep
@@ -157,7 +157,7 @@ def commits_unrecorded_crashes():
 
 @mutant("edit_one_follower sqlite kills", "dead end")
 def never_replaces_database():
-    return patch.object(Containment, "may_replace", new=False)
+    return patch.object(Replacement, "may_replace", new=False)
 
 
 # Capacity.

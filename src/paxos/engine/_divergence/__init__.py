@@ -6,6 +6,7 @@ deterministic, or was edited. So a node compares itself with its own past, and w
 | File | Contents |
 |---|---|
 | `record` | what a node records about the first run of each entry |
+| `unsaved` | what it has yet to add to that record |
 | `replay` | the comparison of a replay with that record |
 | `rewrites` | which differences of a replay keep a node from starting |
 | `answers` | which calls a node may have answered, and so must never undo |
@@ -16,5 +17,6 @@ deterministic, or was edited. So a node compares itself with its own past, and w
 | `monitor` | when a running node writes and compares, and what it reports |
 | `verdict` | what a node remembers once a quorum has outvoted it |
 | `containment` | what follows from a verdict, and what ends it |
+| `database`, `scanner` | only with a database: its replacement, and scans of its rows |
 | `findings` | how a difference is described to the operator |
 """
