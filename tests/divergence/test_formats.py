@@ -85,6 +85,18 @@ def test_a_page_with_a_crash_keeps_its_encoding():
     assert msgpack.encode(Page(crashes={4})) == b"\x82\xa7results\x80\xa7crashes\x91\x04"
 
 
+def test_a_page_of_a_clean_stop_keeps_its_encoding():
+    page = Page(unchecked=Difference(4, 5, commands=("put",)), stopped_below=6)
+    calls = {"first": 4, "last": 5, "in_results": False, "commands": ["put"], "attributes": []}
+    fields = msgpack.decode(msgpack.encode(page))
+    assert fields == {"results": {}, "unchecked": calls, "stopped_below": 6}
+
+
+def test_a_tolerated_difference_keeps_its_encoding():
+    code = replace(HEADER.code, tolerated=Difference(4, 5))
+    assert msgpack.decode(msgpack.encode(code))["tolerated"]["last"] == 5
+
+
 def test_a_record_reads_back():
     assert decode_record(FILE, HEADER.owner) == RunRecord(HEADER.code, PAGE)
 

@@ -28,9 +28,10 @@ from divergence.shops import (
 )
 from divergence.test_replay import drop_unsynced_results, files_in
 from paxos.engine import _storage_upkeep
+from paxos.engine._divergence.findings import Span
 from paxos.engine._divergence.probation import PROBATION_TIME
 from paxos.engine._divergence.rewrites import ChangedReplayError
-from paxos.engine._divergence.verdict import Span, is_within
+from paxos.engine._divergence.verdict import is_within
 from paxos.engine._timeouts import stretched
 from paxos.engine.log_service import LogService
 from paxos.log.entries import Member

@@ -40,6 +40,9 @@ class Sampler:
         self._sizes: dict[str, float] = {}
         """The last known size of each component. A large one is not read until it has shrunk."""
 
+        self._measured: set[str] = set()
+        """The components that a sample has read. A database's snapshots do not show its size."""
+
         self._slow: set[str] = set()
         """The components whose last read was slow. Once may be a stall of the host."""
 
@@ -62,6 +65,10 @@ class Sampler:
     def is_larger(self, component: str, max_bytes: float) -> bool:
         """Whether a component is known to exceed this size."""
         return self._sizes.get(component, 0) > max_bytes
+
+    def is_small(self, component: str) -> bool:
+        """Whether a sample has found this component small enough for regular samples."""
+        return component in self._measured and not self.is_larger(component, SMALL_BYTES)
 
     def record_sizes(self, sizes: Mapping[str, float]) -> None:
         """Adapt to the sizes of the components, as a snapshot has measured them."""
@@ -89,6 +96,7 @@ class Sampler:
             size = self._sizes.get(component, 0)
         else:
             size = checksummer.sizes[component]
+            self._measured.add(component)
         if self._clock() - started < SLOW:
             self._slow.discard(component)
         elif component in self._slow:
