@@ -9,7 +9,7 @@ the network, and calls no `__init__`, whose parameters it could only guess.
 
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import lru_cache
+from functools import wraps
 from types import NoneType
 from typing import Final, NamedTuple, TypeAlias
 
@@ -113,41 +113,36 @@ def rebuild_error(description: bytes, base: type[Exception], message: str) -> Ex
                 with suppress(Exception):
                     vars(error)[attribute] = rebuild_attribute(cls, attribute, tagged)
             if str(error) == message:
-                return _with_working_repr(error)
+                _repair_repr(error)
+                return error
     return None
 
 
-def _with_working_repr(error: Exception) -> Exception:
-    """The `repr` of a dataclass needs every field. A subclass does without the missing ones."""
+def _repair_repr(error: Exception) -> None:
+    """The `repr` of a dataclass needs every field. Let it show only the message if one is missing.
+
+    This changes the user's class, because a subclass would break `type(error)` and `pickle`.
+    """
+    cls = type(error)
+    original = cls.__repr__
+
+    @wraps(original)  # fingerprints follow `__wrapped__`
+    def repr_or_message(self: Exception) -> str:
+        try:
+            return original(self)
+        except Exception:  # noqa: BLE001 - it is the user's code
+            return f"{type(self).__name__}({str(self)!r})"
+
     try:
         repr(error)
     except Exception:  # noqa: BLE001 - it is the user's code
-        with suppress(Exception):  # the class may forbid subclasses
-            cls: type = type(error)
-            error.__class__ = _incomplete(cls)
-    return error
-
-
-@lru_cache(maxsize=256)
-def _incomplete(cls: type) -> type:
-    members = {
-        "__module__": cls.__module__,
-        "__qualname__": cls.__qualname__,
-        "__slots__": (),
-        "__repr__": _repr_of_incomplete,
-    }
-    return type(cls.__name__, (cls,), members)
-
-
-def _repr_of_incomplete(error: Exception) -> str:
-    return f"{type(error).__name__}({str(error)!r})"
+        setattr(cls, "__repr__", repr_or_message)  # noqa: B010 - type checkers forbid the assignment
 
 
 def _subclasses(base: type[Exception]) -> Iterator[type[Exception]]:
     for cls in base.__subclasses__():
-        if vars(cls).get("__repr__") is not _repr_of_incomplete:
-            yield cls
-            yield from _subclasses(cls)
+        yield cls
+        yield from _subclasses(cls)
 
 
 def _find(wanted: _ClassName, known: list[type[Exception]]) -> type[Exception] | None:
