@@ -3,7 +3,7 @@
 import logging
 import re
 from contextlib import suppress
-from traceback import format_exception
+from traceback import TracebackException
 from typing import Final
 
 CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
@@ -58,16 +58,29 @@ def escape_record(record: logging.LogRecord) -> bool:
             escaped.original = message
             record.msg = escaped
             record.args = ()
-        if record.exc_info:
-            parts = format_exception(*record.exc_info)
-            escaped_parts = list(map(_escape_part, parts))
-            if escaped_parts != parts:
-                record.exc_text = "".join(escaped_parts).removesuffix("\n")
+        if record.exc_info and (error := record.exc_info[1]) is not None:
+            traceback = TracebackException(type(error), error, record.exc_info[2], compact=True)
+            text = "".join(traceback.format())
+            _escape_notes(traceback)
+            escaped_text = "".join(map(_escape_part, traceback.format()))
+            if escaped_text != text:
+                record.exc_text = escaped_text.removesuffix("\n")
     return True
 
 
+def _escape_notes(traceback: TracebackException) -> None:
+    """Escape the notes of all its exceptions, before formatting splits them into lines."""
+    pending = [traceback]
+    while pending:
+        current = pending.pop()
+        if current.__notes__:
+            current.__notes__ = [one_line(str(note)) for note in current.__notes__]
+        related = [current.__cause__, current.__context__, *(current.exceptions or ())]
+        pending.extend(filter(None, related))
+
+
 def _escape_part(part: str) -> str:
-    """Escape a part of a traceback, unless it is a frame or stands between two exceptions."""
+    """Escape a part of a traceback. Frames, groups and separators keep their newlines."""
     if part.startswith((" ", "\n")):
-        return part
+        return printable(part)
     return one_line(part.removesuffix("\n")) + "\n"

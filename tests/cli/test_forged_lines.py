@@ -9,7 +9,7 @@ import pytest
 
 from docs.pages import ROOT
 from paxos import blocking
-from paxos._printable import LOGGERS
+from paxos._printable import LOGGERS, escape_record
 from paxos.cli import main
 from paxos.cli.logs import JSONLines
 from paxos.cli.terminal import PrintableFormatter, with_indented_lines
@@ -48,6 +48,28 @@ def test_the_text_log_escapes_the_records_of_the_application_too(caplog):
     log_everything(logging.getLogger("shop"))
     for record in caplog.records:
         assert not forged_lines(PrintableFormatter().format(record))
+
+
+@pytest.mark.parametrize("place", ["itself", "cause", "context", "group"])
+@pytest.mark.parametrize("note", [FORGED, f" {FORGED}", f"x\n {FORGED}"], ids=ascii)
+def test_no_exception_of_a_traceback_forges_a_line_with_a_note(place, note, caplog):
+    noted = ValueError(FORGED.replace("\n", " "))
+    noted.add_note(note)
+    error = {"itself": noted, "group": ExceptionGroup("tasks", [noted])}.get(place, OSError())
+    if place in {"cause", "context"}:
+        setattr(error, f"__{place}__", noted)
+    logging.getLogger("paxos.runtime").error("a callback failed", exc_info=error)
+    assert "x\\nforged" in caplog.text
+    assert not forged_lines(caplog.text)
+    assert noted.__notes__ == [note]
+
+
+def test_an_ordinary_traceback_is_left_to_the_formatter():
+    error = ValueError("no")
+    error.add_note("in command buy")
+    record = logging.makeLogRecord({"exc_info": (ValueError, error, None)})
+    escape_record(record)
+    assert record.exc_text is None
 
 
 def test_the_json_log_has_the_exact_message(caplog):
