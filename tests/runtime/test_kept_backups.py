@@ -4,7 +4,9 @@ import errno
 import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from itertools import product
+from contextlib import suppress
+from functools import partial
+from itertools import count, product
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -13,7 +15,7 @@ from msgspec.structs import replace
 
 from paxos.runtime import create_backup, create_backup_from_dir, read_backup
 from paxos.runtime._backup import format as backup_format
-from paxos.runtime._backup.format import LogBackup, write_backup
+from paxos.runtime._backup.format import BackupError, LogBackup, write_backup
 from paxos.state_machine.sessions import DEFAULT_LIMITS
 from runtime.event_loop import TIMEOUT, in_event_loop
 from runtime.log_loopback import Ledger
@@ -111,6 +113,44 @@ def test_a_backup_is_kept_without_hard_links(tmp_path, monkeypatch):
     old = write(tmp_path / "backup", about(OURS, 20))
     new = write(tmp_path / "backup", about(OURS, 10))
     assert backups_in(tmp_path) == {"backup": new, f"backup.{OURS}": old}
+
+
+@pytest.mark.parametrize("has_links", [True, False])
+@pytest.mark.parametrize("fault", [KeyboardInterrupt(), OSError(errno.EIO, "I/O error")], ids=repr)
+def test_a_backup_that_ends_at_any_step_loses_no_better_one(tmp_path, has_links, fault):
+    for failing_step in count():
+        file = tmp_path / str(failing_step) / "backup"
+        file.parent.mkdir()
+        write(file, about(OURS, 15))
+        write(file, about(THEIRS, 1))
+        best = write(file, about(OURS, 20))
+        steps = fail_while_replacing(file, best, failing_step, fault, has_links=has_links)
+        new = write(file, about(OURS, 10))
+        found = backups_in(file.parent)
+        assert (found["backup"], found[f"backup.{OURS}"]) == (new, best)
+        assert len(found) == 3
+        if steps <= failing_step:
+            break
+    assert failing_step >= 5
+
+
+def fail_while_replacing(file, best, failing_step, fault, *, has_links):
+    """Write a worse backup, and return the number of steps. Check what a kill would leave."""
+
+    def step(call, *arguments, **options):
+        assert best in [read_backup(path) for path in file.parent.glob("backup*")]
+        if next(steps) == failing_step:
+            raise fault
+        return call(*arguments, **options)
+
+    steps = count()
+    with pytest.MonkeyPatch.context() as patch, suppress(KeyboardInterrupt, BackupError):
+        if not has_links:
+            patch.setattr(os, "link", Mock(side_effect=OSError(errno.EPERM, "not supported")))
+        for name in "fsync", "link", "replace":
+            patch.setattr(os, name, partial(step, getattr(os, name)))
+        write(file, about(OURS, 10))
+    return next(steps)
 
 
 def test_backups_that_finish_together_take_turns(tmp_path, monkeypatch):
