@@ -7,6 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
+from paxos.objects import with_objects
 from paxos.state_machine._command_code import changed_commands, fingerprints_of
 
 PRICES = """
@@ -206,7 +207,7 @@ LIBRARY_USES = {
 }
 
 
-def beside_library(directory, kind, *, fee=1, tax=1, listed=None, recorded=()):
+def beside_library(directory, kind, *, fee=1, tax=1, listed=None, recorded=(), wrap=with_objects):
     """Install a library next to the application, as `pip install --target` does."""
     file, imports, use = LIBRARY_USES[kind]
     files = {
@@ -219,7 +220,7 @@ def beside_library(directory, kind, *, fee=1, tax=1, listed=None, recorded=()):
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_text(text)
     with patch.object(sys, "path", [str(directory), *sys.path]), patch.dict(sys.modules):
-        return fingerprints_of(import_module("till").Till(), recorded)
+        return fingerprints_of(wrap(import_module("till").Till)(), recorded)
 
 
 @pytest.mark.parametrize("kind", LIBRARY_USES)
@@ -242,6 +243,18 @@ def test_a_recorded_fingerprint_that_covers_a_library_keeps_its_meaning(tmp_path
     assert beside_library(tmp_path / "library", kind, fee=2, recorded=[released]) != released
     assert beside_library(tmp_path / "same", kind, recorded=[released]) == released
     assert beside_library(tmp_path / "back", kind, recorded=[released, edited]) == released
+
+
+@pytest.mark.parametrize("kind", LIBRARY_USES)
+def test_a_machine_without_objects_has_the_fingerprints_of_earlier_releases(tmp_path, kind):
+    released = beside_library(tmp_path / "released", kind, listed="other.py")
+    assert beside_library(tmp_path / "plain", kind, wrap=lambda cls: cls) == released
+
+
+@pytest.mark.parametrize("kind", LIBRARY_USES)
+def test_a_recorded_fingerprint_stays_if_the_class_is_tried_without_objects(tmp_path, kind):
+    node = beside_library(tmp_path / "node", kind)
+    assert beside_library(tmp_path / "trial", kind, recorded=[node], wrap=lambda cls: cls) == node
 
 
 RECORDS = """

@@ -13,7 +13,7 @@ from zlib import crc32
 
 from msgspec import msgpack
 
-from paxos.state_machine._composite import own_machine
+from paxos.state_machine._composite import Composite, own_machine
 from paxos.state_machine._definitions import Definitions
 from paxos.state_machine._logged_calls import commands_of
 from paxos.state_machine._user_code import UserCode
@@ -35,14 +35,17 @@ def fingerprints_of(machine: StateMachine, recorded: Sequence[Fingerprints] = ()
 
     `recorded` has the node's earlier fingerprints, oldest first. Those of 0.9.0 also cover the
     libraries outside `site-packages`. A command keeps such a fingerprint for as long as it matches.
+    A machine without objects never reaches version 8, so 0.9.0 must always recognize its code.
     """
     names = tuple(method.name for method in commands_of(machine)) or (ANY_COMMAND,)
     cls: type = type(own_machine(machine))
+    has_objects = isinstance(machine, Composite)
     analysis = _analyze(cls, names, finds_libraries=True)
-    fingerprints = dict(analysis.fingerprints)
-    if not (analysis.has_skipped_library and recorded and recorded[-1] != fingerprints):
-        return fingerprints
+    is_as_recorded = not recorded or recorded[-1] == analysis.fingerprints
+    if not analysis.has_skipped_library or (has_objects and is_as_recorded):
+        return dict(analysis.fingerprints)
     with_libraries = _analyze(cls, names, finds_libraries=False).fingerprints
+    fingerprints = dict(analysis.fingerprints if has_objects else with_libraries)
     for earlier in recorded:
         for candidates in with_libraries, analysis.fingerprints:
             fingerprints.update(earlier.items() & candidates.items())
