@@ -442,7 +442,9 @@ class Reassembler:
         """
         for body in bodies:
             kind = body[:1]
-            if kind in (FRAGMENT, PROMISE_FRAGMENT, LAST_FRAGMENT):
+            if kind == ENVELOPE:  # the usual case
+                yield body
+            elif kind in (FRAGMENT, PROMISE_FRAGMENT, LAST_FRAGMENT):
                 self.is_receiving_promise = kind == PROMISE_FRAGMENT
                 self._add_fragment(body)
                 if kind == LAST_FRAGMENT:
@@ -455,6 +457,8 @@ class Reassembler:
 
     def take_acknowledgments(self) -> list[bytes]:
         """Return the bodies to send back, one for each probe since the last call."""
+        if not self._probes:
+            return []
         count = self._probes
         self._probes = 0
         return [ACKNOWLEDGMENT] * count

@@ -11,7 +11,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Generic, Self, assert_never
+from typing import TYPE_CHECKING, Any, Generic, Self
 
 from msgspec.structs import replace
 
@@ -158,14 +158,23 @@ class LogNode(Immutable, Generic[C]):
         match input:
             case Envelope():
                 return self._receive(input, now)
-            case PersistBegan() | PersistEnded() | PersistFailed():
-                return self._persist(input, now)
+            case PersistBegan():
+                return self._persist_began(now)
+            case PersistEnded():
+                return self._persist_ended(now)
             case Append(commands):
                 return self._apply_log_step(self.log.append(commands), now)
             case Read(number):
                 return self._read(number, now)
             case Tick():
                 return self._tick(now)
+            case _:
+                return self._rare_step(input, now)
+
+    def _rare_step(
+        self, input: ChangeMembers | Transfer | Installed | SetLinkLag | PersistFailed, now: float
+    ) -> LogStep[Self, C]:
+        match input:
             case ChangeMembers(configuration):
                 return self._apply_log_step(self.log.change_members(configuration), now)
             case Transfer(node_id):
@@ -174,26 +183,20 @@ class LogNode(Immutable, Generic[C]):
                 return self._apply_log_step(self.log.install(chosen_below, configurations), now)
             case SetLinkLag(seconds):
                 return LogStep(replace(self, heartbeats=self.heartbeats.with_link_lag(seconds)))
-            case _:
-                refuse_input(input)
-
-    def _persist(
-        self, input: PersistBegan | PersistEnded | PersistFailed, now: float
-    ) -> LogStep[Self, C]:
-        """Pass the progress of a persist to the log and to the election."""
-        match input:
-            case PersistBegan():
-                heartbeats = self.heartbeats.persist_began(now)
-                log = self.log.persist_began()
-                return LogStep(replace(self, log=log, heartbeats=heartbeats))
-            case PersistEnded():
-                heartbeats = self.heartbeats.persist_ended(now)
-                state = replace(self, heartbeats=heartbeats)
-                return state._apply_log_step(self.log.persist_ended(), now)
             case PersistFailed():
                 return self._apply_reaction(self.heartbeats.end_ballot("its disk failed", now))
             case _:
-                assert_never(input)
+                refuse_input(input)
+
+    def _persist_began(self, now: float) -> LogStep[Self, C]:
+        heartbeats = self.heartbeats.persist_began(now)
+        log = self.log.persist_began()
+        return LogStep(replace(self, log=log, heartbeats=heartbeats))
+
+    def _persist_ended(self, now: float) -> LogStep[Self, C]:
+        heartbeats = self.heartbeats.persist_ended(now)
+        state = replace(self, heartbeats=heartbeats)
+        return state._apply_log_step(self.log.persist_ended(), now)
 
     def _receive(self, envelope: Envelope[LogMessage[C]], now: float) -> LogStep[Self, C]:
         """Pass a message to the log, the election or the reads."""
@@ -551,6 +554,8 @@ class LogNode(Immutable, Generic[C]):
         """
         log = self.log
         reads = self.reads
+        if not reads.waiting and not reads.is_open:
+            return LogStep(self)
         configuration_steps = log.configurations.steps
         quorums = tuple([configuration.quorums for _, configuration in configuration_steps])
         if reads.is_open and reads.quorums != quorums:  # the members have changed

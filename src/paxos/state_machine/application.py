@@ -192,7 +192,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _ENCODED_NONE = _encode(None)
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, init=False)
 class Call(Generic[R]):
     """An encoded command or query, together with the decoder for its result."""
 
@@ -203,6 +203,17 @@ class Call(Generic[R]):
     payload: bytes
     answers: msgspec.msgpack.Decoder[R] = field(compare=False)
     _method: Any = field(default=None, compare=False, repr=False)
+
+    def __init__(
+        self,
+        name: str,
+        kind: str,
+        payload: bytes,
+        answers: msgspec.msgpack.Decoder[R],
+        _method: Any = None,
+    ) -> None:
+        # The generated constructor of a frozen class is slower, and each request needs one.
+        vars(self).update(name=name, kind=kind, payload=payload, answers=answers, _method=_method)
 
     def __reduce__(self) -> tuple[object, ...]:
         # Neither a decoder nor a `Meta` can be pickled. `get_type_hints` strips the latter.

@@ -599,20 +599,19 @@ class SessionClient:
         :meta private:
         """
         sequence = self.next_sequence
+        data = self._encode(sequence, command)
         self._commands[sequence] = command
-        try:
-            data = self.encoded(sequence)
-        except MisuseError:
-            del self._commands[sequence]
-            raise
-        self.next_sequence, self._bytes = sequence + 1, self._bytes + len(command)
+        self.next_sequence = sequence + 1
+        self._bytes += len(command)
         return sequence, data
 
     def encoded(self, sequence: int) -> bytes:
         """Encode a pending request to send or retry it. Raises `MisuseError` if not pending."""
         if sequence not in self._commands:
             raise MisuseError(f"request {sequence} is not pending")
-        command = self._commands[sequence]
+        return self._encode(sequence, self._commands[sequence])
+
+    def _encode(self, sequence: int, command: bytes) -> bytes:
         request = ClientRequest(self.id, sequence, self.acknowledged_below, command)
         is_valid = type(command) is bytes and len(command) + REQUEST_OVERHEAD <= MAX_VALUE_BYTES
         if is_valid and sequence > 0:  # the first request has validated the session ID
