@@ -18,6 +18,7 @@ RELEASES = {
     "0.6.0": "1df1e846",
     "0.7.0": "2fbd707e",
     "0.8.0": "9347403e",
+    "0.9.0": "aae50a3e",
 }
 """The commit of each release, oldest first."""
 

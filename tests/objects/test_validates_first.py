@@ -105,6 +105,8 @@ def failing_transaction(*place):
 def distorted(payload, rng):
     """Replace one argument by an extreme value of its type."""
     parts = decode(payload)
+    if len(parts) == 1:  # it has no argument
+        return payload
     index = rng.randrange(1, len(parts))
     parts[index] = rng.choice(EXTREMES.get(type(parts[index]), [parts[index]]))
     return encode(parts)

@@ -27,7 +27,15 @@ pytestmark = pytest.mark.long
 FIRST_SEED = int(os.environ.get("PAXOS_SEED", "0"))
 SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("PAXOS_SEEDS", "2")))
 
-OBJECTS_VERSIONS = {"0.3.0": 2, "0.4.0": 3, "0.5.0": 4, "0.6.0": 5, "0.7.0": 5, "0.8.0": 6}
+OBJECTS_VERSIONS = {
+    "0.3.0": 2,
+    "0.4.0": 3,
+    "0.5.0": 4,
+    "0.6.0": 5,
+    "0.7.0": 5,
+    "0.8.0": 6,
+    "0.9.0": 7,
+}
 """The newest version of the shared objects in each release."""
 
 SINCE_0_5 = [*RELEASES][4:]

@@ -8,6 +8,7 @@ from paxos._legacy.names import add_old_members
 
 EXPORTS: Final = {
     "paxos.blocking.containers": {"Shared": "SharedObject"},
+    "paxos.cli.terminal": {"CONTROL": "paxos._printable:CONTROL"},
     "paxos.engine.catch_up": {
         "MIN_STRETCHED": "paxos.engine.snapshot_taking:MIN_STRETCHED",
         "SLOT_BYTES": "paxos.engine.snapshot_taking:SLOT_BYTES",
@@ -24,6 +25,7 @@ EXPORTS: Final = {
     "paxos.engine.events": {
         "Outbox": "Outputs",
         "AnyJob": "AnyTask",
+        "Outvoted": "paxos._legacy.engine:Outvoted",
         "ServiceReady": "paxos.machine:Ready",
     },
     "paxos.engine.identity": {"lost_disk": "paxos.codec.compatibility:lost_disk"},
