@@ -1,11 +1,13 @@
 """Compare writes to a class of your own with PySyncObj and dqlite, each on three processes.
 
     python benchmarks/own_class.py pysyncobj --callers 16 64 --rounds 5
+    python benchmarks/own_class.py pysyncobj-inside
     python benchmarks/own_class.py dqlite
 
 Each caller has one write in flight, which stores 100 bytes under a new key. Our callers share one
-`LogClient`. The systems take turns, each time with a new cluster, and a ratio is the median of the
-rounds' ratios. Ratios are rounded down. The exit status is 1 if a goal is missed.
+`LogClient` in a fourth process. With `pysyncobj-inside`, they run inside the leader, as those of
+PySyncObj always do. The systems take turns, each time with a new cluster, and a ratio is the median
+of the rounds' ratios. Ratios are rounded down. The exit status is 1 if a goal is missed.
 
 This needs Linux. `make bench` installs PySyncObj, and Debian's go-dqlite has `dqlite-benchmark`.
 """
@@ -38,7 +40,8 @@ from sqlite_nodes import Table
 from testbed import MAX_WAIT, PAXOS_NODE, PaxosTestbed
 from typed_node import Rows
 
-from paxos.runtime import LogClient
+from paxos import Quorums
+from paxos.runtime import Cluster, LogClient, write_cluster_file
 from paxos.runtime._net.listen import free_addresses
 
 R = TypeVar("R")
@@ -54,6 +57,7 @@ PROGRAMS = {
 
 # Goals for the ratios, by number of callers.
 WANTED_OF_PYSYNCOBJ = {16: 1.5, 64: 1.8, 256: 2.0}
+WANTED_INSIDE = {16: 1.1, 64: 1.1, 256: 1.1}
 WANTED_OF_DQLITE = {1: 1.3}
 WANTED_OF_BEST_DQLITE = {64: 10.0}
 
@@ -103,12 +107,34 @@ def cpu_times(testbed: PaxosTestbed) -> dict[str, float]:
 
 @contextmanager
 def running(command: Sequence[str], directory: str) -> Generator[subprocess.Popen[bytes]]:
-    """Run a node of another system."""
+    """Run a node for the duration of the block."""
     with subprocess.Popen(command, cwd=directory, stdout=subprocess.PIPE) as process:
         try:
             yield process
         finally:
             process.kill()
+
+
+def first_line(commands: Sequence[Sequence[str]], directory: str, seconds: int) -> bytes:
+    """Run these nodes until one prints the result of a load that lasts this many seconds."""
+    with ExitStack() as stack:
+        outputs = [stack.enter_context(running(command, directory)).stdout for command in commands]
+        ready, _, _ = select.select(outputs, [], [], seconds + MAX_WAIT)
+        line: bytes = ready[0].readline() if ready else b""
+    assert line, "no node has reported a rate"
+    return line
+
+
+def inside_turn(callers: int, seconds: int) -> tuple[float, float]:
+    """Return the writes per second of callers inside our leader, and its CPU seconds per write."""
+    addresses = dict(zip("ABC", free_addresses(3), strict=True))
+    cluster = Cluster("bench", addresses, Quorums.majority(addresses), is_log=True)
+    program = [sys.executable, str(HERE / "inside_node.py"), "cluster.toml"]
+    commands = [[*program, name, str(callers), str(seconds), VALUE] for name in addresses]
+    with tempfile.TemporaryDirectory() as directory:
+        write_cluster_file(Path(directory, "cluster.toml"), cluster)
+        rate, cpu = first_line(commands, directory, seconds).split()
+    return float(rate), float(cpu)
 
 
 def pysyncobj_rates(callers: int, seconds: int) -> dict[str, float]:
@@ -122,11 +148,8 @@ def pysyncobj_rate(mode: str, callers: int, seconds: int) -> float:
     load = [str(callers), str(seconds), VALUE]
     program = [sys.executable, str(HERE / "pysyncobj_node.py"), mode, *load]
     commands = [[*program, address, *(addresses - {address})] for address in addresses]
-    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
-        outputs = [stack.enter_context(running(command, directory)).stdout for command in commands]
-        ready, _, _ = select.select(outputs, [], [], seconds + MAX_WAIT)
-        assert ready, "PySyncObj has reported no rate"
-        return float(ready[0].readline())
+    with tempfile.TemporaryDirectory() as directory:
+        return float(first_line(commands, directory, seconds))
 
 
 def dqlite_rate(callers: int, seconds: int) -> float:
@@ -194,6 +217,30 @@ def beside_pysyncobj(
     return rows
 
 
+def inside_beside_pysyncobj(
+    loads: Sequence[int] = (16, 64, 256), seconds: int = SECONDS, rounds: int = ROUNDS
+) -> list[Row]:
+    """Like `beside_pysyncobj`, with the callers of both systems inside their leaders."""
+    ours: dict[int, list[tuple[float, float]]] = {callers: [] for callers in loads}
+    theirs: dict[int, list[float]] = {callers: [] for callers in loads}
+    for _, callers in itertools.product(range(rounds), loads):
+        ours[callers].append(inside_turn(callers, seconds))
+        theirs[callers].append(pysyncobj_rate("batched", callers, seconds))
+    rows: list[Row] = []
+    for callers, turns in ours.items():
+        rates = [rate for rate, _ in turns]
+        ratio = median_ratio(rates, theirs[callers])
+        row: Row = {
+            "Callers": callers,
+            "Plain Paxos (writes/s)": median(rates),
+            "PySyncObj (writes/s)": median(theirs[callers]),
+            "Ratio": against(ratio, WANTED_INSIDE.get(callers)),
+            "Leader and callers' CPU (µs)": median(1e6 * cpu for _, cpu in turns),
+        }
+        rows.append(row)
+    return rows
+
+
 def beside_dqlite(
     loads: Sequence[int] = (1, 16, 64), seconds: int = SECONDS, rounds: int = ROUNDS
 ) -> list[Row]:
@@ -216,14 +263,18 @@ def beside_dqlite(
     return rows
 
 
-COMPARISONS = {"pysyncobj": beside_pysyncobj, "dqlite": beside_dqlite}
+COMPARISONS = {
+    "pysyncobj": beside_pysyncobj,
+    "pysyncobj-inside": inside_beside_pysyncobj,
+    "dqlite": beside_dqlite,
+}
 
 
 def is_installed(peer: str) -> bool:
     """Return whether the other system of a comparison can run."""
     if peer == "dqlite":
         return shutil.which("dqlite-benchmark") is not None
-    return find_spec(peer) is not None
+    return find_spec("pysyncobj") is not None
 
 
 def main() -> None:

@@ -11,7 +11,7 @@ sys.path.append(str(Path(__file__).parent))  # last, so as not to shadow tests/r
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.parametrize("peer", ["pysyncobj", "dqlite"])
+@pytest.mark.parametrize("peer", ["pysyncobj", "pysyncobj-inside", "dqlite"])
 def test_own_class(benchmark: Any, peer: str) -> None:
     import own_class  # not during collection, which the quick tests wait for
 
