@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 
 from cli.test_members import log_of
+from paxos.engine import rpc
 from paxos.runtime import LogClient, RefusedError, find_cluster, serve_log
 from paxos.sqlite._storage import SQLiteStorage
 from paxos.state_machine import ActivateVersion, CommandError, MachineError, Replica
@@ -123,6 +124,18 @@ async def test_a_slow_trial_is_not_repeated_if_its_entry_is_lost(tmp_path, monke
         monkeypatch.setattr(SQLiteStorage, "try_activation", slowly)
         await client.activate_version(2)
         assert len(tried) == 1
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_resent_request_gets_the_failure_of_its_first_trial(tmp_path):
+    async with deployed(tmp_path) as (_, client, _):
+        await client.call(INSERT)
+        for _ in range(2):
+            reply = await client._request(rpc.AskToActivate(rpc.UNIQUE_NUMBERS[0], 2), 10)
+            assert b"UNIQUE" in reply.outcome.answer
+            await client.call(App.run.call("delete from t"))
+        await client.activate_version(2)
 
 
 @pytest.mark.parametrize("replacement", ["", f"delete from t where rowid > 1; {UNIQUE}"])

@@ -17,7 +17,7 @@ from msgspec import Struct, msgpack
 from paxos.codec.decision import UNREADABLE, Number
 from paxos.codec.decoders import msgpack_decoder
 from paxos.engine._extensions import OfferKind
-from paxos.engine._migration_trials import MAX_REASON_LENGTH, MigrationTrials
+from paxos.engine._migration_trials import MAX_REASON_LENGTH, MigrationTrials, failure_reply
 from paxos.engine.events import Client, Note, Outputs
 from paxos.engine.rpc import UNIQUE_NUMBERS, Answered, Declined, LogReply, Offer, Overloaded, Submit
 from paxos.errors import MisuseError
@@ -35,7 +35,7 @@ from paxos.state_machine._heap_checks import objects_version_of
 from paxos.state_machine._revised_rules import REVISED_RULES, VERSION_8
 from paxos.state_machine._typed.versions import knows, parts_of, version_of
 from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ActivateVersion, Outcome, Verdict, encode_request
+from paxos.state_machine.sessions import ActivateVersion, Verdict, encode_request
 
 MAX_CHECKS: Final = 16
 """How many activations may wait for the members."""
@@ -83,16 +83,6 @@ class _Check:
     attempts: int = 0
 
 
-def _failure(number: int, reason: str) -> LogReply:
-    """Return the reply to a request whose migration has run and failed."""
-    if number not in UNIQUE_NUMBERS:  # an older client takes any outcome for a success
-        return Declined(number, reason)
-    # `Declined` would leave the client in doubt about its earlier attempts.
-    return Answered(
-        number, Outcome(None, number, Verdict.REJECTED, reason.encode(errors="replace"))
-    )
-
-
 class _Requester(NamedTuple):
     """Stands in for a client, to tell it the cause that the replicated outcome omits."""
 
@@ -101,7 +91,7 @@ class _Requester(NamedTuple):
 
     def reply(self, reply: LogReply) -> None:
         if isinstance(reply, Answered) and reply.outcome.verdict not in _SUCCESSES:
-            reply = _failure(
+            reply = failure_reply(
                 reply.number, why_failed(self.replica.machine, reply.number) or REFUSED
             )
         if self.client is not None:
@@ -232,7 +222,7 @@ class DatabaseChecks:
         number = check.question.number
         # A slow migration makes its client resend the request, which must not block all again.
         if number in UNIQUE_NUMBERS and (failure := why_failed(machine, number)):
-            self._out.replies.append((check.client, _failure(number, failure)))
+            self._out.replies.append((check.client, failure_reply(number, failure)))
             return
         versions = range(own_machine(machine).active_version + 1, len(check.question.checksums) + 1)
         request = encode_request(request_for(self._storage, versions, number))
@@ -240,7 +230,7 @@ class DatabaseChecks:
         if is_active and versions and len(request) <= self._entry_bytes:
             yield _Requester(check.client, self._replica), Submit(number, request)
         else:  # each node runs its own scripts, as in a new cluster
-            self._trials.begin(_Requester(check.client, self._replica), number, check.version)
+            self._trials.begin(check.client, number, check.version)
 
     def _objection(self, question: _Question) -> str:
         version = len(question.checksums)

@@ -10,12 +10,12 @@ from typing import Any, Final, NamedTuple
 
 from paxos.engine.admission import Admission
 from paxos.engine.events import Client, Outputs
-from paxos.engine.rpc import Declined, LogReply, Submit
+from paxos.engine.rpc import UNIQUE_NUMBERS, Answered, Declined, LogReply, Submit
 from paxos.heartbeat import NEVER
 from paxos.log.log import Log
 from paxos.state_machine._disk.migrations import try_activation
 from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ActivateVersion, encode_request
+from paxos.state_machine.sessions import ActivateVersion, Outcome, Verdict, encode_request
 
 MAX_WAITING: Final = 16
 MAX_REASON_LENGTH: Final = 1000
@@ -28,6 +28,16 @@ class _Request(NamedTuple):
     client: Client
     number: int
     version: int
+
+
+def failure_reply(number: int, reason: str) -> LogReply:
+    """Return the reply to a request whose migration has run and failed."""
+    if number not in UNIQUE_NUMBERS:  # an older client takes any outcome for a success
+        return Declined(number, reason)
+    # `Declined` would leave the client in doubt about its earlier attempts.
+    return Answered(
+        number, Outcome(None, number, Verdict.REJECTED, reason.encode(errors="replace"))
+    )
 
 
 class MigrationTrials:
@@ -46,6 +56,9 @@ class MigrationTrials:
         self._refusal = refusal
         self._out = out
         self._waiting = deque[_Request]()
+        self._failed: dict[int, str] = {}
+        """Why the latest failed trial has failed, by the number of its request."""
+
         self._slow_version = 0
         self._slow_until = -NEVER
         """The latest trial that has passed, but may have cost this node its leadership."""
@@ -69,20 +82,25 @@ class MigrationTrials:
             client, number, version = self._waiting.popleft()
             if not log.leads:
                 self._out.replies.append((client, self._refusal(number)))
-            elif failure := self._try(version, now, timeout):
-                self._out.replies.append((client, Declined(number, failure[:MAX_REASON_LENGTH])))
+            elif failure := self._try(number, version, now, timeout):
+                self._out.replies.append((client, failure_reply(number, failure)))
             else:
                 yield client, Submit(number, encode_request(ActivateVersion(version, number)))
 
     def _is_drained(self, log: Log[bytes]) -> bool:
         return self._admission.is_idle and log.proposer.next_slot <= self._replica.applied_below
 
-    def _try(self, version: int, now: float, timeout: float) -> str:
+    def _try(self, number: int, version: int, now: float, timeout: float) -> str:
         """Return why the migrations fail, or ""."""
+        if number in self._failed:  # a slow trial makes its client resend the request
+            return self._failed[number]
         if version == self._slow_version and now < self._slow_until:
             return ""
         trial = try_activation(self._replica.machine, version)
         if not trial.failure and trial.seconds > timeout / 2:
             self._slow_version = version
             self._slow_until = now + SLOW_TRIAL_LIFETIME * trial.seconds
-        return trial.failure
+        failure = trial.failure[:MAX_REASON_LENGTH]
+        if failure and number in UNIQUE_NUMBERS:
+            self._failed = {number: failure}
+        return failure

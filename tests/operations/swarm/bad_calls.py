@@ -55,7 +55,7 @@ async def _activate(operator, cause):
     return await operator.insist(command)
 
 
-@action("sqlite objects !earlier_objects !v2", weight=2)
+@action("sqlite !v2", weight=2)
 async def migrate_over_duplicate(operator):
     """Add a unique index, while a duplicate arrives at any moment. Then correct the script."""
     clients = operator.clients
