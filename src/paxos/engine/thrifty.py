@@ -110,10 +110,10 @@ class Thrifty:
     def _compact(self, held: list[AnyEnvelope]) -> list[AnyEnvelope]:
         """Keep only the newest `ChosenBelow`, and merge the Accepts that it covers into a page."""
         accepts = [envelope for envelope in held if type(envelope.message) is AcceptIn]
-        reports = [envelope for envelope in held if type(envelope.message) is ChosenBelow]
-        if not reports:
+        reports = (envelope for envelope in reversed(held) if type(envelope.message) is ChosenBelow)
+        report = next(reports, None)
+        if report is None:
             return accepts
-        report = reports[-1]
         if not accepts:
             return [report]
 

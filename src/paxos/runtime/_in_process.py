@@ -1,18 +1,33 @@
-"""A client for an application that runs in its node's process."""
+"""A client for an application that runs in its node's process.
+
+It uses the same protocol and passes the same checks as any other client. But its commands and all
+replies cross the connection as objects, which saves encoding, framing and decoding them.
+"""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from random import Random
-from typing import Any
+from typing import Any, TypeAlias, cast
 
+from paxos.engine import decision_service, rpc
 from paxos.engine._timeouts import LONGEST_ROUND_TRIP, stretched
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._net.client_driver import NodeConnection
+from paxos.runtime._net.connection import Connection
+from paxos.runtime._net.inbound import Connections
 from paxos.runtime._net.network import IN_PROCESS
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.log_client import LogClient
+
+Serve: TypeAlias = Callable[[Connection, rpc.LogCall], None]
+"""Checks and handles a decoded request."""
+
+_COMMANDS = frozenset({rpc.Submit, rpc.TimedSubmit})
+"""The requests that the client builds from valid parts, and that the node only queues."""
 
 
 class InProcessClient(LogClient):
@@ -23,6 +38,7 @@ class InProcessClient(LogClient):
         cluster: Cluster,
         node_id: str,
         world: AsyncioWorld[Any, Any],
+        serve: Serve,
         pinned: bool,
         rng: Random | None,
     ) -> None:
@@ -31,6 +47,7 @@ class InProcessClient(LogClient):
         super().__init__(cluster, node_id=node_id, pinned=pinned, tls=tls, rng=rng)
         self._own_address = cluster.addresses[node_id]
         self._world = world
+        self._serve = serve
 
     def _round_trip(self) -> float:
         """Allow for the round trip to a quorum too, because that to the own node is nothing."""
@@ -40,9 +57,69 @@ class InProcessClient(LogClient):
     async def _dial(self, address: Address) -> NodeConnection:
         if address != self._own_address:
             return await super()._dial(address)
-        connection = NodeConnection(self, has_tls=True)
-        Pipe.connect(connection, self._world.accept())
+        connection = ClientEnd(self, self._world, self._serve)
+        Pipe.connect(connection, connection.node_end)
         return connection
+
+
+class ClientEnd(NodeConnection):
+    """A client's connection to its own node."""
+
+    def __init__(self, client: LogClient, world: AsyncioWorld[Any, Any], serve: Serve) -> None:
+        super().__init__(client, has_tls=True)
+        self.node_end = world.accept(partial(NodeEnd, serve=serve, deliver=self._on_replies))
+
+    def send(self, calls: list[rpc.LogCall]) -> None:
+        """Hand commands to the node, unless they would overtake requests in the pipe."""
+        is_pipe_empty = self.transport is not None and not self.transport.get_write_buffer_size()
+        if is_pipe_empty and self.node_end.may_take(calls):
+            self.node_end.take(calls)
+        else:
+            super().send(calls)
+
+    def _on_replies(self, replies: list[rpc.LogReply]) -> None:
+        self._close_reason = ""
+        for reply in replies:
+            self._client.heard(self, reply)
+
+
+class NodeEnd(Connection):
+    """A node's connection to a client in its own process."""
+
+    def __init__(
+        self, connections: Connections, serve: Serve, deliver: Callable[[list[rpc.LogReply]], None]
+    ) -> None:
+        super().__init__(connections)
+        self._serve = serve
+        self._deliver = deliver
+        self._undelivered: list[rpc.LogReply] = []
+
+    def may_take(self, calls: list[rpc.LogCall]) -> bool:
+        """Whether these requests are commands that may skip the pipe, because none would wait."""
+        is_admitted = self.is_open and self.is_client and self.place is not None
+        return is_admitted and not self._paused and _COMMANDS.issuperset(map(type, calls))
+
+    def take(self, calls: list[rpc.LogCall]) -> None:
+        """Queue commands. Their effects wait for the next loop iteration, in no caller's task."""
+        self.has_sent_one = False
+        self.pending += len(calls)
+        self._limit.update(self)
+        for call in calls:
+            self._serve(self, call)
+        self._update_flow_control()  # a session's window limits the excess
+
+    def _send(self, reply: rpc.LogReply | decision_service.Reply) -> None:
+        if not self._undelivered:
+            if not self.is_open:
+                return
+            self._loop.call_soon(self._deliver_replies)
+        self._undelivered.append(cast("rpc.LogReply", reply))  # only a log has such clients
+
+    def _deliver_replies(self) -> None:
+        replies = self._undelivered
+        self._undelivered = []
+        self._deliver(replies)
+        self._update_flow_control()
 
 
 class Pipe(asyncio.Transport):

@@ -12,7 +12,7 @@ from typing import Any
 
 from paxos._legacy.exports import old_exports
 from paxos.codec.decision import MalformedError
-from paxos.engine import decision_service, rpc
+from paxos.engine import rpc
 from paxos.engine.access import Grant
 from paxos.engine.authentication import Authenticator, Credentials
 from paxos.engine.connection_limit import ConnectionLimit
@@ -242,17 +242,17 @@ class Connections:
         """Return the error message for a client that speaks the wrong protocol."""
         return advice_for(protocol, self._cluster, self.name)
 
-    def encode(self, reply: rpc.LogReply | decision_service.Reply) -> bytes:
-        """Encode a reply as a frame. Add the address if it names another node."""
-        if type(reply) is rpc.NotLeader:
-            self.hooks.redirected(reply.node_id)
-            address = self._peers.address_of(reply.node_id)
-            return wire.encode(rpc.NotLeader(reply.number, reply.node_id, address))
-        return protocol.encode(reply)
+    def with_address(self, redirect: rpc.NotLeader) -> rpc.NotLeader:
+        """Add the address of the node that a redirect names."""
+        self.hooks.redirected(redirect.node_id)
+        address = self._peers.address_of(redirect.node_id)
+        return rpc.NotLeader(redirect.number, redirect.node_id, address)
 
     def broadcast(self, reply: rpc.LogReply) -> None:
         """Send an unsolicited reply to all clients. It replaces any that is still being sent."""
-        self._announcement = self.encode(reply)
+        if type(reply) is rpc.NotLeader:
+            reply = self.with_address(reply)
+        self._announcement = protocol.encode(reply)
         self._uninformed = list(self._open)
         self._announce()
 
