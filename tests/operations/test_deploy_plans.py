@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 import evidence
+from operations.deploys import site
 from operations.deploys.covers import combinations_in, cover
 from operations.deploys.plans import ROWS, Space, plan_named
 from operations.deploys.run import run_plan
@@ -65,6 +66,16 @@ def test_a_replay_that_undoes_a_call_is_found(monkeypatch):
     monkeypatch.setattr(Rewrites, "_add", lambda *_: None)
     with pytest.raises(DeployError, match="a call is undone"):
         run_plan(plan_named("rejects-memory-alone-same-stop-calm-nothing-ready-no"))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("edit", ["rejects", "reprices"])
+def test_a_loss_after_a_kill_is_not_excused_if_a_disk_shows_it(monkeypatch, edit):
+    monkeypatch.setattr(Rewrites, "_add", lambda *_: None)
+    monkeypatch.setattr(status_command, "status", lambda *_: (0, {}))
+    monkeypatch.setattr(site, "reports_unchecked_replay", lambda _: True)
+    with pytest.raises(DeployError, match="a call is undone"):
+        run_plan(plan_named(f"{edit}-memory-alone-same-kill-calm-nothing-ready-no"))
 
 
 @pytest.mark.long

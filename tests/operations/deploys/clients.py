@@ -4,21 +4,21 @@ from contextlib import suppress
 from itertools import count
 
 from operations.deploys.app import till_of
-from operations.deploys.traces import committed_sales_on, sampled_below_on
+from operations.deploys.traces import committed_sales_on, covered_on
 from paxos import PaxosError
 from paxos.state_machine import CommandError
 
 
 class Clients:
-    def __init__(self, site, connection):
+    def __init__(self, site, connection, slots):
         self.acknowledged = {}
         """The price of each sale, as the client read it back at once. None if it did not."""
 
-        self._applied_below = {}
-        """For each sale, how far the log was when it was acknowledged."""
-
-        self._traced = set()
-        """The sales whose price has left a trace on the disk of a process that has ended."""
+        self._slots = slots
+        self._payloads = {}
+        self._traced_sales = set()
+        self._traced_prices = set()
+        """The sales whose success, and whose price, is on the disk of a process that has ended."""
 
         site.before_end = self._record_traces
         self._site = site
@@ -41,15 +41,15 @@ class Clients:
     async def sell_unseen(self, item, timeout):
         """Make a call. If it is acknowledged, return its number."""
         number = next(self._numbers)
+        call = self._till.sell.call(number, item)
+        self._payloads[number] = call.payload
         try:
-            await self._connection.call(self._till.sell.call(number, item), timeout=timeout)
+            await self._connection.call(call, timeout=timeout)
         except (CommandError, PaxosError) as error:
             self._site.note(f"  sale {number} ({item}) fails: {error!r}")
             return None
         self._site.note(f"  sale {number} ({item}) succeeds")
         self.acknowledged[number] = None
-        servers = [node.server for node in self._site.nodes if node.server]
-        self._applied_below[number] = max((it.replica.applied_below for it in servers), default=0)
         return number
 
     def missing_on(self, node):
@@ -64,12 +64,14 @@ class Clients:
     def _record_traces(self, node, way):
         if node.server is None:
             return
-        sampled_below = sampled_below_on(node)
+        recorded_below, sampled_below = covered_on(node)
         committed = committed_sales_on(node)
         for number in self.acknowledged.keys() - self.missing_on(node):
-            is_sampled = self._applied_below[number] <= sampled_below
-            if way == "stop" or is_sampled or number in committed:
-                self._traced.add(number)
+            slot = self._slots[self._payloads[number]]
+            if way == "stop" or number in committed or slot < sampled_below:
+                self._traced_prices.add(number)
+            if number in self._traced_prices or slot < recorded_below:
+                self._traced_sales.add(number)
 
     def excuse_untraced(self):
         """Give up the sales that no node can know to have changed: see `traces.py`."""
@@ -79,7 +81,7 @@ class Clients:
             return
         lost = set.intersection(*map(self.missing_on, running))
         repriced = {number for number in lost if all(number in node.sales for node in running)}
-        self.give_up(repriced - self._traced)
+        self.give_up((lost - self._traced_sales) | (repriced - self._traced_prices))
 
     def give_up(self, numbers):
         for number in sorted(numbers):

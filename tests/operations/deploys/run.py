@@ -12,6 +12,7 @@ from operations.deploys.clients import Clients
 from operations.deploys.operator import Operator
 from operations.deploys.rollout import Rollout
 from operations.deploys.site import DeployError, TillSite
+from operations.deploys.traces import recording_slots
 from operations.hosts import simulated
 from operations.loop import run_site
 from operations.swarm import threads
@@ -46,10 +47,10 @@ async def _run(plan, seed, root):
     try:
         async with asyncio.TaskGroup() as tasks, asyncio.timeout(MAX_SECONDS):
             site = TillSite(root, rng, tasks, plan)
-            with _logging_to(site.on_log):
+            with _logging_to(site.on_log), recording_slots() as slots:
                 async with LogClient(site.cluster, rng=Random(rng.random())) as connection:
                     try:
-                        await _deploy_and_recover(site, Clients(site, connection))
+                        await _deploy_and_recover(site, Clients(site, connection, slots))
                     finally:
                         site.switch_off()
     except* Exception as group:  # noqa: BLE001 - it becomes the cause of the failure
