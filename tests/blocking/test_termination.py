@@ -15,7 +15,7 @@ from runtime.loopback import free_addresses
 PROGRAM = """
 SHARED = False
 {before}
-import asyncio, atexit, logging, os, signal, sys, threading, time
+import asyncio, atexit, logging, os, signal, sqlite3, sys, threading, time
 from paxos import blocking, objects
 from paxos.blocking import _termination
 
@@ -30,6 +30,22 @@ def in_thread(function):
 def forever(function):
     while True:
         function()
+
+def stay_in_c():
+    # Run an endless query, and have another thread report that it has begun.
+    database = sqlite3.connect(":memory:", check_same_thread=False)
+    def report():
+        while not database.in_transaction:
+            time.sleep(0.01)
+        ready()
+    in_thread(report)
+    database.executescript(
+        "BEGIN; WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT max(i) FROM n"
+    )
+
+async def use_asyncio_client():
+    async with objects.connect("cluster.toml"):
+        pass
 
 logging.basicConfig(level="INFO")
 atexit.register(print, "ran an exit handler")
@@ -61,6 +77,12 @@ BODIES = {
         asyncio.run(main())
     """,
 }
+
+if sys.platform == "linux":
+    BODIES["in a C function"] = "stay_in_c()"
+    BODIES["in a C function after an asyncio client"] = (
+        "asyncio.run(use_asyncio_client()); stay_in_c()"
+    )
 
 GEVENT = "from gevent import monkey; monkey.patch_all()"
 
@@ -123,6 +145,21 @@ def test_a_node_that_hangs_does_not_keep_the_process_alive(cluster_file):
         _termination.STOP_TIMEOUT = 0.1
         cluster.run_on_loop(hang())
     """
+    with terminated(cluster_file, body) as process:
+        assert process.wait() == -signal.SIGTERM
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "change",
+    [
+        "own = signal.signal(15, lambda *_: signal.signal(15, own)); signal.raise_signal(15)",
+        "import ctypes; ctypes.CDLL(None).signal(15, None)",
+    ],
+    ids=["a handler that uninstalls itself", "a library that restores the default action"],
+)
+def test_the_watchdog_ignores_what_others_do_with_the_signal(cluster_file, change):
+    body = f"{change}; assert not _termination.is_terminator_due(); ready(); time.sleep(600)"
     with terminated(cluster_file, body) as process:
         assert process.wait() == -signal.SIGTERM
 

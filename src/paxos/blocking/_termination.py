@@ -5,6 +5,8 @@ the signal is still a kill: the main thread never returns from the handler, and 
 
 The signal may interrupt the main thread while it holds the lock of a log handler or of a stream.
 So the nodes log nothing until they have stopped.
+
+While the main thread is in a C function, no handler runs. A watchdog thread then does its work.
 """
 
 # pyright: reportPrivateUsage=false
@@ -22,7 +24,7 @@ from typing import Any, Final, NoReturn
 from paxos._forks import call_in_children
 from paxos.blocking.base import Connected
 from paxos.blocking.green import LOGGERS, unpatched
-from paxos.objects.signals import StopOnlyNode, set_terminator
+from paxos.objects.signals import StopOnlyNode, is_terminator_due, remove_terminator, set_terminator
 
 STOP_TIMEOUT: Final = 10.0
 """Seconds that the nodes have to stop."""
@@ -33,16 +35,31 @@ LOG_TIMEOUT: Final = 0.5
 MAX_RECORDS: Final = 1000
 """How many log records are kept until then."""
 
+POLL_INTERVAL: Final = 0.25
+"""Seconds between two checks of the watchdog."""
+
 _joined: list[Connected] = []
 """The open clusters that have a node. This also keeps them from being garbage collected."""
 
+_watchdogs: list[_thread.LockType] = []
+"""For each watchdog thread, a lock whose release ends it."""
+
+_terminating_threads: list[int] = []
+"""The threads that have begun to end the process. The first one stops the nodes."""
+
 call_in_children(_joined.clear)
+call_in_children(_watchdogs.clear)
+call_in_children(_terminating_threads.clear)
 
 
 def register(cluster: Connected) -> None:
     """Stop this cluster's node on SIGTERM, unless the application handles that signal."""
     _joined.append(cluster)
-    set_terminator(_terminate)
+    is_handled = set_terminator(_on_sigterm)
+    if is_handled and not _watchdogs:
+        running = _held_lock()
+        _watchdogs.append(running)
+        unpatched("start_new_thread")(_watch, (running,))
 
 
 def forget_closed() -> None:
@@ -52,7 +69,9 @@ def forget_closed() -> None:
             with suppress(ValueError):  # another thread was faster
                 _joined.remove(cluster)
     if not _joined:
-        set_terminator(None)
+        remove_terminator()
+        with suppress(IndexError):  # there is none, or another thread was faster
+            _watchdogs.pop().release()
 
 
 def _has_stopped(cluster: Connected) -> bool:
@@ -60,10 +79,24 @@ def _has_stopped(cluster: Connected) -> bool:
     return task is None or task.done()
 
 
+def _watch(running: _thread.LockType) -> None:
+    while not running.acquire(timeout=POLL_INTERVAL):
+        if is_terminator_due():
+            _terminate()
+
+
+def _on_sigterm() -> NoReturn:
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # for a second signal
+    _terminate()
+
+
 def _terminate() -> NoReturn:
-    """Stop all nodes, and end the process. This runs in the signal handler."""
+    """Stop all nodes, and end the process. SIGTERM must have its default action again."""
     try:
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)  # for a second signal
+        thread = unpatched("get_ident")()
+        _terminating_threads.append(thread)
+        if _terminating_threads[0] != thread:
+            _held_lock().acquire()  # until the other thread ends the process
         records = _hold_back_logs()
         stops = [_Stop(cluster, records) for cluster in _joined if not _has_stopped(cluster)]
         _wait_for([stop.stopping for stop in stops], STOP_TIMEOUT)

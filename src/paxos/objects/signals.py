@@ -17,6 +17,7 @@ from functools import partial
 from typing import Any, Final
 
 from paxos._forks import ParentOnlyHandler
+from paxos.objects._pending_signal import has_sigterm_arrived, track_sigterm
 from paxos.runtime._asyncio_internals import interrupt_count
 from paxos.state_machine.errors import is_from_signal, is_raised_by
 
@@ -52,15 +53,31 @@ def cancel_on_sigterm() -> Generator[None]:
         handler.leave(task)
 
 
-def set_terminator(terminate: Callable[[], object] | None) -> None:
+def set_terminator(terminate: Callable[[], object]) -> bool:
     """Let a function end the process on SIGTERM, after the blocks of `cancel_on_sigterm`.
 
-    None removes it. This installs no handler outside the main thread, or over the application's.
+    Returns False, and does nothing, outside the main thread or if the application has a handler.
     """
-    handler = signal.getsignal(signal.SIGTERM) if terminate is None else _install_handler()
+    handler = _install_handler()
+    if handler is None:
+        return False
+    handler.terminate = terminate
+    track_sigterm()
+    return True
+
+
+def remove_terminator() -> None:
+    """Undo `set_terminator`."""
+    handler = signal.getsignal(signal.SIGTERM)
     if isinstance(handler, _Handler):
-        handler.terminate = terminate
+        handler.terminate = None
         handler.uninstall_if_unused()
+
+
+def is_terminator_due() -> bool:
+    """Whether SIGTERM has arrived, and the main thread has yet to call the terminator for it."""
+    handler = signal.getsignal(signal.SIGTERM)
+    return isinstance(handler, _Handler) and not handler.tasks and has_sigterm_arrived()
 
 
 class StopOnlyNode(Exception):  # noqa: N818 - a request, not an error
@@ -285,6 +302,8 @@ def _install_handler() -> _Handler | None:
     if isinstance(handler, _Handler):
         with suppress(ValueError):  # raised outside the main thread
             signal.signal(signal.SIGTERM, handler)
+            if handler.terminate is not None:
+                track_sigterm()
             return handler
     return None
 
