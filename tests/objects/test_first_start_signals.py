@@ -9,7 +9,7 @@ import pytest
 from runtime.loopback import free_addresses
 
 PROGRAM = """
-import asyncio, logging, signal, sys
+import asyncio, logging, signal, sys, threading
 from paxos import blocking, objects
 
 logging.basicConfig(stream=sys.stdout)
@@ -26,6 +26,12 @@ def set_flag_in_loop():
 def in_thread(install, **options):
     install()
     blocking.join("cluster.toml", "A", **options).counter("hits").get()
+
+def behind_another_thread(install):
+    install()
+    hits = blocking.join("cluster.toml", "A", shared=True).counter("hits")
+    threading.Thread(target=hits.get, daemon=True).start()
+    hits.get()
 
 def in_asyncio(install, **options):
     async def main():
@@ -44,6 +50,8 @@ UNHANDLED = [
 ]
 HANDLED = [
     "in_thread(set_flag)",
+    "in_thread(set_flag, shared=True)",
+    "behind_another_thread(set_flag)",
     "in_asyncio(set_flag)",
     "in_asyncio(set_flag, shared=True)",
     "in_asyncio(set_flag_in_loop)",

@@ -35,7 +35,7 @@ from paxos.objects._leases.holds import CALLING_THREAD
 from paxos.objects.cluster import ObjectCluster
 from paxos.objects.contexts import OpenBlocks
 from paxos.objects.lock_handle import LockLostError
-from paxos.objects.signals import CALLERS_ERROR
+from paxos.objects.signals import CALLERS_ERROR, recording_stop_signals
 from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks
 
 P = ParamSpec("P")
@@ -109,7 +109,13 @@ class Portal:
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Return the result of a coroutine. Raises `ClosedError` once the cluster is closing."""
         try:
-            return self._thread_for(coroutine).run(coroutine, self)
+            thread = self._thread_for(coroutine)
+            cluster = self._cluster
+            if cluster is None or not cluster._awaits_leader:  # pyright: ignore[reportPrivateUsage] - not for applications
+                return thread.run(coroutine, self)
+            # The call may wait without a limit, and the loop's thread cannot observe signals.
+            with recording_stop_signals(cluster._stop_signals):  # pyright: ignore[reportPrivateUsage] - as above
+                return thread.run(coroutine, self)
         except ClosedError:
             self.end_thread_at_exit()
             raise

@@ -21,7 +21,7 @@ _callers_signals: ContextVar[list[str] | None] = ContextVar("callers_signals", d
 @contextmanager
 def recording_for_another_thread() -> Generator[None]:
     """Record the signals for a `join` that this thread runs on the event loop of another."""
-    with recording_stop_signals() as signals:
+    with recording_stop_signals([]) as signals:
         token = _callers_signals.set(signals)
         try:
             yield
@@ -46,7 +46,7 @@ async def ending_on_stop_signal(has_log: Callable[[], bool]) -> AsyncGenerator[N
         elif not has_log():
             limit.reschedule(loop.time())
 
-    with recording_stop_signals() as own_signals:
+    with recording_stop_signals([]) as own_signals:
         callers_signals = _callers_signals.get()
         signals = own_signals if callers_signals is None else callers_signals
         timer = loop.call_later(POLL_INTERVAL, poll, signals)

@@ -13,7 +13,6 @@ import sys
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
-from functools import partial
 from typing import Any, Final
 
 from paxos._forks import ParentOnlyHandler
@@ -103,26 +102,21 @@ async def stopping_on_request(node: AsyncExitStack) -> AsyncGenerator[None]:
 
 
 @contextmanager
-def recording_stop_signals() -> Generator[list[str]]:
-    """Yield a list, and add the name of the first SIGINT or SIGTERM that the application handles.
+def recording_stop_signals(received: list[str]) -> Generator[list[str]]:
+    """Yield the list, and add the name of the first SIGINT or SIGTERM that the application handles.
 
     Its handler often only sets a flag, which nobody reads while a call waits without a limit.
     Outside the main thread, this records nothing.
     """
-    received: list[str] = []
-
-    def record(handler: Callable[..., object], number: int, frame: object) -> None:
-        handler(number, frame)
-        if not received:
-            received.append(signal.Signals(number).name)
-
     replaced: dict[signal.Signals, tuple[Callable[..., object], object]] = {}
     try:
         with suppress(ValueError):  # raised outside the main thread
             for number in signal.SIGINT, signal.SIGTERM:
                 handler = signal.getsignal(number)
+                if isinstance(handler, _Recorder) and handler.received is received:
+                    continue  # many greenlets may wait at once
                 if callable(handler) and not _interrupts_waits(handler):
-                    wrapper = partial(record, handler)
+                    wrapper = _Recorder(handler, received)
                     signal.signal(number, wrapper)
                     replaced[number] = handler, wrapper
         yield received
@@ -130,6 +124,19 @@ def recording_stop_signals() -> Generator[list[str]]:
         for number, (original, installed) in replaced.items():
             if signal.getsignal(number) is installed:
                 signal.signal(number, original)
+
+
+class _Recorder:
+    """Wraps a signal handler of the application, for `recording_stop_signals`."""
+
+    def __init__(self, handler: Callable[..., object], received: list[str]) -> None:
+        self._handler = handler
+        self.received = received
+
+    def __call__(self, number: int, frame: object) -> None:
+        self._handler(number, frame)
+        if not self.received:
+            self.received.append(signal.Signals(number).name)
 
 
 def _interrupts_waits(handler: object) -> bool:
