@@ -1,12 +1,14 @@
 """With `join(shared=True)`, the workers of a host take turns to run its node.
 
 A lock belongs to its handle, so each block here competes as a process of its own would.
-`tests/examples/test_service.py` runs real workers, and kills them.
+`tests/examples/test_shop.py` runs real workers, and kills them.
 """
 
 import asyncio
+import importlib.util
 import logging
 import shutil
+import sys
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from dataclasses import replace
 from itertools import pairwise
@@ -20,6 +22,7 @@ from paxos.objects import connect, join
 from paxos.runtime import Cluster, _shared_node, write_cluster_file
 from paxos.runtime._shared_node import FIRST_RETRY_DELAY, MAX_RETRY_DELAY
 from paxos.state_machine import TypedStateMachine, command
+from paxos.state_machine._command_code import fingerprints_of
 from runtime.event_loop import in_event_loop, on_real_sockets, until
 from runtime.loopback import free_addresses
 from runtime.test_certificates import files_in
@@ -43,6 +46,35 @@ class Seats(TypedStateMachine):
 
 class Rooms(TypedStateMachine):
     guests: list[str]
+
+
+CLINIC = """
+from paxos.state_machine import TypedStateMachine, command
+
+class Clinic(TypedStateMachine):
+    visits: list[str]
+
+    @command
+    def visit(self, note: str) -> None:
+        self.visits = [*self.visits, note]
+"""
+
+
+@pytest.fixture
+def deploy(tmp_path, monkeypatch):
+    """Replace the file of a class, and import it as a new worker would."""
+
+    def deploy(code):
+        path = tmp_path / "clinic.py"
+        path.write_text(code)
+        module = importlib.util.module_from_spec(
+            importlib.util.spec_from_file_location("clinic", path)
+        )
+        monkeypatch.setitem(sys.modules, "clinic", module)
+        exec(compile(code, path, "exec"), vars(module))  # noqa: S102 - a cached file may be stale
+        return module.Clinic
+
+    return deploy
 
 
 class Worker:
@@ -253,6 +285,20 @@ async def test_every_worker_learns_why_the_node_is_not_ready(tmp_path):
         reasons.clear()
         for worker in workers:
             assert "KeyError" in await worker.cluster.not_ready_reason()
+
+
+@in_event_loop
+async def test_a_takeover_records_the_code_that_runs_and_not_a_newer_file(tmp_path, deploy):
+    async with hosts_of(tmp_path, "A") as hosts:
+        holder = await hosts.start("A", machine=deploy(CLINIC))
+        await until_ready(holder)
+        before = fingerprints_of(holder.server.replica.machine)
+        other = await hosts.start("A", machine=deploy(CLINIC))
+        (tmp_path / "clinic.py").write_text(CLINIC.replace("note]", "note][-3:]"))
+        await holder.end()
+        await holder_among([other])
+        assert before
+        assert fingerprints_of(other.server.replica.machine) == before
 
 
 @on_real_sockets

@@ -48,6 +48,7 @@ from paxos.runtime.cluster_file import Cluster, read_cluster_file
 from paxos.runtime.cluster_url import find_cluster
 from paxos.runtime.errors import UnreachableError
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
+from paxos.state_machine._command_code import read_code
 from paxos.state_machine.application import Call, TypedStateMachine
 from paxos.state_machine.errors import shown
 
@@ -614,6 +615,8 @@ async def _sharing_node(
     _shared_node.import_for_node(settings)
     directory = directory.absolute()  # noqa: ASYNC240 - no I/O. A takeover may follow a `chdir`
     combined = with_objects(machine)
+    own = machine()
+    read_code(own)
 
     @asynccontextmanager
     async def serve() -> AsyncGenerator[runtime.LogServer]:

@@ -37,7 +37,7 @@ def fingerprints_of(machine: StateMachine, recorded: Sequence[Fingerprints] = ()
     libraries outside `site-packages`. A command keeps such a fingerprint for as long as it matches.
     A machine without objects never reaches version 8, so 0.9.0 must always recognize its code.
     """
-    names = tuple(method.name for method in commands_of(machine)) or (ANY_COMMAND,)
+    names = _names_of(machine)
     cls: type = type(own_machine(machine))
     has_objects = isinstance(machine, Composite)
     analysis = _analyze(cls, names, finds_libraries=True)
@@ -52,6 +52,11 @@ def fingerprints_of(machine: StateMachine, recorded: Sequence[Fingerprints] = ()
     return dict(sorted(fingerprints.items()))
 
 
+def read_code(machine: StateMachine) -> None:
+    """Read now what `fingerprints_of` may need later, when a deploy has replaced the files."""
+    fingerprints_of(own_machine(machine))  # without objects, this covers the libraries too
+
+
 def changed_commands(old: Mapping[str, int], new: Mapping[str, int]) -> set[str]:
     """Return the commands that were edited. One that lacks a fingerprint counts as unchanged."""
     return {name for name in old.keys() & new.keys() if old[name] != new[name]}
@@ -60,6 +65,10 @@ def changed_commands(old: Mapping[str, int], new: Mapping[str, int]) -> set[str]
 def checksum_of(fingerprints: Fingerprints) -> int:
     """Return a number by which a peer recognizes the same commands."""
     return crc32(msgpack.encode(sorted(fingerprints.items())))
+
+
+def _names_of(machine: StateMachine) -> tuple[str, ...]:
+    return tuple(method.name for method in commands_of(machine)) or (ANY_COMMAND,)
 
 
 @lru_cache(maxsize=64)  # also because a deploy may replace the files of a running process
