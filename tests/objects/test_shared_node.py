@@ -236,8 +236,8 @@ async def test_a_node_that_cannot_start_is_reported_and_retried_with_a_backoff(t
             times.append(asyncio.get_running_loop().time())
         assert await wrong.cluster.counter("hits").add() == 1
         assert "holds the state of" in await wrong.cluster.not_ready_reason()
-        await hosts.start("A", machine=Seats)
-        await until_ready(wrong)
+        await until_ready(await hosts.start("A", machine=Seats))
+        assert "another edit" in await wrong.cluster.not_ready_reason()
     delays = [round(later - earlier) for earlier, later in pairwise(times)]
     assert delays == [min(FIRST_RETRY_DELAY * 2**count, MAX_RETRY_DELAY) for count in range(7)]
     assert "node A cannot run" in errors_in(caplog)[0]
@@ -299,6 +299,28 @@ async def test_a_takeover_records_the_code_that_runs_and_not_a_newer_file(tmp_pa
         await holder_among([other])
         assert before
         assert fingerprints_of(other.server.replica.machine) == before
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_edit"),
+    [
+        ("note]", "note][-3:]", True),
+        ("    visits:", "    version = 2\n    visits:", True),
+        ("    visits:", "    # a comment\n    visits:", False),
+    ],
+)
+@in_event_loop
+async def test_the_node_of_an_old_worker_does_not_vouch_for_an_edit(
+    tmp_path, deploy, old, new, is_edit
+):
+    async with hosts_of(tmp_path, "A") as hosts:
+        holder = await hosts.start("A", machine=deploy(CLINIC))
+        await until_ready(holder)
+        reloaded = await hosts.start("A", machine=deploy(CLINIC.replace(old, new)))
+        reason = await reloaded.cluster.not_ready_reason()
+        assert "another edit" in reason if is_edit else reason == ""
+        await holder.end()
+        await until_ready(reloaded)
 
 
 @on_real_sockets

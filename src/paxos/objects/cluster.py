@@ -48,7 +48,6 @@ from paxos.runtime.cluster_file import Cluster, read_cluster_file
 from paxos.runtime.cluster_url import find_cluster
 from paxos.runtime.errors import UnreachableError
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
-from paxos.state_machine._command_code import read_code
 from paxos.state_machine.application import Call, TypedStateMachine
 from paxos.state_machine.errors import shown
 
@@ -167,6 +166,8 @@ class ObjectCluster(ObjectClient):
     """
 
     _shared_node: "SharedNode | None" = None
+    _code_id: int | None = None
+    """With a shared node, `code_id_of` this process's class."""
 
     @cached_property
     def dict(self) -> DictMaker:
@@ -425,7 +426,8 @@ class ObjectCluster(ObjectClient):
 
         This is the check of the node's `/readyz`, and works in any worker of the host. Use it in
         your own health check: calls succeed without this node, so they do not show that it is
-        down. If the node does not answer, this takes two seconds.
+        down. If the node does not answer, this takes two seconds. A shared node is ready only if it
+        runs the same commands as this worker, which an old worker's may not during a reload.
 
         Raises:
             MisuseError: The cluster was opened with `connect`.
@@ -434,9 +436,9 @@ class ObjectCluster(ObjectClient):
             raise MisuseError("this client has no node to check: open the cluster with `join`")
         if self.server is not None:
             return reason_from(self.server.not_ready_reason)
-        client = self.client
+        settings, tls = self.client._cluster, self.client._tls  # pyright: ignore[reportPrivateUsage] - not for applications
         try:
-            return await ask_why_not_ready(client._cluster, self._node_id, client._tls)  # pyright: ignore[reportPrivateUsage] - not for applications
+            return await ask_why_not_ready(settings, self._node_id, tls, self._code_id)
         except UnreachableError:
             reason = f"node {self._node_id} does not answer"
         if self._shared_node is not None and self._shared_node.failure:
@@ -611,12 +613,13 @@ async def _sharing_node(
 ) -> AsyncGenerator[ObjectCluster]:
     """Open a client that acts as its node, and run that node whenever no other process does."""
     from paxos.runtime import _shared_node  # noqa: PLC0415 - not for clients
+    from paxos.state_machine import _command_code  # noqa: PLC0415 - as above
 
     _shared_node.import_for_node(settings)
     directory = directory.absolute()  # noqa: ASYNC240 - no I/O. A takeover may follow a `chdir`
     combined = with_objects(machine)
     own = machine()
-    read_code(own)
+    _command_code.read_code(own)
 
     @asynccontextmanager
     async def serve() -> AsyncGenerator[runtime.LogServer]:
@@ -632,6 +635,7 @@ async def _sharing_node(
     opened = ObjectCluster(settings, client, None, timeout, session_ttl, _shared_node_id=node)
     shared_node = _shared_node.SharedNode(node, directory, serve, lambda: opened.locks.is_closing)
     opened._shared_node = shared_node  # pyright: ignore[reportPrivateUsage] - its own factory
+    opened._code_id = _command_code.code_id_of(own)  # pyright: ignore[reportPrivateUsage] - as above
     async with AsyncExitStack() as node_stack:
         await node_stack.enter_async_context(shared_node.competing())
         async with client, _closing(opened, cancel_holders=True), stopping_on_request(node_stack):

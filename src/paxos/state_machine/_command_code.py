@@ -57,6 +57,14 @@ def read_code(machine: StateMachine) -> None:
     fingerprints_of(own_machine(machine))  # without objects, this covers the libraries too
 
 
+def code_id_of(machine: StateMachine) -> int:
+    """Return a number that is equal in two processes with the same commands and version."""
+    own = own_machine(machine)
+    cls: type = type(own)
+    fingerprints = _analyze(cls, _names_of(own), finds_libraries=True).fingerprints
+    return crc32(msgpack.encode([own.version, checksum_of(fingerprints)]))
+
+
 def changed_commands(old: Mapping[str, int], new: Mapping[str, int]) -> set[str]:
     """Return the commands that were edited. One that lacks a fingerprint counts as unchanged."""
     return {name for name in old.keys() & new.keys() if old[name] != new[name]}
