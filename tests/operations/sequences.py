@@ -8,7 +8,20 @@ The checks:
 - A restored cluster uses no slot of the lost one.
 - Every action completes, or is refused with a remedy, which the operator then follows.
 - A node stops by itself only if it was removed or its disk fails. None raises a divergence alarm.
-- What a call promises is true when it returns: see `promises.py`.
+- A power cut during a node's first start leaves either no log or a complete one.
+- A joining node durably records which cluster it is joining before it admits a peer.
+- A burst of writes never takes a cluster to twice its quota.
+- On a `MessageNetwork`, no late packet reopens a connection.
+- What a call promises is true when it returns (see `promises.py`):
+  - After `paxos members`, enough new members have saved the change.
+  - A change based on an outdated member list has no effect, even if it is forced.
+  - No write is acknowledged unless a quorum has working disks.
+  - After `read_barrier`, the node has every acknowledged write, even if it is a new or deposed
+    leader.
+  - A backup survives a power cut. One that is merged from a quorum has every acknowledged write,
+    despite competing ballots.
+  - An online backup has every acknowledged write, even if it starts on a node that lags.
+  - A write that is reported as not applied, for example by a full cluster, is never applied.
 
 The disks are slow, and lose unsynced data in a power cut: see `disks.py`.
 

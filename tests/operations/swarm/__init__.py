@@ -7,6 +7,33 @@ virtual time. An operator performs a few actions, and follows the manual and the
 After each action, every replica must agree with all that the clients were told: see `ledger.py`.
 An error in a node's log, or a node that exits, fails the seed unless the action explains it.
 
+The checks:
+
+- Each replica and restored backup has every acknowledged order once, with its price, its timer and
+  its job.
+- Each node's sessions, with their totals and indexes, are the same after a round trip through a
+  snapshot.
+- New code never rewrites what was acknowledged, and going back to the old code works.
+- A restart refuses an edit that changes whether a replayed call succeeds, its timer or job, or a
+  sampled state.
+- A version is not activated while a member lacks either its class or its objects.
+- An outvoted node does not spread its state, and with `stop_serving` does not serve, even after a
+  restart.
+- No node logs an error or refuses to start without a cause, and each remedy ends its alarm.
+- `try-deploy` refuses no safe edit, and approves none that changes a recent call or lacks a
+  version.
+- A timer fires once, never early, and not after it was canceled, replaced or undone. A failed job
+  is retried after its delay.
+- Random SQL has the same results and rows as in plain `sqlite3`, on every replica and after a
+  restore. Refused SQL undoes its command.
+- New data is refused once no quorum has headroom, and not before. Urgent writes stop at the
+  reserve. Deletes still work, and writes then resume.
+- No measurement reports more room than the node has, however far it is from a limit.
+- Each commit of a database has the count and the receipts of its commands.
+- An isolated node serves no stale read, and a watched query never goes back in time.
+- Beside a sick host, a new client's write succeeds within 30 seconds, with an election timeout of
+  one second.
+
 | To add                       | Edit                                                      |
 |------------------------------|-----------------------------------------------------------|
 | a setting or size threshold  | `FEATURES` and `THRESHOLDS` in `features.py`              |
