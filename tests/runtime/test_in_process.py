@@ -64,13 +64,14 @@ async def test_a_command_follows_those_that_the_pipe_has_yet_to_deliver(log_of_o
         await client.call(Ledger.add.call("first"))
         pipe = client._connection.node_end.transport
         pipe.pause_reading()
-        query = asyncio.create_task(client.ask(Ledger.count.call("x")))
+        # The first query is sent alone. The second one takes the command into the pipe.
+        queries = asyncio.gather(*(client.ask(Ledger.count.call("x")) for _ in range(2)))
         earlier = asyncio.create_task(client.call(Ledger.add.call("x")))
-        await until(lambda: len(client._caller._in_flight) == 2)
+        await until(lambda: len(client._caller._in_flight) == 3)
         later = asyncio.create_task(client.call(Ledger.add.call("x")))
-        await until(lambda: later.done() or len(client._caller._in_flight) == 3)
+        await until(lambda: later.done() or len(client._caller._in_flight) == 4)
         pipe.resume_reading()
-        await query
+        await queries
         assert [await earlier, await later] == [1, 2]
 
 
