@@ -12,7 +12,7 @@ from typing import Annotated, Final, TypeAlias
 from msgspec import UNSET, Meta, Struct, UnsetType, msgpack
 from msgspec.structs import replace
 
-from paxos.codec.decision import UNREADABLE, MalformedError, Name, Number
+from paxos.codec.decision import MAX_NUMBER, UNREADABLE, MalformedError, Name, Number
 from paxos.codec.decoders import msgpack_decoder
 from paxos.engine._divergence.findings import Difference, Divergence, Span, unique
 from paxos.engine._divergence.record import Sample
@@ -71,6 +71,9 @@ class FirstRun(Struct, frozen=True, omit_defaults=True):
 
     unchecked: Span | None = None
     """The slots that it may have answered, and then replayed with an edit that nothing checked."""
+
+    code_since: Number | None = None
+    """The slot from which it has run new entries with this code, in any process."""
 
     def has_led(self, slots: Span) -> bool:
         """Whether it led while all of these slots were new."""
@@ -584,6 +587,16 @@ class Comparison:
             reports = {name: peer.report for name, peer in side.items()}
             if any(report.ran_when_new(cause) for report in reports.values()):
                 yield reports
+
+    def running_since(self, code: int | None, node_ids: Collection[str]) -> int:
+        """Return the first slot from which one of these peers has run this code, or the maximum."""
+        runs = [peer.report.first_run for name, peer in self._peers.items() if name in node_ids]
+        slots = [
+            run.start if run.code_since is None else run.code_since
+            for run in runs
+            if run is not None and run.code == code
+        ]
+        return min(slots, default=MAX_NUMBER)
 
     def answering_since(self, slot: int, members: Collection[str]) -> list[str]:
         """Return the other members that may have answered a call in this slot or a later one."""
