@@ -606,14 +606,15 @@ class Comparison:
             if node_id in members and (peer.report.answered_below or 0) > slot
         ]
 
-    def difference_from_senders(self, members: Collection[str]) -> Difference | None:
-        """Return how this node differs from a member that would send it a snapshot."""
+    def dispute(self, own_id: str, members: Collection[str]) -> QuorumVerdict | None:
+        """Return how this node differs from the members that would send it a snapshot."""
+        dispute: QuorumVerdict | None = None
         for node_id, peer in sorted(self._peers.items()):
             verdict = peer.report.verdict
             is_sender = node_id in members and (verdict is UNSET or not verdict.distrusts_state)
-            if is_sender and (difference := peer.difference()):
-                return difference
-        return None
+            if is_sender and (parts := peer.differing_parts()):
+                dispute = QuorumVerdict((own_id,), (node_id,), parts).merge(dispute)
+        return dispute
 
     def _is_shared(self, part: str, slot: int, own_id: str, quorums: Quorums) -> bool:
         """Whether a quorum was equal to this node in this part, at some time after this slot."""

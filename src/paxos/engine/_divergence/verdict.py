@@ -93,6 +93,8 @@ class NodeHistory(Struct, frozen=True, omit_defaults=True):
     runs: tuple[Run, ...] = ()
     answers: Answers = NO_ANSWERS
     overwritten: Overwritten | None = None
+    dispute: QuorumVerdict | None = None
+    """A difference from members that are no quorum. It only matters before a peer's snapshot."""
 
     def with_run(self, run: Run) -> "NodeHistory":
         """Add or update the present run. Runs that have left no entry are dropped."""
