@@ -147,7 +147,8 @@ class Rewrites:
         """Judge a state that differs, or the timers and jobs of an entry."""
         calls = self._edited_calls
         if calls is None:
-            if self.found is None:  # or else a changed outcome explains it
+            # A hidden edit may have changed the state long before any outcome.
+            if self.found is None or not (self.edited or self.found.is_new_command):
                 self.record_changed_success(difference.first)
             self.judge_meaning(difference)
             return
