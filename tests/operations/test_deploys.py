@@ -20,6 +20,9 @@ KNOWN_TRAPS = (
     "crashes-sqlite-BCA-same-stop-calm-back-deploy2done-no",
     # Calls that fail with both releases are in flight at a clean stop.
     "harmless-sqlite-together-same-stop-busy-nothing-ready-deploy1done",
+    # The same at a kill. A new leader has answered that call, or a member still has the old code.
+    "harmless-sqlite-ABC-lagB-kill-hasty-backtogether-early-deploy3done",
+    "harmless-sqlite-ABC-lagB-kill-busy-nothing-ready-deploy1done",
 )
 
 

@@ -8,6 +8,7 @@ have answered with a success.
 """
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -62,6 +63,11 @@ def a_voter_agrees(case: Case) -> list[str]:
     return [] if case.quorums.has_phase2(rest) else list(case.agreeing)
 
 
+def earlier_code_agrees(code: int, case: Case) -> list[str]:
+    """A member has run the entry with the class that this node ran last, and so has its result."""
+    return [node_id for node_id in first_run_agrees(case) if case.agreeing[node_id].code == code]
+
+
 def confirms(case: Case, rules: list[Rule]) -> str | None:
     """Return a member that confirms the new history by one of these rules."""
     witnesses = [node_id for rule in rules for node_id in rule(case)]
@@ -82,6 +88,7 @@ def confirming_member(
         rules.append(first_run_agrees)
     if rewrite.is_unrecorded:
         rules.append(a_voter_agrees)
+        rules.append(partial(earlier_code_agrees, replay.rewrites.earlier_code))
     slots = Span(rewrite.difference.first, replay.rewrites.last_suspect_slot)
     case = Case(slots, _agreeing(observer, rewrite, quorums), own_id, quorums)
     return confirms(case, rules)

@@ -8,7 +8,7 @@ from paxos.codec.decision import MAX_NUMBER
 from paxos.engine._divergence.findings import MAX_NAMES, Difference
 from paxos.engine._divergence.record import Code
 from paxos.errors import FaultError
-from paxos.state_machine._command_code import ANY_COMMAND, changed_commands
+from paxos.state_machine._command_code import ANY_COMMAND, changed_commands, checksum_of
 
 
 class Refusing(Enum):
@@ -69,6 +69,11 @@ class Rewrites:
     def is_possible(self) -> bool:
         """Whether an edit may turn out to have rewritten history, even in an earlier entry."""
         return bool(self.edited) and self.refusing is not Refusing.NOTHING
+
+    @property
+    def earlier_code(self) -> int:
+        """The checksum by which a peer reports the class that ran last."""
+        return checksum_of(self._old.fingerprints)
 
     @property
     def is_restoring(self) -> bool:
