@@ -18,6 +18,8 @@ KNOWN_TRAPS = (
     # Both followers share an edit, and the leader answers a call before the deploy reaches it.
     "rejects-memory-BCA-same-stop-hasty-nothing-deploy2done-no",
     "crashes-sqlite-BCA-same-stop-calm-back-deploy2done-no",
+    # The same, but only the state differs, and nobody compares it until all nodes have gone back.
+    "reprices-sqlite-BCA-snapshotA-stop-hasty-backtogether-deploy1done-deploy2done",
     # Calls that fail with both releases are in flight at a clean stop.
     "harmless-sqlite-together-same-stop-busy-nothing-ready-deploy1done",
     # The same at a kill. A new leader has answered that call, or a member still has the old code.

@@ -30,5 +30,10 @@ def reports_unchecked_replay(logged):
     return "could not check its replay" in logged
 
 
+def slot_of_unrecorded_crash(refusal):
+    found = re.search(r"fails in slot (\d+), where it may have succeeded", refusal)
+    return int(found[1]) if found else None
+
+
 def is_alarm(logged_error):
     return bool(re.search(r"diverged|outvot|rewrite", logged_error))

@@ -79,7 +79,7 @@ async def _deploy_and_recover(site, clients):
 def _check_harmless(site):
     if site.plan.edit != "harmless":
         return
-    if site.refusals:
-        raise DeployError("a harmless edit is refused", site.refusals[0])
+    if site.avoidable_refusals:
+        raise DeployError("a harmless edit is refused", site.avoidable_refusals[0])
     if site.alarms:
         raise DeployError("a harmless edit raises an alarm", site.alarms[0])

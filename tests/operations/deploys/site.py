@@ -3,11 +3,17 @@
 import asyncio
 import logging
 from argparse import Namespace
+from collections import defaultdict
 from dataclasses import dataclass, field
 from unittest.mock import patch
 
 from operations.deploys.app import till_of
-from operations.deploys.messages import automatic_repair_in, is_alarm, reports_unchecked_replay
+from operations.deploys.messages import (
+    automatic_repair_in,
+    is_alarm,
+    reports_unchecked_replay,
+    slot_of_unrecorded_crash,
+)
 from operations.hosts import TIMEOUT, LogsByName, Node, Site
 from operations.swarm import threads
 from paxos import PaxosError, Timing
@@ -75,7 +81,11 @@ class TillSite(Site):
         self.plan = plan
         self.history = []
         self.refusals = []
+        self.avoidable_refusals = []
         self.alarms = []
+        self._applied_by = defaultdict(int)
+        """For each release, how many slots a process with it had applied when it ended."""
+
         self.before_end = lambda node, way: None
         self.has_reported_unchecked_replay = False
         self.last_repair = "no node has reported a repair"
@@ -133,7 +143,19 @@ class TillSite(Site):
             self.note(f"    {node} exits: {error}")
             node.refusal = str(error)
             self.refusals.append(node.refusal)
+            if not self._is_inevitable(node):
+                self.avoidable_refusals.append(node.refusal)
             node.restart = self.network.loop.call_later(RESTART_SECONDS, self.start, node, settings)
+
+    def _is_inevitable(self, node):
+        """Whether a call crashes that the earlier code has not run, and will not: see `traces.py`.
+
+        The disks would be the same if the leader had answered it with a success.
+        """
+        slot = slot_of_unrecorded_crash(node.refusal)
+        earlier = node.releases_run[-1]
+        is_running = any(other.server and other.release == earlier for other in self.nodes)
+        return slot is not None and slot >= self._applied_by[earlier] and not is_running
 
     async def end(self, node, way="stop"):
         """End a node's process, and keep the supervisor from restarting it."""
@@ -141,6 +163,9 @@ class TillSite(Site):
         if node.is_running:
             self.note(f"  {way} {node}")
             self.before_end(node, way)
+            if node.server:
+                applied_below = node.server.replica.applied_below
+                self._applied_by[node.release] = max(self._applied_by[node.release], applied_below)
             process = node.process
             if way == "kill":
                 self.kill(node)
