@@ -22,7 +22,7 @@ PINNED = json.loads((Path(__file__).parent / "public-api.json").read_text())
 RENAMED = {
     heading: {(code_in(row[0])[0], code_in(row[1])[0]) for row in rows}
     for heading, rows in tables("reference/older-releases.md").items()
-    if heading != "Downgrade"
+    if heading not in {"Downgrade", "Reworded messages"}
 }
 
 

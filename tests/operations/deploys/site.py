@@ -81,8 +81,8 @@ class TillSite(Site):
         self.plan = plan
         self.history = []
         self.refusals = []
-        self.avoidable_refusals = []
         self.alarms = []
+        self._has_inevitable_refusal = False
         self._applied_by = defaultdict(int)
         """For each release, how many slots a process with it had applied when it ended."""
 
@@ -143,9 +143,16 @@ class TillSite(Site):
             self.note(f"    {node} exits: {error}")
             node.refusal = str(error)
             self.refusals.append(node.refusal)
-            if not self._is_inevitable(node):
-                self.avoidable_refusals.append(node.refusal)
+            if self._is_inevitable(node):
+                self._has_inevitable_refusal = True
             node.restart = self.network.loop.call_later(RESTART_SECONDS, self.start, node, settings)
+
+    @property
+    def avoidable_refusals(self):
+        """A node names only its first crash without a result, although a later one may block it."""
+        if not self._has_inevitable_refusal:
+            return self.refusals
+        return [text for text in self.refusals if slot_of_unrecorded_crash(text) is None]
 
     def _is_inevitable(self, node):
         """Whether a call crashes that the earlier code has not run, and will not: see `traces.py`.
