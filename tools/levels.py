@@ -129,7 +129,7 @@ def affected(
 
 
 def within(budget: float, files: Iterable[str], seconds: Mapping[str, float]) -> list[str]:
-    """Take each file, in order, that has tests, and for which the rest of the budget is enough."""
+    """Take, in order, each file that has tests and fits into the rest of the budget."""
     taken: list[str] = []
     for file in files:
         if 0 < seconds[file] <= budget:

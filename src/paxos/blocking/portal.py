@@ -289,7 +289,7 @@ class Portal:
         self.abort()
 
     def end_thread_at_exit(self) -> None:
-        """If the interpreter is exiting, end a daemon thread silently, as it is about to do."""
+        """If the interpreter is exiting, end a daemon thread silently, as Python soon would."""
         if self._is_exiting and threading.current_thread().daemon:
             raise SystemExit
 
@@ -350,7 +350,7 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
     its lock or item is lost. Instead, `check` raises `LockLostError`, and so does the exit of the
     block.
 
-    That of a lock is also a decorator, which holds the lock during each call of a function.
+    For a lock, it is also a decorator that holds the lock during each call of a function.
     """
 
     def __init__(
@@ -445,8 +445,8 @@ def _forwardable(error: BaseException | None) -> BaseException | None:
 
 
 def _runs_after_its_call(function: object) -> bool:
-    kinds = iscoroutinefunction, isgeneratorfunction, isasyncgenfunction
-    return any(is_of_kind(function) for is_of_kind in kinds)
+    is_async = iscoroutinefunction(function) or isasyncgenfunction(function)
+    return is_async or isgeneratorfunction(function)
 
 
 def _is_alive(thread: threading.Thread) -> bool:

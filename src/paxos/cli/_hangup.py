@@ -37,7 +37,7 @@ def _has_terminal() -> bool:
 
 
 def _warn_soon() -> None:
-    """Log from the event loop, if it runs yet: the interrupted code may hold the output's lock."""
+    """Log from the event loop, if one runs: the interrupted code may hold the output's lock."""
     with suppress(RuntimeError):
         asyncio.get_running_loop().call_soon_threadsafe(_warn)
 

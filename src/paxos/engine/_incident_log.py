@@ -19,11 +19,12 @@ from paxos.state_machine._incidents import (
 from paxos.state_machine.errors import MachineError
 
 NAMED_TIMERS: Final = 5
+"""How many kept timers get a record of their own in each `PERIOD`."""
+
 PERIOD: Final = 60.0
-"""In this many seconds, only that many kept timers get a record of their own."""
 
 COUNT_DELAY: Final = 1.0
-"""Seconds for which further ones are counted, before their number is logged."""
+"""Seconds for which further timers are counted, before their number is logged."""
 
 
 class IncidentLog:

@@ -19,13 +19,13 @@ class Terms:
         """The slot after the last one in which it has answered a command with a success."""
 
         self._first = 0
-        """The first slot of the present or next term that no earlier leader can have chosen."""
+        """The first slot of the current or next term that no earlier leader can have chosen."""
 
         self._ended: deque[range] = deque(maxlen=MAX_TERMS)
 
     @property
     def led(self) -> list[range]:
-        """The slots that were new while it led. The range of the present term has no end yet."""
+        """The slots that were new while it led. The range of the current term has no end yet."""
         if self.is_leading:
             return [*self._ended, range(self._first, MAX_NUMBER + 1)]
         return list(self._ended)
@@ -40,7 +40,7 @@ class Terms:
         self.inherit(chosen_below)
 
     def end(self, applied_below: int) -> None:
-        """End the present term. Another leader answers the entries that are not applied yet."""
+        """End the current term. Another leader answers the entries that are not applied yet."""
         self.is_leading = False
         if self._first < applied_below:
             self._ended.append(range(self._first, applied_below))

@@ -13,7 +13,7 @@ from paxos.objects.signals import recording_stop_signals
 from paxos.runtime.errors import UnreachableError
 
 POLL_INTERVAL: Final = 0.1
-"""Seconds between two looks at the signals."""
+"""Seconds between two checks for a signal."""
 
 _callers_signals: ContextVar[list[str] | None] = ContextVar("callers_signals", default=None)
 

@@ -436,7 +436,8 @@ class ObjectCluster(ObjectClient):
             raise MisuseError("this client has no node to check: open the cluster with `join`")
         if self.server is not None:
             return reason_from(self.server.not_ready_reason)
-        settings, tls = self.client._cluster, self.client._tls  # pyright: ignore[reportPrivateUsage] - not for applications
+        settings = self.client._cluster  # pyright: ignore[reportPrivateUsage] - not for applications
+        tls = self.client._tls  # pyright: ignore[reportPrivateUsage] - as above
         try:
             return await ask_why_not_ready(settings, self._node_id, tls, self._code_id)
         except UnreachableError:

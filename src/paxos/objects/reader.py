@@ -117,7 +117,7 @@ class ObjectReader:
         """Apply the backlog, and then each new change, until some have been dropped."""
         changes = yield from self._follow()
         while changes is not None:
-            if _may_be_cut_short(changes):  # it may end in the middle of a transaction
+            if _may_be_truncated(changes):  # it may end in the middle of a transaction
                 latest: Page = yield Objects.page.call(NO_OBJECT, "", 0, 0)
                 is_complete = yield from self._follow_through(latest.number)
                 if not is_complete:
@@ -219,7 +219,7 @@ class ObjectReader:
         self._number = min(self._number, number)
 
 
-def _may_be_cut_short(changes: list[RawChange]) -> bool:
+def _may_be_truncated(changes: list[RawChange]) -> bool:
     """Whether a reply is so large that the node may have had no room for the next change."""
     room = Objects.page_bytes - size_of_all(changes)
     return bool(changes) and room < ITEM_BYTES + LARGEST_COMMAND_BYTES

@@ -83,7 +83,7 @@ class SharedNode:
             except LockedError as error:  # by a tool, or by a process that does not share
                 log.info("%s waits for its data directory: %s", self._node_id, str(error))
                 await self._pause(FIRST_RETRY_DELAY)
-            except Exception as error:  # noqa: BLE001 - the client goes on with the other nodes
+            except Exception as error:  # noqa: BLE001 - the client still uses the other nodes
                 if clock() - began_at > STABLE_AFTER:
                     delay = FIRST_RETRY_DELAY
                 self._report(error, delay)

@@ -99,11 +99,14 @@ def list_at(
         token = tokens[position]
         if depth == 0 and (token == ")" or folded(token) in ends):  # noqa: S105 - not a password
             return items, position + 1
-        depth += {"(": 1, ")": -1}.get(token, 0)
         if depth == 0 and token == ",":  # noqa: S105 - not a password
             items.append([])
-        else:
-            items[-1].append(token)
+            continue
+        items[-1].append(token)
+        if token == "(":  # noqa: S105 - as above
+            depth += 1
+        elif token == ")":  # noqa: S105 - as above
+            depth -= 1
     return items, len(tokens)
 
 

@@ -126,7 +126,8 @@ class Checksummer:
 
     def _add(self, component: str, chunk: bytes) -> Key:
         key = self._own_key(chunk) if component == OWN else _OBJECTS_KEY
-        if not (self._has_storage and key.name == DATABASE and chunk.startswith(LOCAL_HEAD)):
+        is_local = self._has_storage and key.name == DATABASE and chunk.startswith(LOCAL_HEAD)
+        if not is_local:
             self.checksums[key] = crc32(chunk, self.checksums.get(key, 0))
         self.sizes[component] += len(chunk)
         return key

@@ -60,8 +60,9 @@ def in_fixed_order(effects: list[Effect]) -> list[Effect]:
         if isinstance(effect, PutJob):
             jobs.append(effect)
         else:
-            timers.pop((effect.attribute, effect.key), None)
-            timers[effect.attribute, effect.key] = effect
+            key = (effect.attribute, effect.key)
+            timers.pop(key, None)  # so that it moves to the end
+            timers[key] = effect
     canceled = [timer for timer in timers.values() if isinstance(timer, CancelTimer)]
     started = [timer for timer in timers.values() if isinstance(timer, SetTimer)]
     return [

@@ -26,7 +26,7 @@ class Incident(NamedTuple):
 
 
 class FailedTimer(NamedTuple):
-    """A timer that has failed through a bug. Its arguments may be secrets, and are left out."""
+    """A timer that has failed because of a bug. Its arguments may be secrets, and are left out."""
 
     name: str
     command: str
@@ -82,11 +82,9 @@ class Incidents:
     def record_failed_timer(self, timer: FailedTimer, *, is_kept: bool) -> None:
         """Log a timer, together with others if possible."""
         for latest in islice(reversed(self.unlogged), 2):  # the two kinds may alternate
-            if (
-                isinstance(latest, FailedTimers)
-                and latest.are_kept == is_kept
-                and not latest.is_full
-            ):
+            if not isinstance(latest, FailedTimers):
+                continue
+            if latest.are_kept == is_kept and not latest.is_full:
                 latest.add(timer)
                 return
         timers = FailedTimers(are_kept=is_kept)

@@ -84,8 +84,8 @@ class LateImports:
 
     def _add_module(self, path: _Path, parent: _Module | None) -> None:
         """Add what a path names in the module with which it begins."""
-        name, rest = path[0], path[1:]
-        module = self._reader.find(name, parent) if rest else None
+        rest = path[1:]
+        module = self._reader.find(path[0], parent) if rest else None
         if module is not None:
             self._add_variable(module, rest)
             self._add_module(rest, parent=module)

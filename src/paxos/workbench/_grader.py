@@ -46,7 +46,7 @@ _EPISODES = _Schedule(Episodes, 0.75, 0.85, healing_interval=5)
 _TERMS = _Schedule(Terms, 0, 0, healing_interval=10)
 
 _SEEDS_PER_TERMS_RUN = 20
-"""The stage with delays ends with extra runs of `_TERMS`, one for so many seeds."""
+"""The stage with delays ends with extra runs of `_TERMS`, one per this many seeds."""
 
 _AUDITED_RUNS = 10
 """The first runs of each stage are also checked for the use of real time."""

@@ -41,7 +41,7 @@ class Terms:
 
         self._queue: list[MessageID] = []
         self._stopped: list[MessageID] = []
-        """The messages that have met a closed link in this term."""
+        """The messages that a closed link has stopped in this term."""
 
     def play(self) -> None:
         """Perform the steps. Raises `Failure` if one of them fails."""
@@ -101,7 +101,7 @@ class Terms:
         self._cluster.do("request", self._center, value=VALUES[number % len(VALUES)])
 
     def _flow(self, *, until_elected: bool = False) -> bool:
-        """Deliver messages on the open links. Return whether an election has ended that."""
+        """Deliver messages on the open links. Return whether this stopped at an election."""
         phases = 0
         self._queue += self._links.take_new()
         for _ in range(_MAX_HOPS):
@@ -110,12 +110,14 @@ class Terms:
                 if (id.sender, id.recipient) not in self._open:
                     self._stopped.append(id)
                 elif len(self._cluster.steps) < _MAX_STEPS:
-                    phases += self._begins_phase(id)
+                    begins_phase = self._deliver(id)
+                    if begins_phase:
+                        phases += 1
                 if until_elected and phases == self._phases:
                     return True
         return False
 
-    def _begins_phase(self, id: MessageID) -> bool:
+    def _deliver(self, id: MessageID) -> bool:
         """Deliver a message. Return whether the candidate reacts with a new kind of broadcast."""
         self._links.deliver(id)
         new = self._links.take_new()

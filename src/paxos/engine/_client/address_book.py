@@ -37,7 +37,7 @@ class AddressBook:
     def is_taken_over(self) -> bool:
         """Whether another cluster has most configured addresses, and none leads to the client's.
 
-        A single node of another cluster may just have got the address of a member that is down.
+        A single node of another cluster may only have reused the address of a member that is down.
         """
         configured = set(self._configured.values())
         is_majority = 2 * len(self._foreign & configured) > len(configured)

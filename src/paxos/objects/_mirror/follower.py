@@ -94,7 +94,7 @@ class Follower:
                     log.warning("%r: mirror is disconnected, retrying: %s", self._name, error)
                 await asyncio.sleep(delay)
                 delay = min(2 * delay, MAX_RETRY_DELAY)
-                # A long poll would not tell that the cluster is back, so begin with a read.
+                # A long poll would not show that the cluster is back, so begin with a read.
                 steps = self._new_reader().mirror(self.entries)
                 poll = None
             else:

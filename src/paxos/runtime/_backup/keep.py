@@ -21,7 +21,7 @@ Read: TypeAlias = Callable[[Path], LogBackup | None]
 
 
 class Kept(NamedTuple):
-    """A file with all that the replaced backup had."""
+    """A file that has all the data of the replaced backup."""
 
     path: Path
     backup: LogBackup | None

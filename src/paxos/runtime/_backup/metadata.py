@@ -61,7 +61,7 @@ class LogBackup(Immutable):
 
 
 def supersedes(new: LogBackup, old: LogBackup) -> bool:
-    """Whether `new` is known to have all that `old` has, so that it may replace that.
+    """Whether `new` is known to have all the data of `old`, and so may replace it.
 
     Slots compare only within one cluster ID, because those of a restored cluster jump ahead.
     """

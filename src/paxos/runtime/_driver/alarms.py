@@ -96,7 +96,7 @@ def longer_timeout(seconds: float) -> float:
 
 
 def _or_longer_timeout(seconds: float) -> str:
-    """Return the alternative of tolerating such delays, to end a remedy, or "" if they are long."""
+    """Return a clause that suggests a timeout for such delays, or "" if they are too long."""
     window = longer_timeout(seconds)
     if window > MAX_ADVISED_TIMEOUT:
         return ""
@@ -225,7 +225,7 @@ class ElectionWarnings:
         if not may_elect or not quorums.is_member(own_id):
             self._leaderless_since = NEVER
             return
-        if now < self._early.stalled_at + heartbeats.timeout:  # which has a warning of its own
+        if now < self._early.stalled_at + heartbeats.timeout:  # a stall has its own warning
             self._leaderless_since = NEVER
             return
         self._leaderless_since = min(self._leaderless_since, now)

@@ -311,7 +311,7 @@ class InlineDisk(DiskThread):
                 return self._tasks.get(timeout=seconds_left)
 
     def _on_overdue(self, late: float) -> float:
-        """Report a hung task, unless this thread was stalled too. Return how long to watch on."""
+        """Report a hung task, unless this thread was stalled too. Return the seconds to wait."""
         hang_timeout, callback = self.on_hang
         if late > max(hang_timeout / 4, SLOW):  # the whole process was paused
             self._watched_until = perf_counter() + hang_timeout
