@@ -7,7 +7,8 @@ from paxos.objects import with_objects
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import StateMachine, TypedStateMachine, command
 from paxos.state_machine._effects import effects_of
-from paxos.state_machine._revised_rules import has_revised_rules, has_version_8
+from paxos.state_machine._heap_checks import journal_of
+from paxos.state_machine._revised_rules import has_revised_rules
 from paxos.state_machine._typed.versions import BOOTSTRAP, version_of
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import (
@@ -18,6 +19,10 @@ from paxos.state_machine.sessions import (
     encode_request,
 )
 from paxos.testing import LocalCluster
+
+
+def has_version_8(machine):
+    return journal_of(machine).has_version_8
 
 
 class InMemory(TypedStateMachine):

@@ -8,7 +8,7 @@ that only ever ran without objects has no version on which its nodes could agree
 Neither does a machine inside a user's wrapper, which the replica cannot reach.
 An instance outside of a replica, as in a unit test, always does.
 
-Version 8 revises further rules, and begins in the same way. Ask `has_version_8`, or the journal.
+Version 8 revises further rules, and begins in the same way. See `Journal.has_version_8`.
 """
 
 from typing import Final
@@ -30,12 +30,6 @@ def has_revised_rules(machine: StateMachine) -> bool:
     """Whether the rules apply to what this typed machine runs now."""
     journal = journal_of(machine)
     return journal is not None and journal.has_revised_rules
-
-
-def has_version_8(machine: StateMachine) -> bool:
-    """Whether the rules of version 8 apply to what this typed machine runs now."""
-    journal = journal_of(machine)
-    return journal is not None and journal.has_version_8
 
 
 def would_miss_rules(peer_version: int, machine: StateMachine, origin: Origin | None) -> bool:
