@@ -7,7 +7,7 @@ import pytest
 from paxos.log import Commands
 from paxos.objects import with_objects
 from paxos.state_machine import ActivateVersion, ClientRequest, Replica, encode_request
-from paxos.state_machine._heap_checks import DisputedCommandError
+from paxos.state_machine._heap_checks import AmbiguousCommandError
 from paxos.state_machine._typed.versions import BOOTSTRAP, version_of
 from paxos.state_machine.sessions import MAX_POSITION
 from paxos.store import open_log_store
@@ -23,7 +23,7 @@ def is_reported(make, version, *calls):
     replica = Replica(make)
     requests = [ActivateVersion(version, 0), *(ClientRequest(None, 0, 0, c.payload) for c in calls)]
     replica.apply(0, Commands(tuple(map(encode_request, requests))))
-    return any(isinstance(error, DisputedCommandError) for error in replica.mistakes)
+    return any(isinstance(error, AmbiguousCommandError) for error in replica.mistakes)
 
 
 def finished(cluster_file):
@@ -42,7 +42,7 @@ def test_each_change_that_the_check_undoes_is_reported(make, heap, ending):
 @pytest.mark.parametrize(
     "version", [version_of(4, 1), version_of(5, 1), BOOTSTRAP + 5 * MAX_POSITION]
 )
-def test_nothing_is_disputed_if_the_log_records_whether_to_check(version):
+def test_nothing_is_ambiguous_if_the_log_records_whether_to_check(version):
     assert not is_reported(with_objects(Sloppy), version, INVALID_PUSH)
 
 

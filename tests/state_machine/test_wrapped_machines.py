@@ -14,7 +14,7 @@ from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import CommandError, StateMachine, TypedStateMachine, command, query
 from paxos.state_machine._checksums import Checksummer
 from paxos.state_machine._composite import OWN
-from paxos.state_machine._heap_checks import DisputedCommandError, without_heap_checks
+from paxos.state_machine._heap_checks import AmbiguousCommandError, without_heap_checks
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import ClientRequest, OpenSession, encode_request
 from runtime.event_loop import in_event_loop
@@ -156,7 +156,7 @@ def test_an_invalid_heap_is_reported_as_disputed(make):
     replica = Replica(partial(Proxy, make))
     with pytest.raises(CommandError):
         run(replica, Stock.push_text.call())
-    assert [type(mistake) for mistake in replica.mistakes] == [DisputedCommandError]
+    assert [type(mistake) for mistake in replica.mistakes] == [AmbiguousCommandError]
 
 
 def test_a_backup_can_skip_the_heap_checks():

@@ -2,7 +2,7 @@
 
 With shared objects, the check starts at their version 5. But 0.6.0 also checks while a log has no
 objects, and an entry does not say which release first applied it. Such entries keep failing, as
-they do on a member that runs 0.6.0, and are reported as `DisputedCommandError`.
+they do on a member that runs 0.6.0, and are reported as `AmbiguousCommandError`.
 """
 
 from collections.abc import Callable
@@ -24,7 +24,7 @@ M = TypeVar("M", bound=StateMachine)
 CHECKS_HEAPS: Final = 5
 """The shared objects version from which heaps are checked."""
 
-DISPUTED: Final = (
+AMBIGUOUS: Final = (
     "Releases before 0.6.0 kept the invalid value that this command leaves in a heap. If one of "
     "them applied it, this node lacks its effects, and differs from members that have them. To "
     "get them back, run `paxos backup --data-dir DIR --no-heap-checks` before the log is trimmed: "
@@ -32,7 +32,7 @@ DISPUTED: Final = (
 )
 
 
-class DisputedCommandError(MachineError):
+class AmbiguousCommandError(MachineError):
     """A command has failed, but an earlier release may have applied it with another effect."""
 
 
@@ -42,7 +42,7 @@ def objects_version_of(machine: StateMachine, origin: Origin | None) -> int:
     return active if origin is None else max(active, origin.objects)
 
 
-def is_disputed(machine: StateMachine, origin: Origin | None) -> bool:
+def is_ambiguous(machine: StateMachine, origin: Origin | None) -> bool:
     """Whether the command that has just failed may have had another effect. Ask only once."""
     journal = _heap_journal_of(machine)
     if journal is None or not journal.has_restored_heap:

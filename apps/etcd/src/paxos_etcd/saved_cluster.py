@@ -62,8 +62,8 @@ async def keep_cluster_saved(
         for name, address in started_with.addresses.items():
             is_unchanged = name in members and addresses[name] == at_start.get(name)
             # Either the flags are stale, or the member has moved and only the flags say so.
-            is_disputed = is_unchanged and address != addresses[name]
-            if is_disputed and not await _answers(started_with, name, members[name], tls):
+            is_in_conflict = is_unchanged and address != addresses[name]
+            if is_in_conflict and not await _answers(started_with, name, members[name], tls):
                 addresses[name] = address
         joining = started_with.joining if len(addresses) > 1 else frozenset[str]()
         current = replace(

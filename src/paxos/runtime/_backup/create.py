@@ -44,7 +44,7 @@ from paxos.runtime._backup.round_trip import checked_chunks
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.runtime._backup.survivor import Survivor, newest_state
 from paxos.runtime._data_dir.machine import machine_for_entries
-from paxos.runtime._data_dir.unchecked_heaps import checked_snapshot, warn_of_disputes
+from paxos.runtime._data_dir.unchecked_heaps import checked_snapshot, warn_of_ambiguous_commands
 from paxos.runtime._net.message_network import MessageNetwork
 from paxos.runtime._net.settings import on_network
 from paxos.runtime._private_files import for_owner_only
@@ -360,7 +360,7 @@ def rescue(
             )
         if difference is not None and check_heaps:
             differences.append(_describe_replay(difference))
-        warn_of_disputes(replica, furthest.owner.node_id)
+        warn_of_ambiguous_commands(replica, furthest.owner.node_id)
         if not check_heaps:
             _require_earlier_state(replica)
         damage = [line for survivor in survivors for line in survivor.damage]

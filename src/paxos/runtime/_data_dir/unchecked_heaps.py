@@ -18,7 +18,7 @@ from paxos.runtime._driver.loading import (
 )
 from paxos.state_machine._heap_checks import (
     CHECKS_HEAPS,
-    DisputedCommandError,
+    AmbiguousCommandError,
     objects_version_of,
     without_heap_checks,
 )
@@ -41,20 +41,20 @@ log = logging.getLogger("paxos.runtime")
 def repair_or_warn(
     replica: Replica[M], store: LogStore, make: Make[M], node_ids: Collection[str]
 ) -> None:
-    """Handle the disputed commands of a replica that has just replayed its store."""
-    if _disputes_of(replica) and len(node_ids) == 1 and _ran_once_alone(store):
+    """Handle the ambiguous commands of a replica that has just replayed its store."""
+    if _ambiguous_commands(replica) and len(node_ids) == 1 and _ran_once_alone(store):
         try:
             _repair(replica, store, make)
         except (MachineError, SnapshotError, FullError) as error:
             log.warning("%s cannot recover its earlier state: %s", store.owner.node_id, error)
-    warn_of_disputes(replica, store.owner.node_id)
+    warn_of_ambiguous_commands(replica, store.owner.node_id)
 
 
-def warn_of_disputes(replica: Replica[M], node_id: str) -> None:
+def warn_of_ambiguous_commands(replica: Replica[M], node_id: str) -> None:
     """Log the replayed commands that an earlier release may have applied with another effect."""
-    for dispute in _disputes_of(replica):
-        replica.mistakes.remove(dispute)
-        log.error("%s may have lost acknowledged commands: %s", node_id, dispute)
+    for error in _ambiguous_commands(replica):
+        replica.mistakes.remove(error)
+        log.error("%s may have lost acknowledged commands: %s", node_id, error)
 
 
 def checked_snapshot(replica: Replica[M]) -> tuple[Description, list[bytes]]:
@@ -71,8 +71,8 @@ def checked_snapshot(replica: Replica[M]) -> tuple[Description, list[bytes]]:
     return stream.description, chunks
 
 
-def _disputes_of(replica: Replica[M]) -> list[DisputedCommandError]:
-    return [error for error in replica.mistakes if isinstance(error, DisputedCommandError)]
+def _ambiguous_commands(replica: Replica[M]) -> list[AmbiguousCommandError]:
+    return [error for error in replica.mistakes if isinstance(error, AmbiguousCommandError)]
 
 
 def _ran_once_alone(store: LogStore) -> bool:

@@ -114,7 +114,7 @@ class Journal:
         """Likewise for version 8. It stays false if a user's wrapper hides the machine."""
 
         self.has_restored_heap = False
-        """Whether that check has changed the effect of a command. `is_disputed` resets it."""
+        """Whether that check has changed the effect of a command. `is_ambiguous` resets it."""
 
         self.incidents: Incidents | None = None
         """Those of the machine's replica. A plain instance has none."""
