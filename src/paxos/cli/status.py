@@ -170,18 +170,24 @@ def _reported_differences(members: Collection[str], details: Mapping[str, Detail
             problems.append(str(node.findings.divergence))
         if node.findings.replay is not None:
             problems.append(describe_replay(node_id, node.findings.replay))
-        if node.findings.overwritten is not None:
-            problems.append(describe_overwritten(node_id, node.findings.overwritten))
+        overwritten = node.findings.overwritten
+        if overwritten is not None and not overwritten.is_possible_only:
+            problems.append(describe_overwritten(node_id, overwritten))
     return list(unique(problems))
 
 
-def unchecked_replays(details: Mapping[str, Details]) -> list[str]:
-    """Describe the replays that nothing could check. They are not known to be a problem."""
-    return [
-        describe_unchecked(node_id, node.findings.unchecked)
-        for node_id, node in details.items()
-        if node.findings is not None and node.findings.unchecked is not None
-    ]
+def unchecked_edits(details: Mapping[str, Details]) -> list[str]:
+    """Describe the edits that nothing could check. They are not known to be a problem."""
+    notices: list[str] = []
+    for node_id, node in details.items():
+        if node.findings is None:
+            continue
+        if node.findings.unchecked is not None:
+            notices.append(describe_unchecked(node_id, node.findings.unchecked))
+        overwritten = node.findings.overwritten
+        if overwritten is not None and overwritten.is_possible_only:
+            notices.append(describe_overwritten(node_id, overwritten))
+    return notices
 
 
 def access_in(

@@ -26,7 +26,7 @@ from paxos.cli.status import (
     problems_in_details,
     status_as_json,
     survey,
-    unchecked_replays,
+    unchecked_edits,
     wait_for_leader,
     with_node_ids,
 )
@@ -60,7 +60,7 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
     problems = problems_in(statuses, members, _diverged_pairs(statuses, details))
     problems += problems_in_details(cluster, members, details)
     notices, class_problems = class_findings(members, statuses, details)
-    for notice in [*notices, *unchecked_replays(details)]:
+    for notice in [*notices, *unchecked_edits(details)]:
         out.print(notice)
     problems += class_problems
     result: dict[str, object] = {"nodes": _nodes_as_json(statuses, details)}

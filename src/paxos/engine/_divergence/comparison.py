@@ -598,6 +598,17 @@ class Comparison:
         ]
         return min(slots, default=MAX_NUMBER)
 
+    def uncompared_edit(self, code: int, slot: int, all_parts: Collection[str]) -> int | None:
+        """Return since when a peer had other code in this slot, unless its state has been equal."""
+        slots: list[int] = []
+        for peer in self._peers.values():
+            run = peer.report.first_run
+            if run is None or run.code_since is None or run.code == code or run.code_since > slot:
+                continue
+            if not all(peer.is_equal_after(part, slot) for part in all_parts):
+                slots.append(run.code_since)
+        return min(slots, default=None)
+
     def answering_since(self, slot: int, members: Collection[str]) -> list[str]:
         """Return the other members that may have answered a call in this slot or a later one."""
         return [
