@@ -244,7 +244,7 @@ class _Peer:
             if key.name == part and slot >= differs_at
         }
 
-    def disputes_with(self, other: "_Peer") -> dict[str, int]:
+    def disagreements_with(self, other: "_Peer") -> dict[str, int]:
         """Return the parts in which two peers differ, with the last slot that may be the cause."""
         parts: dict[str, _Bounds] = {}
         for slot in sorted(self.states.keys() & other.states.keys()):
@@ -509,7 +509,7 @@ class Comparison:
 
         A stored verdict counts, because a restart may have undone its cause.
         """
-        doubts = self.open_disputes(part)
+        doubts = self.open_disagreements(part)
         for peer in self._peers.values():
             if peer.bounds_of(part).suspects():
                 continue
@@ -519,7 +519,7 @@ class Comparison:
             doubts.update(slot for slot in slots if not peer.is_equal_after(part, slot))
         return doubts
 
-    def open_disputes(self, part: str) -> set[int]:
+    def open_disagreements(self, part: str) -> set[int]:
         """Return the slots in which two nodes differ in this part, while a third is on no side.
 
         It has missed their common snapshot or scan, and there may be no verdict without it.
@@ -530,8 +530,10 @@ class Comparison:
         for peer in peers:
             if peer.bounds_of(part).suspects():
                 continue
-            disputes = [peer.disputes_with(other) for other in peers if other is not peer]
-            slots = own or [dispute[part] for dispute in disputes if part in dispute]
+            disagreements = [peer.disagreements_with(other) for other in peers if other is not peer]
+            slots = own or [
+                disagreement[part] for disagreement in disagreements if part in disagreement
+            ]
             undecided.update(slot for slot in slots if not peer.is_equal_after(part, slot))
         return undecided
 
@@ -556,7 +558,7 @@ class Comparison:
             other = self._peers.get(other_id)
             if one is None or other is None:
                 return False
-            if one.disputes_with(other):
+            if one.disagreements_with(other):
                 return True
             return not verdict.is_about_state and one.has_other_results_than(other)
 
@@ -617,15 +619,15 @@ class Comparison:
             if node_id in members and (peer.report.answered_below or 0) > slot
         ]
 
-    def dispute(self, own_id: str, members: Collection[str]) -> QuorumVerdict | None:
+    def disagreement(self, own_id: str, members: Collection[str]) -> QuorumVerdict | None:
         """Return how this node differs from the members that would send it a snapshot."""
-        dispute: QuorumVerdict | None = None
+        disagreement: QuorumVerdict | None = None
         for node_id, peer in sorted(self._peers.items()):
             verdict = peer.report.verdict
             is_sender = node_id in members and (verdict is UNSET or not verdict.distrusts_state)
             if is_sender and (parts := peer.differing_parts()):
-                dispute = QuorumVerdict((own_id,), (node_id,), parts).merge(dispute)
-        return dispute
+                disagreement = QuorumVerdict((own_id,), (node_id,), parts).merge(disagreement)
+        return disagreement
 
     def _is_shared(self, part: str, slot: int, own_id: str, quorums: Quorums) -> bool:
         """Whether a quorum was equal to this node in this part, at some time after this slot."""

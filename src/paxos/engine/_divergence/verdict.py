@@ -4,7 +4,7 @@ from collections.abc import Container, Iterable
 from itertools import zip_longest
 from typing import Annotated, Final
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, field
 from msgspec.structs import replace
 
 from paxos.codec.decision import MAX_NUMBER, Name, Number
@@ -93,8 +93,8 @@ class NodeHistory(Struct, frozen=True, omit_defaults=True):
     runs: tuple[Run, ...] = ()
     answers: Answers = NO_ANSWERS
     overwritten: Overwritten | None = None
-    dispute: QuorumVerdict | None = None
-    """A difference from members that are no quorum. It only matters before a peer's snapshot."""
+    disagreement: QuorumVerdict | None = field(default=None, name="dispute")
+    """A difference from fewer members than a quorum. It only matters before a peer's snapshot."""
 
     def with_run(self, run: Run) -> "NodeHistory":
         """Add or update the present run. Runs that have left no entry are dropped."""
