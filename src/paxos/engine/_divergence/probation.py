@@ -1,7 +1,7 @@
 """Decides whether a node may give up its own history for the one that its peers have.
 
 The node's first run may have been the wrong one, in which case a replay repairs it, or a copy of a
-peer's database does. But clients got the results of the leader, so a majority is no witness.
+peer's database does. But clients got the results of the leader, so a majority proves nothing.
 
 Before any of these rules, the node checks its own `Answers`: it never gives up a call that it may
 have answered with a success.
@@ -58,7 +58,7 @@ def first_run_agrees(case: Case) -> list[str]:
 
 
 def a_voter_agrees(case: Case) -> list[str]:
-    """If the rest is no quorum, one of these members has voted for the entry, and checked it."""
+    """If the rest is not a quorum, one of these members voted for the entry, and checked it."""
     rest = [node_id for node_id in case.quorums.members if node_id not in case.agreeing]
     return [] if case.quorums.has_phase2(rest) else list(case.agreeing)
 
@@ -68,7 +68,7 @@ def earlier_code_agrees(code: int, case: Case) -> list[str]:
     return [node_id for node_id in first_run_agrees(case) if case.agreeing[node_id].code == code]
 
 
-def confirms(case: Case, rules: list[Rule]) -> str | None:
+def first_witness(case: Case, rules: list[Rule]) -> str | None:
     """Return a member that confirms the new history by one of these rules."""
     witnesses = [node_id for rule in rules for node_id in rule(case)]
     return witnesses[0] if witnesses else None
@@ -91,7 +91,7 @@ def confirming_member(
         rules.append(partial(earlier_code_agrees, replay.rewrites.earlier_code))
     slots = Span(rewrite.difference.first, replay.rewrites.last_suspect_slot)
     case = Case(slots, _agreeing(observer, rewrite, quorums), own_id, quorums)
-    return confirms(case, rules)
+    return first_witness(case, rules)
 
 
 def differs_from_all(observer: Observer, own_id: str, quorums: Quorums) -> bool:
