@@ -31,10 +31,10 @@ from paxos.runtime import (
     serve_log,
 )
 from paxos.runtime._backup.repair import repair
-from paxos.runtime._backup.trial import try_deploy
 from paxos.runtime._capacity.process_memory import MemoryLimit
 from paxos.runtime._data_dir import recover
 from paxos.runtime._driver.loop import AsyncioWorld
+from paxos.runtime._try_deploy.trial import try_deploy
 from paxos.sqlite import SQLiteStateMachine, export_backup
 from paxos.state_machine import CommandError, command
 from paxos.store import archive, create_log_store

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from paxos.objects import join, with_objects
 from paxos.runtime import restore
-from paxos.runtime._backup.trial import try_deploy
+from paxos.runtime._try_deploy.trial import try_deploy
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import command, query
 from paxos.state_machine._checksums import DATABASE, Key, checksums_of

@@ -24,8 +24,8 @@ from paxos.engine._divergence.findings import EARLIER_STATE
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime._backup.create import machine_in
 from paxos.runtime._backup.repair import repair
-from paxos.runtime._backup.trial import try_releases
 from paxos.runtime._data_dir.earlier_database import EARLIER_DATABASE, KEEP_FILE
+from paxos.runtime._try_deploy.trial import try_releases
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import LogClient
 from paxos.state_machine._disk.storage import STORAGE_DIR

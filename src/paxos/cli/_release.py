@@ -15,8 +15,8 @@ from paxos.cli._machine_class import load_for_node
 from paxos.cli.output import InconclusiveError
 from paxos.codec.decoders import msgpack_decoder
 from paxos.errors import FaultError, PaxosError
-from paxos.runtime._backup.trial_run import Job, JobReport, run_job
 from paxos.runtime._data_dir.running import unfinished_call
+from paxos.runtime._try_deploy.trial_run import Job, JobReport, run_job
 
 CALL_TIMEOUT: Final = 30.0
 """Seconds after which one call counts as endless."""

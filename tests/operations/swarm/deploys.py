@@ -5,7 +5,7 @@ from operations.swarm.faults import replace_member, restart, some_members
 from operations.swarm.features import action
 from operations.swarm.site import EARLIER_OBJECTS, machine_of
 from paxos.cli._divergence import _acknowledge
-from paxos.runtime._backup.trial import try_deploy
+from paxos.runtime._try_deploy.trial import try_deploy
 
 
 def try_release(operator, release, *, needs_old=False):

@@ -13,10 +13,10 @@ from paxos.errors import FaultError
 from paxos.runtime._backup.create import read_directory
 from paxos.runtime._backup.recorded import record_of
 from paxos.runtime._backup.survivor import Survivor
-from paxos.runtime._backup.trial_run import DATABASE_COPY, Job, JobReport, run_job
-from paxos.runtime._backup.trial_verdict import Evidence, Pair, Trial, judge
 from paxos.runtime._data_dir.results import RESULTS_FILE, read_results
 from paxos.runtime._data_dir.running import RUNNING_FILE, unfinished_call
+from paxos.runtime._try_deploy.trial_run import DATABASE_COPY, Job, JobReport, run_job
+from paxos.runtime._try_deploy.trial_verdict import Evidence, Pair, Trial, judge
 from paxos.state_machine._tracing import RunningCall
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Make

@@ -18,7 +18,10 @@ from paxos.engine._divergence.findings import Difference
 from paxos.runtime._backup.create import limits_of
 from paxos.runtime._backup.merge import merge
 from paxos.runtime._backup.recorded import check_replay, record_of
-from paxos.runtime._backup.rehearsal import (
+from paxos.runtime._backup.survivor import Survivor
+from paxos.runtime._data_dir.machine import machine_for_entries
+from paxos.runtime._data_dir.running import RunningFile
+from paxos.runtime._try_deploy.rehearsal import (
     UNTYPED,
     Recorder,
     Rehearsal,
@@ -27,9 +30,6 @@ from paxos.runtime._backup.rehearsal import (
     rehearse,
     select_calls,
 )
-from paxos.runtime._backup.survivor import Survivor
-from paxos.runtime._data_dir.machine import machine_for_entries
-from paxos.runtime._data_dir.running import RunningFile
 from paxos.state_machine._checksums import Checksums, checksums_of, dropped_names
 from paxos.state_machine._command_code import Fingerprints, fingerprints_of
 from paxos.state_machine._composite import OWN, Composite, components_of, own_machine

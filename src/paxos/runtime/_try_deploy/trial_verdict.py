@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from paxos.engine._divergence.findings import Difference, unique
 from paxos.engine._divergence.record import RunRecord
-from paxos.runtime._backup.rehearsal import UNTYPED, Ending, Rehearsal, Run
-from paxos.runtime._backup.trial_run import JobReport, Stages
+from paxos.runtime._try_deploy.rehearsal import UNTYPED, Ending, Rehearsal, Run
+from paxos.runtime._try_deploy.trial_run import JobReport, Stages
 from paxos.state_machine._checksums import Checksums, differing_names
 from paxos.state_machine._command_code import ANY_COMMAND, Fingerprints, changed_commands
 from paxos.state_machine._composite import OWN
