@@ -32,8 +32,8 @@ from paxos.state_machine._checksums import checksums_of
 from paxos.state_machine._command_code import checksum_of
 from paxos.state_machine._disk.receipts import checksum_of_effect
 from paxos.state_machine._effects import CancelTimer, PutJob, SetTimer
-from paxos.state_machine._fingerprints import meanings_in
 from paxos.state_machine._logged_calls import signatures_of, versions_of
+from paxos.state_machine._type_checksums import meanings_in
 from paxos.state_machine.sessions import Outcome, Verdict
 
 FIXTURE = Path(__file__).parent / "fixtures" / "divergence-1.json"

@@ -20,7 +20,7 @@ from paxos.state_machine import (
     UnknownCommandError,
     command,
 )
-from paxos.state_machine._fingerprints import signature_of
+from paxos.state_machine._type_checksums import signature_of
 from runtime.event_loop import in_event_loop
 
 T = TypeVar("T")

@@ -25,8 +25,8 @@ from paxos.state_machine._checksums import attributes_in
 from paxos.state_machine._composite import own_machine
 from paxos.state_machine._disk.machine import DiskStateMachine
 from paxos.state_machine._effects import effect_attributes
-from paxos.state_machine._fingerprints import meanings_in
 from paxos.state_machine._logged_calls import commands_of
+from paxos.state_machine._type_checksums import meanings_in
 from paxos.state_machine._typed.versions import since_in
 from paxos.state_machine.application import StateMachine
 

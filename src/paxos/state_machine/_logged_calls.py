@@ -8,7 +8,7 @@ from paxos.codec.decision import UNREADABLE
 from paxos.log.entries import Commands, Entry
 from paxos.state_machine._composite import own_machine
 from paxos.state_machine._disk.machine import DiskStateMachine
-from paxos.state_machine._fingerprints import signature_of
+from paxos.state_machine._type_checksums import signature_of
 from paxos.state_machine._typed.versions import OBJECTS_MARK
 from paxos.state_machine._watching.analysis import Analysis
 from paxos.state_machine._watching.known_code import Behavior

@@ -35,11 +35,11 @@ from paxos.state_machine._command_code import Fingerprints, fingerprints_of
 from paxos.state_machine._composite import OWN, Composite, components_of, own_machine
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.migrations import try_migrations
-from paxos.state_machine._fingerprints import signature_of
 from paxos.state_machine._interface import Interface, interface_of
 from paxos.state_machine._logged_calls import calls_in, commands_of
 from paxos.state_machine._revised_rules import follow_log
 from paxos.state_machine._tracing import Tracer
+from paxos.state_machine._type_checksums import signature_of
 from paxos.state_machine._typed.versions import joined, requested
 from paxos.state_machine.application import StateMachine, name_of
 from paxos.state_machine.errors import MachineError
