@@ -39,7 +39,6 @@ from paxos.runtime import (
     LogClient,
     RefusedError,
     UnreachableError,
-    _probation_driver,
     create_store,
     log_server,
     serve_log,
@@ -47,6 +46,7 @@ from paxos.runtime import (
 from paxos.runtime._backup.repair import repair
 from paxos.runtime._data_dir.checked_replay import CheckedReplay
 from paxos.runtime._driver.loop import AsyncioWorld
+from paxos.runtime._monitors import probation_driver
 from paxos.state_machine import CommandError, TypedStateMachine, command
 from paxos.state_machine._composite import own_machine
 from paxos.state_machine._disk.stored import durable_receipts
@@ -1223,7 +1223,7 @@ async def test_a_migration_waits_for_the_end_of_a_probation(
         drop_unsynced_results(tmp_path / "B")
         if not has_scripts:
             nodes.servers["A"]._service._database._value_bytes = 0
-        with patch.object(_probation_driver, "confirming_member", return_value=None):
+        with patch.object(probation_driver, "confirming_member", return_value=None):
             starting = asyncio.create_task(nodes.start("B", new))
             async with nodes.log.client() as client:
                 await client.activate_version(2)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from paxos.engine.events import SnapshotWanted
-from paxos.runtime._file_watch import CHECK_INTERVAL, LAST_CHECK_TIMEOUT, FileWatch
+from paxos.runtime._monitors.file_watch import CHECK_INTERVAL, LAST_CHECK_TIMEOUT, FileWatch
 from paxos.state_machine import query
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop, until

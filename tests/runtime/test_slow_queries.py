@@ -24,9 +24,9 @@ from paxos.runtime import (
     write_cluster_file,
 )
 from paxos.runtime._driver.interrupts import _is_in_query, interrupt_query
+from paxos.runtime._monitors.slow_queries import LIMIT_IN_WINDOWS, SlowQueries
 from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.network import SENDER, WRITE_FROM_THREAD
-from paxos.runtime._slow_queries import LIMIT_IN_WINDOWS, SlowQueries
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import MachineError, Replica, StateMachine, TypedStateMachine, query
 from paxos.timing import Timing
@@ -222,8 +222,8 @@ async def test_a_later_client_with_the_same_name_does_not_inherit_a_refusal(monk
         queries._seen_at = None
 
     clock = Mock(return_value=0.0)
-    monkeypatch.setattr("paxos.runtime._slow_queries.monotonic", clock)
-    monkeypatch.setattr("paxos.runtime._slow_queries.interrupt_query", Mock())
+    monkeypatch.setattr("paxos.runtime._monitors.slow_queries.monotonic", clock)
+    monkeypatch.setattr("paxos.runtime._monitors.slow_queries.interrupt_query", Mock())
     queries = SlowQueries(Replica(Typed), TIMING.window, Mock())
     client = Mock(Connection, transport=asyncio.Transport({SENDER: "nightly"}))
     call = Query(client, 1, Typed.report.call(0.0).payload)
@@ -251,8 +251,8 @@ async def test_a_later_client_with_the_same_name_does_not_inherit_a_refusal(monk
 async def test_a_query_is_interrupted_at_its_limit(monkeypatch, window, setting, can_send, limit):
     clock = Mock(return_value=0)
     interrupt = Mock()
-    monkeypatch.setattr("paxos.runtime._slow_queries.monotonic", clock)
-    monkeypatch.setattr("paxos.runtime._slow_queries.interrupt_query", interrupt)
+    monkeypatch.setattr("paxos.runtime._monitors.slow_queries.monotonic", clock)
+    monkeypatch.setattr("paxos.runtime._monitors.slow_queries.interrupt_query", interrupt)
     queries = SlowQueries(Replica(Typed), window, Mock(), setting)
     transport = asyncio.Transport({WRITE_FROM_THREAD: Mock() if can_send else None})
     queries._running = Query(Mock(Connection, transport=transport), 1, b"")

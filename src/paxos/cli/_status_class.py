@@ -3,7 +3,11 @@
 from collections.abc import Collection, Mapping
 
 from paxos.cli.status import Described, Details
-from paxos.runtime._class_report import ClassReport, describe_frozen_time, describe_inactive
+from paxos.runtime._monitors.class_report import (
+    ClassReport,
+    describe_frozen_time,
+    describe_inactive,
+)
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.state_machine._incidents import describe_drop
 from paxos.state_machine._typed.versions import parts_of

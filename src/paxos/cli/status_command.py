@@ -34,7 +34,7 @@ from paxos.cli.status_load import load_as_json
 from paxos.cli.status_watch import watch
 from paxos.runtime import protocol
 from paxos.runtime._capacity.memory_report import describe_shortage, headroom_in, memory_in
-from paxos.runtime._class_report import ClassReport
+from paxos.runtime._monitors.class_report import ClassReport
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.protocol import text
 from paxos.state_machine._typed.versions import version_text

@@ -19,8 +19,9 @@ from operations.swarm import threads
 from operations.swarm.features import ENTRY_BYTES
 from operations.swarm.run import _logging_to, _type_info, _without_collections
 from paxos.proof.rules.breakage import UNBROKEN
-from paxos.runtime import LogClient, _probation_driver
+from paxos.runtime import LogClient
 from paxos.runtime._data_dir import recover
+from paxos.runtime._monitors import probation_driver
 
 MAX_SECONDS = 1000
 
@@ -37,7 +38,7 @@ def run_plan(plan, seed=0):
         patch.object(recover, "collisions_of", lambda _: ()),  # it is slow, and only warns
         patch.object(inspect, "type_info", _type_info),
         # Despite the slow heartbeats, a node waits as long as with the default timing.
-        patch.object(_probation_driver, "stretched", lambda seconds, _: seconds),
+        patch.object(probation_driver, "stretched", lambda seconds, _: seconds),
     ):
         return run_site(_run(plan, seed, Path(root)))
 

@@ -13,8 +13,8 @@ from operations.swarm.features import action
 from operations.swarm.sick_hosts import write_with_new_client
 from operations.swarm.sqlite_syncs import temporary_files_only_in
 from operations.swarm.stalls import Stalls
-from paxos.runtime import _slow_queries
 from paxos.runtime._driver.interrupts import QueryTimeout
+from paxos.runtime._monitors import slow_queries
 from paxos.sqlite._guard import Guard
 from paxos.state_machine._typed import containers, item_index, undo
 from paxos.testing.virtual_network import current_host
@@ -49,7 +49,7 @@ def _computing_in_virtual_time(site, stalls):
         raise QueryTimeout
 
     watchdog = patch.multiple(
-        _slow_queries,
+        slow_queries,
         monotonic=lambda: stalls.time_on(current_host()),
         is_client_on=lambda _loop, _address: False,
         _send_now=send_now,

@@ -20,10 +20,10 @@ from paxos.engine._storage_upkeep import StorageUpkeep
 from paxos.objects._machine import timers
 from paxos.objects.machine import Objects
 from paxos.runtime._backup.create import Rescue
-from paxos.runtime._class_monitor import ClassMonitor
+from paxos.runtime._monitors.class_monitor import ClassMonitor
+from paxos.runtime._monitors.slow_queries import SlowQueries
 from paxos.runtime._net import dial
 from paxos.runtime._net.outbound import Link
-from paxos.runtime._slow_queries import SlowQueries
 from paxos.runtime._try_deploy import trial_verdict
 from paxos.sqlite import _files, _guard, _lint, _rows, _storage
 from paxos.sqlite._guard import Guard

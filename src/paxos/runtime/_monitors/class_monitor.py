@@ -4,9 +4,13 @@ import logging
 from typing import Any, Final
 
 from paxos.engine.log_service import LogService, controls_of
-from paxos.runtime._class_report import ClassReport, describe_frozen_time, describe_inactive
-from paxos.runtime._clock_exchange import ClockExchange, timed_machine
 from paxos.runtime._driver.loop import AsyncioWorld
+from paxos.runtime._monitors.class_report import (
+    ClassReport,
+    describe_frozen_time,
+    describe_inactive,
+)
+from paxos.runtime._monitors.clock_exchange import ClockExchange, timed_machine
 from paxos.state_machine._composite import own_machine
 from paxos.state_machine._revised_rules import incidents_of
 

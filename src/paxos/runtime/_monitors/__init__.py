@@ -1,0 +1,1 @@
+"""What watches a running node: its replica, class, clock, files and queries."""
