@@ -23,7 +23,7 @@ SPEAKING = (
     "runtime/_net/outbound runtime/log_server runtime/decision/server runtime/tls "
     "codec/compatibility engine/bootstrap engine/catch_up engine/identity engine/requests "
     "engine/disk_procedures engine/snapshot_taking engine/handshakes "
-    "engine/authentication engine/client_gate engine/_peers/gate runtime/_log_peers "
+    "engine/authentication engine/client_gate engine/_peers/gate runtime/_peers/log_peers "
     "engine/_peers/rules engine/_peers/cluster_guard engine/_peers/standing "
     "engine/rollback_detection state_machine/_typed/lint state_machine/_collisions"
 )

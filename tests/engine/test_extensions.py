@@ -5,7 +5,7 @@ import pytest
 from paxos.codec.decision import MAX_NUMBER
 from paxos.engine._extensions import OfferKind, PieceKind, kind_of
 from paxos.engine.rpc import Offer, Piece
-from paxos.runtime._reachability import encode_report
+from paxos.runtime._peers.reachability import encode_report
 
 
 @pytest.mark.parametrize("kind", [*OfferKind, *PieceKind])

@@ -17,7 +17,7 @@ from paxos.runtime import (
 )
 from paxos.runtime._backup import format as backup_format
 from paxos.runtime._backup import merge
-from paxos.runtime._member_wait import MemberWait
+from paxos.runtime._peers.member_wait import MemberWait
 from paxos.state_machine.key_values import KeyValues
 
 pytestmark = pytest.mark.long

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from paxos.runtime import _member_checks
 from paxos.runtime._driver import alarms
 from paxos.runtime._driver.alarms import MIN_FREE_BYTES, EarlyWarnings, longer_timeout, space_of
 from paxos.runtime._driver.disk_thread import DiskThread
+from paxos.runtime._peers import member_checks
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback, change_members, log_loopback
 from runtime.loopback import free_addresses
@@ -194,5 +194,5 @@ async def test_a_node_reports_its_address_only_if_the_current_member_list_has_an
                 *others, old = servers["A"].node.log.configurations.newest.members
                 await change_members(client, [*others, replace(old, address=str(address))])
             async with moved.serve("C"):
-                await asyncio.sleep(3 * _member_checks.CHECK_INTERVAL)
+                await asyncio.sleep(3 * member_checks.CHECK_INTERVAL)
     assert caplog.text.count("in the member list, but") == (0 if is_moved else 1)

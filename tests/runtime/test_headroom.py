@@ -15,9 +15,9 @@ from paxos.engine.snapshot_taking import SnapshotTaking
 from paxos.engine.stats import NODE_METRICS
 from paxos.log.messages import AcceptedIn
 from paxos.objects import ClusterFullError
-from paxos.runtime import _log_peers
 from paxos.runtime._capacity import headroom_driver
 from paxos.runtime._capacity.memory_report import describe_shortage, headroom_in, memory_in
+from paxos.runtime._peers import log_peers
 from paxos.state_machine import TypedStateMachine, command
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop, until
@@ -303,7 +303,7 @@ async def test_a_tiny_state_shows_no_headroom():
 
 @in_event_loop
 async def test_a_peer_of_an_earlier_release_gets_no_report(full_disks, monkeypatch):
-    monkeypatch.setattr(_log_peers, "COMPARES_DIGESTS", type(COMPARES_DIGESTS)(0, 0, b""))
+    monkeypatch.setattr(log_peers, "COMPARES_DIGESTS", type(COMPARES_DIGESTS)(0, 0, b""))
     full_disks.update("ABC")
     async with AsyncLocalCluster() as cluster:
         assert await fill(cluster) == SMALL + 4

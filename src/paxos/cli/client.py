@@ -50,9 +50,9 @@ from paxos.runtime import (
     log_status,
     protocol,
 )
-from paxos.runtime._member_wait import ChangePendingError
 from paxos.runtime._net.dial import CONNECT_TIMEOUT
 from paxos.runtime._net.log_protocol import LogStatus
+from paxos.runtime._peers.member_wait import ChangePendingError
 from paxos.runtime.address import NodeName
 from paxos.runtime.cluster_file import warn_of_unreachable
 from paxos.runtime.errors import OtherNodeError

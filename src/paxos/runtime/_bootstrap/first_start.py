@@ -35,7 +35,7 @@ from paxos.runtime._bootstrap.protocol import BootstrapServer, SilentError, ask,
 from paxos.runtime._data_dir.create import create_store, require_cluster
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._net.log_once import log_once
-from paxos.runtime._peer_queries import QUERY_TIMEOUT
+from paxos.runtime._peers.queries import QUERY_TIMEOUT
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.log_client import ProbeClient
 from paxos.runtime.tls import TLS

@@ -16,7 +16,7 @@ from paxos.engine.rpc import Offer
 from paxos.heartbeat import NEVER
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._peer_queries import PeerQueries
+from paxos.runtime._peers.queries import PeerQueries
 
 CHECK_TIMEOUT: Final = NetworkTimeout(2.0)
 """Shorter than a client's attempt to connect, so that its next one finds the new leader."""

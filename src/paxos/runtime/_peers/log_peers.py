@@ -17,7 +17,7 @@ from paxos.messages import CheckedEnvelope
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.connection import Connection
-from paxos.runtime._peer_queries import PeerQueries
+from paxos.runtime._peers.queries import PeerQueries
 from paxos.store.disk_tasks import SavePeerPositions
 from paxos.store.log_store import LogStore
 

@@ -12,7 +12,7 @@ from paxos.engine.events import ServiceInput
 from paxos.runtime._data_dir.binding import BindingFile
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._net.log_once import log_once
-from paxos.runtime._peer_queries import PeerQueries
+from paxos.runtime._peers.queries import PeerQueries
 
 POLL_INTERVAL = 0.1
 """Seconds between the checks of a survey. `PeerQueries` paces the requests."""
