@@ -5,7 +5,7 @@ import asyncio
 from prometheus_client.parser import text_string_to_metric_families
 
 from paxos.objects import join
-from paxos.runtime._queue_lengths import MAX_QUEUES
+from paxos.runtime._metrics.queue_lengths import MAX_QUEUES
 from runtime.event_loop import in_event_loop
 from runtime.test_health import get, one
 

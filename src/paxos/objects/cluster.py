@@ -41,9 +41,9 @@ from paxos.objects.ticking import Ticker, ticking
 from paxos.objects.watch import ChangePoller
 from paxos.runtime._driver.cleanup import run_to_completion
 from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks
+from paxos.runtime._metrics.readiness import ask_why_not_ready, reason_from
 from paxos.runtime._net.message_network import MessageNetwork
 from paxos.runtime._net.settings import on_network
-from paxos.runtime._readiness import ask_why_not_ready, reason_from
 from paxos.runtime.cluster_file import Cluster, read_cluster_file
 from paxos.runtime.cluster_url import find_cluster
 from paxos.runtime.errors import UnreachableError

@@ -19,10 +19,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from paxos.errors import MisuseError
+from paxos.runtime._metrics.node_metrics import MonitoredServer, Monitors
 from paxos.runtime._net.dial import abort
 from paxos.runtime._net.http import TEXT, Page, encode_page
 from paxos.runtime._net.listen import listen_at, stop_listening
-from paxos.runtime._node_metrics import MonitoredServer, Monitors
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.errors import AddressTakenError
 from paxos.state_machine.errors import words

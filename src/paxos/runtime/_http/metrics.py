@@ -25,9 +25,9 @@ from paxos.engine.rpc import Declined, NotLeader, Overloaded, Unclear
 from paxos.engine.stats import Durations
 from paxos.runtime._background_output import dropped_lines
 from paxos.runtime._driver.disk_thread import off_the_loop
+from paxos.runtime._metrics.node_metrics import MonitoredServer, Monitors
+from paxos.runtime._metrics.queue_lengths import QueueLengths, longest_queues
 from paxos.runtime._net.message_network import MessageEndpoint
-from paxos.runtime._node_metrics import MonitoredServer, Monitors
-from paxos.runtime._queue_lengths import QueueLengths, longest_queues
 from paxos.runtime.tls import first_expiry
 from paxos.state_machine._composite import Composite, TimerCounts
 from paxos.state_machine._revised_rules import incidents_of

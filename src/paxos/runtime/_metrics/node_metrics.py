@@ -13,8 +13,8 @@ from paxos.messages import Identity
 from paxos.runtime._capacity.memory_monitor import MemoryMonitor
 from paxos.runtime._capacity.memory_report import headroom_as_metrics
 from paxos.runtime._driver.loop import AsyncioWorld
+from paxos.runtime._metrics.readiness import readiness_as_metrics
 from paxos.runtime._peers.member_wait import MEMBERS_NEEDED, MEMBERS_SAVED
-from paxos.runtime._readiness import readiness_as_metrics
 from paxos.runtime.tls import first_expiry
 from paxos.state_machine._command_code import code_id_of
 from paxos.state_machine.application import StateMachine
