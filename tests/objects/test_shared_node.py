@@ -19,8 +19,9 @@ from paxos import MisuseError, Quorums
 from paxos.cli import main
 from paxos.durable.disk import Directory, PosixDisk, Reservation
 from paxos.objects import connect, join
-from paxos.runtime import Cluster, _shared_node, write_cluster_file
-from paxos.runtime._shared_node import FIRST_RETRY_DELAY, MAX_RETRY_DELAY
+from paxos.runtime import Cluster, write_cluster_file
+from paxos.runtime._embedded import shared_node
+from paxos.runtime._embedded.shared_node import FIRST_RETRY_DELAY, MAX_RETRY_DELAY
 from paxos.state_machine import TypedStateMachine, command
 from paxos.state_machine._command_code import fingerprints_of
 from runtime.event_loop import in_event_loop, on_real_sockets, until
@@ -33,7 +34,7 @@ TAKEOVER_TIME = 2.0
 
 @pytest.fixture(autouse=True)
 def without_threads(monkeypatch):
-    monkeypatch.setattr(_shared_node, "off_the_loop", VirtualDisk.run_blocking)
+    monkeypatch.setattr(shared_node, "off_the_loop", VirtualDisk.run_blocking)
 
 
 class Seats(TypedStateMachine):

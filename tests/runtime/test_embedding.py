@@ -5,7 +5,8 @@ import asyncio
 import pytest
 from prometheus_client import CollectorRegistry, Counter
 
-from paxos.runtime import LogServer, StoppedError, UnreachableError, _embedding
+from paxos.runtime import LogServer, StoppedError, UnreachableError
+from paxos.runtime._embedded import embedding
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger
 from runtime.test_health import BESIDE, figures, get
@@ -33,7 +34,7 @@ async def test_catching_up_outlasts_a_time_without_a_quorum(log_of_three, monkey
             raise
 
     monkeypatch.setattr(LogServer, "read_barrier", short_barrier)
-    monkeypatch.setattr(_embedding, "RETRY_DELAY", 0)
+    monkeypatch.setattr(embedding, "RETRY_DELAY", 0)
     async with log_of_three.serve("A") as server:
         waiting = asyncio.create_task(server.caught_up())
         await failed.wait()

@@ -52,7 +52,7 @@ from paxos.state_machine.application import Call, TypedStateMachine
 from paxos.state_machine.errors import shown
 
 if TYPE_CHECKING:
-    from paxos.runtime._shared_node import SharedNode
+    from paxos.runtime._embedded.shared_node import SharedNode
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -613,10 +613,13 @@ async def _sharing_node(
     session_ttl: float,
 ) -> AsyncGenerator[ObjectCluster]:
     """Open a client that acts as its node, and run that node whenever no other process does."""
-    from paxos.runtime import _shared_node  # noqa: PLC0415 - not for clients
+    from paxos.runtime._embedded.shared_node import (  # noqa: PLC0415 - not for clients
+        SharedNode,
+        import_for_node,
+    )
     from paxos.state_machine import _command_code  # noqa: PLC0415 - as above
 
-    _shared_node.import_for_node(settings)
+    import_for_node(settings)
     directory = directory.absolute()  # noqa: ASYNC240 - no I/O. A takeover may follow a `chdir`
     combined = with_objects(machine)
     own = machine()
@@ -634,7 +637,7 @@ async def _sharing_node(
     without_token = dataclasses.replace(settings, token_context=None)
     client = LogClient(without_token, node_id=node, tls=connecting)
     opened = ObjectCluster(settings, client, None, timeout, session_ttl, _shared_node_id=node)
-    shared_node = _shared_node.SharedNode(node, directory, serve, lambda: opened.locks.is_closing)
+    shared_node = SharedNode(node, directory, serve, lambda: opened.locks.is_closing)
     opened._shared_node = shared_node  # pyright: ignore[reportPrivateUsage] - its own factory
     opened._code_id = _command_code.code_id_of(own)  # pyright: ignore[reportPrivateUsage] - as above
     async with AsyncExitStack() as node_stack:

@@ -17,7 +17,7 @@ from paxos.engine.long_poll import Query
 from paxos.runtime import protocol
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.interrupts import QueryTimeout, interrupt_query
-from paxos.runtime._in_process import Pipe
+from paxos.runtime._embedded.in_process import Pipe
 from paxos.runtime._net.client_driver import is_client_on
 from paxos.runtime._net.connection import SIGN_OF_LIFE, Connection
 from paxos.runtime._net.network import SENDER, STREAM_IDS, WRITE_FROM_THREAD

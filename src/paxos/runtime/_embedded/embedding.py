@@ -7,7 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Generic, cast
 
-from paxos.runtime._callbacks import ChangeCallbacks
+from paxos.runtime._embedded.callbacks import ChangeCallbacks
 from paxos.runtime.errors import UnreachableError
 from paxos.runtime.log_client import OverloadedError
 from paxos.state_machine._disk.stored import as_given

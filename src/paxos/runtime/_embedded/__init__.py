@@ -1,0 +1,1 @@
+"""For an application that runs in its node's process."""
