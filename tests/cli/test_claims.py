@@ -16,7 +16,8 @@ from dataclasses import replace
 import pytest
 
 from cli.test_tokens import PATIENT, URL, secured
-from paxos.cli import main, status_watch
+from paxos.cli import main
+from paxos.cli._status import watch as status_watch
 from paxos.cli.status import Details, problems_in_details
 from paxos.engine.trust import IDS_PER_PAGE, Trust, ask_trust
 from paxos.runtime import NodeInfo, create_backup_from_dir, find_cluster, write_cluster_file

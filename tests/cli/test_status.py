@@ -13,8 +13,9 @@ import msgspec
 import pytest
 
 from paxos import Quorums
-from paxos.cli import main, status_command
+from paxos.cli import main
 from paxos.cli import status as command
+from paxos.cli._status import command as status_command
 from paxos.runtime import Address, Cluster, RefusedError, UnreachableError, write_cluster_file
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.testing.virtual_loop import VirtualLoop

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from paxos import blocking
 from paxos.cli import main
-from paxos.cli._status_table import limit_width, print_table
+from paxos.cli._status.table import limit_width, print_table
 from paxos.cli.output import Output
 from paxos.cli.status import Details
 from paxos.runtime import find_cluster, log_status

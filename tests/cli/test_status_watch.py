@@ -15,9 +15,10 @@ import pytest
 from rich.console import Console
 
 from cli.test_status import status
-from paxos.cli import main, status_watch
+from paxos.cli import main
+from paxos.cli._status import watch as status_watch
+from paxos.cli._status.watch import Comparison, Sample, as_json, compare, table_of
 from paxos.cli.status import NoStatus
-from paxos.cli.status_watch import Comparison, Sample, as_json, compare, table_of
 from paxos.runtime import write_cluster_file
 from paxos.runtime._net.listen import free_addresses
 from runtime.event_loop import with_threads

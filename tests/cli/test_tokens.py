@@ -13,7 +13,7 @@ from msgspec import structs
 
 from paxos import MisuseError, blocking
 from paxos.cli import main
-from paxos.cli.status_access import summarize_access
+from paxos.cli._status.access import summarize_access
 from paxos.engine.access import AccessStatus, digest_of
 from paxos.objects import AccessDeniedError, connect
 from paxos.runtime import NodeInfo, find_cluster, read_cluster_file, write_cluster_file

@@ -11,7 +11,7 @@ from operations.deploys.covers import combinations_in, cover
 from operations.deploys.plans import ROWS, Space, plan_named
 from operations.deploys.run import run_plan
 from operations.deploys.site import DeployError
-from paxos.cli import status_command
+from paxos.cli._status import command as status_command
 from paxos.engine._divergence.rewrites import Rewrites
 
 

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from paxos.cli.status_access import summarize_access
+from paxos.cli._status.access import summarize_access
 from paxos.runtime import AccessDeniedError, LogClient, LogServer, UnknownOutcomeError
 from runtime.access_kit import Secured, accepts_tokens, has_revoked
 from runtime.event_loop import in_real_time, until

@@ -19,8 +19,9 @@ from msgspec import msgpack
 
 from paxos import FaultError, cli
 from paxos.cli import client as client_commands
-from paxos.cli import locks, status_watch
+from paxos.cli import locks
 from paxos.cli import objects as object_commands
+from paxos.cli._status import watch as status_watch
 from paxos.cli.arguments import program
 from paxos.cli.key_values import KeyValues
 from paxos.cli.periods import AlreadyClaimedError, Period

@@ -18,6 +18,11 @@ MOVED: dict[str, str] = {
     "paxos._compat": "paxos._legacy.names",
     "paxos._moved": "paxos._legacy.core",  # a pickled `LeaderID` names this path
     "paxos.cli.answer": "paxos.cli.output",
+    "paxos.cli.status_access": "paxos.cli._status.access",
+    "paxos.cli.status_command": "paxos.cli._status.command",
+    "paxos.cli.status_load": "paxos.cli._status.load",
+    "paxos.cli.status_trust": "paxos.cli._status.trust",
+    "paxos.cli.status_watch": "paxos.cli._status.watch",
     "paxos.codec.archive": "paxos.store.archive",
     "paxos.codec.jobs": "paxos.store.disk_tasks",
     "paxos.codec.log_anchor": "paxos.store.anchor",

@@ -324,7 +324,7 @@ def _add_tokens(commands: Subparsers) -> None:
 
 def _add_client_commands(commands: Subparsers) -> None:
     text = "show the status of each node"
-    status = _command(commands, "status", "status_command:status", text, example="--watch")
+    status = _command(commands, "status", "_status.command:status", text, example="--watch")
     _add_flag(status, "--watch", "refresh every 2 seconds until Ctrl-C (log mode only)")
 
     text = "propose a value to a single-decision cluster, and print the chosen value"

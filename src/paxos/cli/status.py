@@ -10,10 +10,10 @@ from dataclasses import asdict, dataclass, field, replace
 from itertools import combinations
 from typing import TypeAlias, TypeVar
 
+from paxos.cli._status.access import AccessSummary, summarize_access
+from paxos.cli._status.load import Load, load_in
+from paxos.cli._status.trust import authority_problems, read_trust
 from paxos.cli.output import json_value
-from paxos.cli.status_access import AccessSummary, summarize_access
-from paxos.cli.status_load import Load, load_in
-from paxos.cli.status_trust import authority_problems, read_trust
 from paxos.engine._divergence.findings import (
     FINDINGS,
     HAS_FINDINGS,

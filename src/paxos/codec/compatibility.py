@@ -26,7 +26,7 @@ A release sends and understands each row from the one that introduced it.
 | `FIRST_PROBE` and fragments | 0.5.0 | it gets whole entries | `engine.link` |
 | `TimedSubmit` | 0.5.0 | it gets a plain `Submit` | `engine._client.caller` |
 | `ForceMembers` | 0.5.0 | it treats every change as forced | `runtime.log_client` |
-| `TRUST_PREFIX` | 0.6.0 | its CAs are not compared | `cli.status_trust` |
+| `TRUST_PREFIX` | 0.6.0 | its CAs are not compared | `cli._status.trust` |
 | `ENFORCES_ROLES` | 0.5.0 | the cluster accepts no tokens | `engine.access` |
 | `ASK_FOR_REPORT` | 0.6.0 | a stopping node waits until its timeout | `engine._peers` |
 | the metric `members_saved` | 0.7.0 | a change waits only for the leader | `runtime._peers.member_wait` |

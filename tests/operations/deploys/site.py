@@ -17,7 +17,7 @@ from operations.deploys.messages import (
 from operations.hosts import TIMEOUT, LogsByName, Node, Site
 from operations.swarm import threads
 from paxos import PaxosError, Timing
-from paxos.cli import status_command
+from paxos.cli._status import command as status_command
 from paxos.cli.output import Output
 from paxos.runtime import serve_log
 from paxos.testing.virtual_network import current_host

@@ -12,6 +12,8 @@ from rich.live import Live
 from rich.table import Table
 
 from paxos._printable import one_line
+from paxos.cli._status.access import AccessSummary
+from paxos.cli._status.load import Load, Metrics, duration, load_as_json, load_in
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, stop_if_killed, write_line
 from paxos.cli.status import (
     Described,
@@ -26,8 +28,6 @@ from paxos.cli.status import (
     status_as_json,
     survey,
 )
-from paxos.cli.status_access import AccessSummary
-from paxos.cli.status_load import Load, Metrics, duration, load_as_json, load_in
 from paxos.engine._timeouts import NetworkTimeout
 from paxos.errors import MisuseError
 from paxos.runtime import Cluster

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from paxos.cli.status_trust import revocation_problems
+from paxos.cli._status.trust import revocation_problems
 from paxos.engine.identity import NodeInfo
 from paxos.engine.trust import Trust
 from paxos.runtime import Cluster

@@ -5,9 +5,9 @@ from typing import Final
 
 from rich.table import Table
 
+from paxos.cli._status.load import duration
 from paxos.cli.output import Output
 from paxos.cli.status import Details, member_ids
-from paxos.cli.status_load import duration
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.state_machine._typed.versions import version_text
 

@@ -8,8 +8,10 @@ from collections.abc import Mapping
 
 from msgspec import structs, to_builtins
 
-from paxos.cli._status_class import class_findings
-from paxos.cli._status_table import limit_width, print_table
+from paxos.cli._status.load import load_as_json
+from paxos.cli._status.table import limit_width, print_table
+from paxos.cli._status.user_class import class_findings
+from paxos.cli._status.watch import watch
 from paxos.cli.output import FAILED, OK, Answer, Output
 from paxos.cli.status import (
     Described,
@@ -30,8 +32,6 @@ from paxos.cli.status import (
     wait_for_leader,
     with_node_ids,
 )
-from paxos.cli.status_load import load_as_json
-from paxos.cli.status_watch import watch
 from paxos.runtime import protocol
 from paxos.runtime._capacity.memory_report import describe_shortage, headroom_in, memory_in
 from paxos.runtime._monitors.class_report import ClassReport

@@ -1,0 +1,1 @@
+"""`paxos status`: what it shows about the replies that `cli.status` collects."""
