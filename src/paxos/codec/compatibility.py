@@ -29,7 +29,7 @@ A release sends and understands each row from the one that introduced it.
 | `TRUST_PREFIX` | 0.6.0 | its CAs are not compared | `cli._status.trust` |
 | `ENFORCES_ROLES` | 0.5.0 | the cluster accepts no tokens | `engine.access` |
 | `ASK_FOR_REPORT` | 0.6.0 | a stopping node waits until its timeout | `engine._peers` |
-| the metric `members_saved` | 0.7.0 | a change waits only for the leader | `runtime._peers.member_wait` |
+| the metric `members_saved` | 0.7.0 | only the leader is awaited | `runtime._peers.member_wait` |
 | `rpc.CLUSTER_FULL_PREFIX` | 0.7.0 | as the leader, it has no quota | `engine._capacity.quota` |
 | an `Affiliation` | 0.7.0 | it is asked for its status | `engine._peers.cluster_guard` |
 | `DetailedOutcome` | 0.8.0 | the client raises a plain `CommandError` | `state_machine.sessions` |
@@ -38,7 +38,7 @@ A release sends and understands each row from the one that introduced it.
 | `DIVERGENCE_QUERY` | 0.8.0 | it is not asked | `cli.status` |
 | `AskToAcknowledge` | 0.8.0 | `paxos acknowledge` fails | `cli._divergence` |
 | `OfferKind.CLOCK` | 0.9.0 | its wall clock is not compared | `engine._wall_clocks` |
-| `OfferKind.UNREACHABLE` | 0.9.0 | as the leader, it gets no report | `runtime._peers.reachability` |
+| `OfferKind.UNREACHABLE` | 0.9.0 | as leader, it gets no report | `runtime._peers.reachability` |
 | `OfferKind.WANT_COPY` | 0.9.0 | it is not asked for a copy | `engine._divergence.database` |
 | `OfferKind.DATABASE` | 0.9.0 | it is not asked | `engine._database_checks` |
 | `Migrate` | 0.9.0 | the leader logs a plain activation | `engine._database_checks` |

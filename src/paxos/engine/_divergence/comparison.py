@@ -531,9 +531,7 @@ class Comparison:
             if peer.bounds_of(part).suspects():
                 continue
             disagreements = [peer.disagreements_with(other) for other in peers if other is not peer]
-            slots = own or [
-                disagreement[part] for disagreement in disagreements if part in disagreement
-            ]
+            slots = own or [each[part] for each in disagreements if part in each]
             undecided.update(slot for slot in slots if not peer.is_equal_after(part, slot))
         return undecided
 
