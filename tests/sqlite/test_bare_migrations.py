@@ -9,9 +9,18 @@ import pytest
 
 from cli.test_members import log_of
 from paxos.engine import rpc
+from paxos.engine._database_checks import _Requester
 from paxos.runtime import LogClient, RefusedError, find_cluster, serve_log
+from paxos.sqlite._scripts import may_fail_on_rows
 from paxos.sqlite._storage import SQLiteStorage
-from paxos.state_machine import ActivateVersion, CommandError, MachineError, Replica
+from paxos.state_machine import (
+    ActivateVersion,
+    ClientRequest,
+    CommandError,
+    MachineError,
+    Replica,
+    encode_request,
+)
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.storage import Place
 from runtime.event_loop import in_event_loop, until
@@ -42,12 +51,12 @@ async def running(cluster, tmp_path, *migrations):
 
 
 @asynccontextmanager
-async def deployed(tmp_path):
+async def deployed(tmp_path, script=UNIQUE):
     """Yield a cluster with one row, whose nodes have a second migration."""
     cluster = find_cluster(log_of(tmp_path, "ABC"))
     async with running(cluster, tmp_path, TABLE) as (client, _):
         await client.call(INSERT)
-    async with running(cluster, tmp_path, TABLE, UNIQUE) as (client, servers):
+    async with running(cluster, tmp_path, TABLE, script) as (client, servers):
         yield cluster, client, servers
 
 
@@ -101,29 +110,79 @@ async def test_steady_writes_and_an_activation_all_succeed(tmp_path):
         assert {server.machine.active_version for server in servers} == {2}
 
 
-@pytest.mark.long
-@in_event_loop
-async def test_a_slow_trial_is_not_repeated_if_its_entry_is_lost(tmp_path, monkeypatch):
+def depose_by_first_trial(monkeypatch, servers, write=None):
+    """Make the first trial slow, and put a write in the slot of its entry. Return the trials."""
     tried = []
     try_activation = SQLiteStorage.try_activation
 
     def slowly(storage, version):
         tried.append(storage)
-        leader = next(server for server in servers if server.leads)
-        lose_next_entry(leader._service)
+        if len(tried) == 1:
+            lose_next_entry(next(server for server in servers if server.leads)._service)
         return try_activation(storage, version)._replace(seconds=10)
 
     def lose_next_entry(service):
         def refuse(client, call):
             del service._propose
             service._reply(client, service._refusal(call.number))
+            if write is not None:
+                request = encode_request(ClientRequest(None, 0, 0, write.payload))
+                service._propose(_Requester(None, service.replica), rpc.Submit(0, request))
 
         service._propose = refuse
 
-    async with deployed(tmp_path) as (_, client, servers):
-        monkeypatch.setattr(SQLiteStorage, "try_activation", slowly)
+    monkeypatch.setattr(SQLiteStorage, "try_activation", slowly)
+    return tried
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("script", "write"), [(UNIQUE, None), ("create index i on t(x)", INSERT)])
+@in_event_loop
+async def test_a_slow_trial_is_not_repeated_while_it_holds(tmp_path, monkeypatch, script, write):
+    async with deployed(tmp_path, script) as (_, client, servers):
+        tried = depose_by_first_trial(monkeypatch, servers, write)
         await client.activate_version(2)
         assert len(tried) == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("script", "write", "remedy"),
+    [
+        (UNIQUE, INSERT, "delete from t"),
+        ("create index i on t(x)", App.run.call("create table i(x)"), "drop table i"),
+    ],
+)
+@in_event_loop
+async def test_a_conflict_after_a_slow_trial_refuses_only_that_activation(
+    tmp_path, monkeypatch, script, write, remedy
+):
+    async with deployed(tmp_path, script) as (_, client, servers):
+        depose_by_first_trial(monkeypatch, servers, write)
+        with pytest.raises(RefusedError, match="Pause the writes"):
+            await client.activate_version(2)
+        await client.call(App.run.call(remedy))
+        await client.activate_version(2)
+
+
+@pytest.mark.parametrize(
+    ("script", "may_fail"),
+    [
+        ("create index i on t(x desc, y collate nocase); -- the end", False),
+        ("create table u(x unique); create view v as select 1; drop index i", False),
+        ("create trigger g after insert on t begin delete from u; end; drop view v", False),
+        (UNIQUE, True),
+        ("create index i on t(json(x))", True),
+        ("create index i on t(x ->> 'a')", True),
+        ("create index i on t(x) where x like y", True),
+        ("create table u as select json(x) from t", True),
+        ("create view v as select 1; update t set x = 1", True),
+        ("alter table t add y check (x > 0)", True),
+        ("drop table t", True),
+    ],
+)
+def test_which_scripts_depend_on_the_rows(script, may_fail):
+    assert may_fail_on_rows(script) == may_fail
 
 
 @pytest.mark.long
@@ -140,7 +199,7 @@ async def test_a_resent_request_gets_the_failure_of_its_first_trial(tmp_path):
 
 @pytest.mark.parametrize("replacement", ["", f"delete from t where rowid > 1; {UNIQUE}"])
 def test_a_migration_that_has_stopped_a_node_can_be_replaced(tmp_path, replacement):
-    """An earlier release has proposed it, or a row was written after a slow trial."""
+    """An earlier release has proposed it."""
 
     def replay(script):
         place = Place(str(tmp_path), "the owner")

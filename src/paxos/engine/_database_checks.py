@@ -184,7 +184,7 @@ class DatabaseChecks:
             elif now >= check.ask_at:
                 check.ask_at = now + timeout * 2**check.attempts
                 yield from self._ask(check)
-        yield from self._trials.advance(log, now, timeout)
+        yield from self._trials.advance(log, timeout)
         if self.exists and now >= self._report_at:
             self._report_at = now + REPORT_INTERVAL
             self._compare_conversions()

@@ -11,23 +11,32 @@ from typing import Any, Final, NamedTuple
 from paxos.engine.admission import Admission
 from paxos.engine.events import Client, Outputs
 from paxos.engine.rpc import UNIQUE_NUMBERS, Answered, Declined, LogReply, Submit
-from paxos.heartbeat import NEVER
 from paxos.log.log import Log
-from paxos.state_machine._disk.migrations import try_activation
+from paxos.state_machine._disk.migrations import basis_of_trial, try_activation
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import ActivateVersion, Outcome, Verdict, encode_request
 
 MAX_WAITING: Final = 16
 MAX_REASON_LENGTH: Final = 1000
 
-SLOW_TRIAL_LIFETIME: Final = 100
-"""A slow trial counts for so many times its duration. Repeating it would depose every leader."""
+_OUTDATED: Final = (
+    "the trial of the migrations took so long that another leader accepted writes, on which they "
+    "may fail. Pause the writes, and activate again, or pass `with_objects` to `serve_log`"
+)
 
 
 class _Request(NamedTuple):
     client: Client
     number: int
     version: int
+
+
+class _SlowTrial(NamedTuple):
+    """A trial that has passed, but may have cost this node its leadership."""
+
+    number: int
+    version: int
+    basis: object
 
 
 def failure_reply(number: int, reason: str) -> LogReply:
@@ -59,9 +68,8 @@ class MigrationTrials:
         self._failed: dict[int, str] = {}
         """Why the latest failed trial has failed, by the number of its request."""
 
-        self._slow_version = 0
-        self._slow_until = -NEVER
-        """The latest trial that has passed, but may have cost this node its leadership."""
+        self._slow: _SlowTrial | None = None
+        """The latest one. Repeating it for the same request would depose every leader."""
 
     def begin(self, client: Client, number: int, version: int) -> None:
         """Start an activation that all nodes support. Call `advance` next."""
@@ -70,9 +78,7 @@ class MigrationTrials:
         else:
             self._out.replies.append((client, self._refusal(number)))
 
-    def advance(
-        self, log: Log[bytes], now: float, timeout: float
-    ) -> Iterator[tuple[Client, Submit]]:
+    def advance(self, log: Log[bytes], timeout: float) -> Iterator[tuple[Client, Submit]]:
         """Yield the requests to propose at once."""
         while self._waiting:
             if log.leads and not self._is_drained(log):
@@ -82,7 +88,7 @@ class MigrationTrials:
             client, number, version = self._waiting.popleft()
             if not log.leads:
                 self._out.replies.append((client, self._refusal(number)))
-            elif failure := self._try(number, version, now, timeout):
+            elif failure := self._why_refuse(number, version, timeout):
                 self._out.replies.append((client, failure_reply(number, failure)))
             else:
                 yield client, Submit(number, encode_request(ActivateVersion(version, number)))
@@ -90,17 +96,25 @@ class MigrationTrials:
     def _is_drained(self, log: Log[bytes]) -> bool:
         return self._admission.is_idle and log.proposer.next_slot <= self._replica.applied_below
 
-    def _try(self, number: int, version: int, now: float, timeout: float) -> str:
-        """Return why the migrations fail, or ""."""
+    def _why_refuse(self, number: int, version: int, timeout: float) -> str:
+        """Return why the migrations fail or may fail, or ""."""
         if number in self._failed:  # a slow trial makes its client resend the request
             return self._failed[number]
-        if version == self._slow_version and now < self._slow_until:
-            return ""
-        trial = try_activation(self._replica.machine, version)
-        if not trial.failure and trial.seconds > timeout / 2:
-            self._slow_version = version
-            self._slow_until = now + SLOW_TRIAL_LIFETIME * trial.seconds
-        failure = trial.failure[:MAX_REASON_LENGTH]
+        failure = self._try(number, version, timeout)[:MAX_REASON_LENGTH]
         if failure and number in UNIQUE_NUMBERS:
             self._failed = {number: failure}
         return failure
+
+    def _try(self, number: int, version: int, timeout: float) -> str:
+        machine = self._replica.machine
+        slow = self._slow
+        if slow is not None and slow.version == version:
+            if slow.basis == basis_of_trial(machine, version):
+                return ""
+            self._slow = None
+            if number == slow.number or number not in UNIQUE_NUMBERS:
+                return _OUTDATED
+        trial = try_activation(machine, version)
+        if not trial.failure and trial.seconds > timeout / 2:
+            self._slow = _SlowTrial(number, version, basis_of_trial(machine, version))
+        return trial.failure

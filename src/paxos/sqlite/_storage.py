@@ -31,7 +31,7 @@ from paxos.sqlite._lint import warnings_about
 from paxos.sqlite._rescue import OpenFiles
 from paxos.sqlite._rules import ATOMIC_SAVEPOINT
 from paxos.sqlite._schema import Schema
-from paxos.sqlite._scripts import Batch, ScriptError, batch_size
+from paxos.sqlite._scripts import Batch, ScriptError, batch_size, may_fail_on_rows
 from paxos.sqlite._temporary import keep_temporary_files_in
 from paxos.sqlite._trials import try_as_commands, try_on_copy, try_without_rows
 from paxos.state_machine._disk.scripted import MigrationTrial, ScriptedStorage
@@ -329,6 +329,13 @@ class SQLiteStorage(ScriptedStorage):
         if self._context.is_revised:
             return self._try_on_copy(version, assumes_version_8=False)
         return self._try_as_commands(version)
+
+    def may_fail_on_rows(self, version: int) -> bool:
+        _, scripts = self._pending(version)
+        return any(map(may_fail_on_rows, scripts))
+
+    def layout(self) -> object:
+        return self._guard.schema.definitions if self._is_open else None
 
     def _try_on_copy(self, version: int, *, assumes_version_8: bool) -> MigrationTrial:
         first, scripts = self._pending(version)

@@ -52,6 +52,14 @@ class ScriptedStorage(Storage):
         """Like `try_migrations`, but under the log's present rules, and not its newest ones."""
 
     @abstractmethod
+    def may_fail_on_rows(self, version: int) -> bool:
+        """Whether the migrations up to a version depend on more than the `layout`."""
+
+    @abstractmethod
+    def layout(self) -> object:
+        """Return the present definitions of the tables, to compare them with later ones."""
+
+    @abstractmethod
     def conversions(self) -> dict[str, str]:
         """Describe how this process stores each Python type that is in use, by its name."""
 
