@@ -165,6 +165,22 @@ async def test_a_conflict_after_a_slow_trial_refuses_only_that_activation(
         await client.activate_version(2)
 
 
+@pytest.mark.long
+@in_event_loop
+async def test_an_activation_that_waits_for_its_batch_ends_with_the_term(tmp_path, monkeypatch):
+    async with deployed(tmp_path) as (_, client, servers):
+        leader = next(server for server in servers if server.leads)
+        admission = leader._service._admission
+        monkeypatch.setattr(admission, "batches", lambda *_, **__: ())
+        activation = asyncio.create_task(client.activate_version(2, timeout=60))
+        await until(lambda: admission.has_commands)
+        others = [server for server in servers if server is not leader]
+        while leader.leads:
+            await client.transfer_leadership(others[0]._service.node.node_id)
+        await until(lambda: not admission.has_commands)
+        await activation
+
+
 @pytest.mark.parametrize(
     ("script", "may_fail"),
     [

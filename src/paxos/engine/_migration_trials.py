@@ -91,7 +91,9 @@ class MigrationTrials:
             elif failure := self._why_refuse(number, version, timeout):
                 self._out.replies.append((client, failure_reply(number, failure)))
             else:
-                yield client, Submit(number, encode_request(ActivateVersion(version, number)))
+                request = encode_request(ActivateVersion(version, number))
+                self._admission.tried = request
+                yield client, Submit(number, request)
 
     def _is_drained(self, log: Log[bytes]) -> bool:
         return self._admission.is_idle and log.proposer.next_slot <= self._replica.applied_below
