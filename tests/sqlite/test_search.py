@@ -189,6 +189,11 @@ REFUSED_EVERYWHERE = {
     "update t set rowid = 9223372036854775807 where rowid = (select min(id) from source)": (
         "the rowid"
     ),
+    "select distinct t.rank as r from t('tea')": r"write \+rank",
+    "select distinct r from (select rank as r from t('tea'))": r"write \+rank",
+    "select rank from t('tea') union select 1": r"write \+rank",
+    "select sum(1) over (order by rank range 1 preceding) from t('tea')": r"write \+rank",
+    "create view v as select distinct rank from t('tea')": r"write \+rank",
     "select bm25(id) from source": r"bm25\(\) cannot be used here",
     "create virtual table u using fts4(a)": "refused for fts4",
     "create virtual table u using rtree(id, low, high)": "refused for rtree",
@@ -203,6 +208,9 @@ REFUSED_IN_MIGRATIONS = {
         "option.* .?contentless_delete"
     ),
     "create virtual table u using fts5(a, locale = 1)": "option.* .?locale",
+    "create view v as select 1 from u('a') order by rank; create virtual table u using fts5(a)": (
+        "create it after the FTS5 table"
+    ),
     "insert into t(t, rank) values ('crisismerge', 1000)": "'crisismerge' of t is refused",
 }
 
@@ -228,6 +236,7 @@ ALLOWED_IN_MIGRATIONS = [
     "insert into t(t) values ('optimize'); insert into t(t, rank) values ('merge', 9)",
     "insert into t(t, rank) values ('rank', 'bm25(9, 1)'), ('automerge', 8)",
     'insert into t(t) values ("rebuild")',
+    "create view v as select 1 order by 1; create view w as select 1 from v, t order by rank",
     "alter table t rename to u; insert into u(title) values ('tea')",
     "drop trigger added; drop trigger removed; drop table t",
     "alter table source add t_data; update source set t_data = 't_idx'",
@@ -262,7 +271,35 @@ RANKED = [
     "select * from (select title, rank as r from t('te* OR pot OR k* OR b*') order by r limit 99)",
     "select title from ranked order by score",
     "select title, bm25(t) from t('te* OR pot OR k* OR b*')",
+    *(
+        select.format("t('te* OR pot OR k* OR b*')")
+        for select in [
+            "select title from {} order by (main.t.rank) collate binary desc nulls last",
+            "select title, rank as range from {} order by range",
+            "select title, rank from {} group by rank having count(*)",
+            "select title, rank from {} group by 2 order by 2",
+            "select title, rank from {} union select '', 1 order by 2",
+            "select title, rank from {} union all select '', 1 order by rank",
+            "select distinct title, +rank from {} order by rank",
+            "select title, max(rank) from {}",
+            "select title, min(distinct (t.rank)) from {}",
+            "select title, max(r) from (select title, rank r from {})",
+            "select title, max(score) from ranked",
+            "select title, count(*) over (partition by rank) from {}",
+            "select title, count(*) over (order by rank) from {}",
+            "select title, count(*) over (order by rank rows 1 preceding) from {}",
+            "select title, count(*) over (order by rank range unbounded preceding) from {}",
+            "select title, count(*) over (order by +rank range 1 preceding) from {}",
+        ]
+    ),
 ]
+
+
+@pytest.mark.parametrize("select", RANKED)
+def test_a_sort_by_rank_has_the_rows_of_plain_sqlite(select):
+    with plain(EXTERNAL + VIEW) as expected:
+        rows = filled(EXTERNAL + VIEW).look(lambda db: db.execute(select).fetchall())
+        assert rows == repr(expected.execute(select).fetchall())
 
 
 @pytest.mark.parametrize("mistake", MISTAKES.values(), ids=MISTAKES)

@@ -466,7 +466,10 @@ class Guard:
         except MisuseError as error:
             self.refuse(str(error))
         if self.schema.searches and self.schema.may_read_rank(sql):
-            text = _search.sorted_outside_of_index(text)
+            ranks = self.schema.names_of_rank(sql)
+            if reason := _search.why_refuse_sort(sql, ranks):
+                self.refuse(reason)
+            text = _search.sorted_outside_of_index(text, ranks)
         if self.role is READER:
             # SQLite can count a whole table in one step, without calling the progress handler.
             if may_count_table(sql):

@@ -3,12 +3,18 @@
 import re
 import sqlite3
 from functools import cached_property, lru_cache, partial
-from itertools import pairwise
+from itertools import pairwise, starmap
 from typing import Final
 
 from paxos.errors import MisuseError
 from paxos.sqlite._rules import DATE_FUNCTIONS, OWN_TABLES
-from paxos.sqlite._search import search_table_in, why_refuse_commands
+from paxos.sqlite._search import (
+    names_of_rank,
+    search_table_in,
+    sorted_outside_of_index,
+    why_refuse_commands,
+    why_refuse_sort,
+)
 from paxos.sqlite._sql import all_names_in, calls_in, folded, quoted, unquoted, words_in
 
 _SELECT: Final = "select type, name, tbl_name, sql from sqlite_master where sql not null"
@@ -45,12 +51,33 @@ class Schema:
         if self.searches:
             why_refuse = partial(why_refuse_commands, tables=self.searches, is_migration=False)
             reasons += map(why_refuse, self.triggers.values())
+            reasons += starmap(
+                self._why_refuse_sort, [*self._views.items(), *self.triggers.items()]
+            )
         return next(filter(None, reasons), "")
+
+    def _why_refuse_sort(self, name: str, sql: str) -> str:
+        """The guard has not rewritten a definition that is older than its FTS5 table."""
+        names = all_names_in(sql)
+        if "rank" not in names or names.isdisjoint(self.searches):
+            return ""
+        ranks = names_of_rank(sql)
+        if sorted_outside_of_index(sql, ranks) != sql:
+            return f"{name} is refused, because it may sort by rank: create it after the FTS5 table"
+        return why_refuse_sort(sql, ranks)
 
     def may_read_rank(self, statement: str) -> bool:
         """Whether a statement may read the rank of an FTS5 table, also through a view."""
         names = self._names_reached_by(statement)
         return "rank" in names and not names.isdisjoint(self.searches)
+
+    def names_of_rank(self, statement: str) -> frozenset[str]:
+        """Return the names under which a statement may read that rank."""
+        return names_of_rank(statement) | self._ranks_in_views
+
+    @cached_property
+    def _ranks_in_views(self) -> frozenset[str]:
+        return frozenset[str]().union(*map(names_of_rank, self._views.values()))
 
     def _names_reached_by(self, statement: str) -> frozenset[str]:
         names = all_names_in(statement)
