@@ -3,14 +3,14 @@
 # ruff: noqa: S608 - the tests build their own SQL
 
 import asyncio
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import pytest
 
 from cli.test_members import log_of
 from paxos.engine import rpc
 from paxos.engine._database_checks import _Requester
-from paxos.runtime import LogClient, RefusedError, find_cluster, serve_log
+from paxos.runtime import LogClient, RefusedError, UnknownOutcomeError, find_cluster, serve_log
 from paxos.sqlite._scripts import may_fail_on_rows
 from paxos.sqlite._storage import SQLiteStorage
 from paxos.state_machine import (
@@ -22,6 +22,7 @@ from paxos.state_machine import (
     encode_request,
 )
 from paxos.state_machine._disk import stored
+from paxos.state_machine._disk.scripted import MigrationTrial
 from paxos.state_machine._disk.storage import Place
 from runtime.event_loop import in_event_loop, until
 from sqlite.solo import App, app
@@ -231,3 +232,49 @@ def test_a_migration_that_has_stopped_a_node_can_be_replaced(tmp_path, replaceme
     with pytest.raises(MachineError, match='replace it with ""'):
         replay(UNIQUE)
     assert replay(replacement) == ("[(1,)]" if replacement else "[(2,)]")
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_cluster_that_a_migration_has_stopped_starts_without_its_script(
+    tmp_path, monkeypatch
+):
+    """Its leader has given up the trial, as one of an earlier release could."""
+    monkeypatch.setattr(SQLiteStorage, "try_activation", lambda *_: MigrationTrial())
+    cluster = find_cluster(log_of(tmp_path, "ABC"))
+    async with running(cluster, tmp_path, TABLE) as (client, _):
+        await client.call(INSERT)
+        await client.call(INSERT)
+    errors = await activate_until_stopped(cluster, tmp_path)
+    assert all('replace it with ""' in error for error in errors)
+    async with running(cluster, tmp_path, TABLE, "") as (client, servers):
+        await client.call(INSERT)
+        await assert_all_serve(servers, rows=3)
+        assert {server.machine.active_version for server in servers} == {2}
+
+
+async def activate_until_stopped(cluster, tmp_path):
+    """Return the errors of the nodes, once a quorum has stopped."""
+    errors = []
+
+    async def serve(node):
+        try:
+            async with serve_log(
+                cluster, tmp_path / f"db-{node}", app(TABLE, UNIQUE), node_id=node
+            ):
+                await asyncio.Event().wait()
+        except* MachineError as group:
+            errors.append(str(group.exceptions[0]))
+
+    async def activate():
+        async with LogClient(cluster) as client:
+            while True:
+                with suppress(RefusedError, UnknownOutcomeError):  # a node is not connected
+                    await client.activate_version(2, timeout=60)
+
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(work) for work in [*map(serve, "ABC"), activate()]]
+        await until(lambda: len(errors) >= 2)
+        for task in tasks:
+            task.cancel()
+    return errors
