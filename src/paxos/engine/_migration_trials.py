@@ -66,10 +66,10 @@ class MigrationTrials:
         self._out = out
         self._waiting = deque[_Request]()
         self._failed: dict[int, str] = {}
-        """Why the latest failed trial has failed, by the number of its request."""
+        """The reason for the latest failure, by the number of its request."""
 
         self._slow: _SlowTrial | None = None
-        """The latest one. Repeating it for the same request would depose every leader."""
+        """The latest slow trial. Repeating it for the same request would depose every leader."""
 
     def begin(self, client: Client, number: int, version: int) -> None:
         """Start an activation that all nodes support. Call `advance` next."""

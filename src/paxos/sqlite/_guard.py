@@ -95,8 +95,6 @@ _SELECT_DEFINITIONS: Final = """
 
 _RESET_HISTORY: Final = "replace into _paxos_receipts values (0, null)"
 
-_FLUSH: Final = ("savepoint _paxos_flush", "release _paxos_flush")
-"""A savepoint makes FTS5 write the changes that it has kept in memory."""
 
 _MISSING_NAME: Final = re.compile(r"no such (table|column)|has no column named")
 
@@ -160,6 +158,12 @@ def _code_of(error: BaseException) -> int:
     """Return SQLite's primary result code. An error of Python's module counts as `SQLITE_ERROR`."""
     code: int = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)
     return code & 0xFF
+
+
+def _flush(connection: sqlite3.Connection) -> None:
+    """Make FTS5 write the changes that it has kept in memory, which a savepoint does."""
+    connection.execute("savepoint _paxos_flush")
+    connection.execute("release _paxos_flush")
 
 
 def _execute_unmasked(execute: Callable[[str, Any], object], sql: str, parameters: Any) -> None:
@@ -367,7 +371,7 @@ class Guard:
             self.raise_hidden()
             tables = self.schema.tables if self._has_changed_schema else self.written
             if tables and self._has_search:
-                tables = self._end_searches(tables)
+                tables = self._flush_searches(tables)
             if tables and self._has_maximum(tables):
                 self.refuse(MAX_ROWID_REFUSED)
         finally:
@@ -375,12 +379,12 @@ class Guard:
                 self._has_changed_schema = False
                 self.forget_schema()  # the command may yet be undone
 
-    def _end_searches(self, tables: Iterable[str]) -> set[str]:
+    def _flush_searches(self, tables: Iterable[str]) -> set[str]:
         """Leave no change in memory. Return these tables, and the shadows that have their rows."""
         written = set(tables)
         searches = [table for table in self.schema.searches.values() if table.name in written]
         if searches or self._has_changed_schema:
-            self.inspect(lambda connection: [*map(connection.execute, _FLUSH)])
+            self.inspect(_flush)
         return written.union(*(table.documents for table in searches))
 
     def _has_maximum(self, tables: Iterable[str]) -> bool:
@@ -748,7 +752,7 @@ class Guard:
 
     @property
     def _knows_search(self) -> bool:
-        """Whether all nodes do. None can start without the first migration, so it has no gate."""
+        """Whether all nodes support FTS5. The first migration needs no gate: all must run it."""
         is_first_migration = self.role is MIGRATION and not self.has_clock
         return self.context.has_version_8 or self._assumes_version_8 or is_first_migration
 

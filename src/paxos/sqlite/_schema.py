@@ -3,7 +3,7 @@
 import re
 import sqlite3
 from functools import cached_property, lru_cache, partial
-from itertools import pairwise, starmap
+from itertools import pairwise
 from typing import Final
 
 from paxos.errors import MisuseError
@@ -51,9 +51,8 @@ class Schema:
         if self.searches:
             why_refuse = partial(why_refuse_commands, tables=self.searches, is_migration=False)
             reasons += map(why_refuse, self.triggers.values())
-            reasons += starmap(
-                self._why_refuse_sort, [*self._views.items(), *self.triggers.items()]
-            )
+            for name, sql in [*self._views.items(), *self.triggers.items()]:
+                reasons.append(self._why_refuse_sort(name, sql))
         return next(filter(None, reasons), "")
 
     def _why_refuse_sort(self, name: str, sql: str) -> str:

@@ -250,7 +250,8 @@ def why_refuse_sort(sql: str, ranks: frozenset[str]) -> str:
     for position, (word, after) in enumerate(pairwise(words)):
         if word == "select" and (is_compound or after == "distinct"):
             columns, _ = list_at(words, position, ends={"from"})
-            terms += columns if len(columns) == 1 else []
+            if len(columns) == 1:
+                terms += columns
     return _RANK_ALONE if any(_is_rank(term, ranks) for term in terms) else ""
 
 
