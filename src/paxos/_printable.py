@@ -14,9 +14,9 @@ LOGGERS: Final = (
     "paxos.node",
     "paxos.objects",
     "paxos.runtime",
-    "paxos.testing",
     "paxos_etcd",
 )
+"""All but that of a test cluster, whose only message is a report of several lines."""
 
 
 class EscapedMessage(str):  # noqa: SLOT000 - it has an attribute

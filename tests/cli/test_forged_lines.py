@@ -25,7 +25,7 @@ def forged_lines(text):
 def test_every_logger_of_the_project_is_escaped():
     files = [*ROOT.glob("src/paxos/**/*.py"), *ROOT.glob("apps/*/src/**/*.py")]
     names = re.findall(r'getLogger\("(paxos.*?)"\)', "".join(file.read_text() for file in files))
-    assert set(names) == set(LOGGERS)
+    assert set(names) == {*LOGGERS, "paxos.testing"}  # which logs a report of several lines
 
 
 def log_everything(logger):

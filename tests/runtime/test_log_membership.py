@@ -474,5 +474,4 @@ async def test_a_node_whose_file_contradicts_the_log_is_warned(
 ) -> None:
     with free_addresses(1) as (elsewhere,):
         async with at_another_address(log_of_three, "C", elsewhere).serve("C"):
-            pass
-    assert "the address of C is" in caplog.text
+            await until(lambda: "the address of C is" in caplog.text, timeout=60)
