@@ -15,7 +15,7 @@ from paxos import PaxosError
 from paxos.runtime import LogClient
 from paxos.runtime._backup.repair import repair
 
-ALARM = "diverged|outvot"
+ALARM = "diverged|outvot|keeps its database"
 """Matches the errors that nodes log about a difference."""
 
 RECORD_SECONDS = 0.5
