@@ -18,9 +18,16 @@ from runtime.loopback import free_addresses
 
 pytestmark = pytest.mark.long
 
+# If httpx2 is installed, the patch complains about an object in truststore, which dnspython imports.
+PATCH_EVENTLET = """
+import contextlib, eventlet, io
+with contextlib.redirect_stderr(io.StringIO()):
+    eventlet.monkey_patch()
+"""
+
 PATCHES = {
     "gevent": "from gevent import monkey; monkey.patch_all()",
-    "eventlet": "import eventlet; eventlet.monkey_patch()",
+    "eventlet": PATCH_EVENTLET,
 }
 
 WORKERS = {"gevent": "gevent", "eventlet": "sync"}
