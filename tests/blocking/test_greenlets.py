@@ -18,7 +18,7 @@ from runtime.loopback import free_addresses
 
 pytestmark = pytest.mark.long
 
-# If httpx2 is installed, the patch complains about an object in truststore, which dnspython imports.
+# With httpx2 installed, the patch complains about an object in truststore, which dnspython imports.
 PATCH_EVENTLET = """
 import contextlib, eventlet, io
 with contextlib.redirect_stderr(io.StringIO()):
