@@ -8,6 +8,7 @@ import traceback
 import weakref
 from contextlib import suppress
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -15,6 +16,7 @@ from paxos import FaultError
 from paxos.runtime import NodeServer, StoppedError, serve
 from paxos.runtime.decision.server import StoppedStatus
 from paxos.runtime.log_server import StoppedLogStatus
+from paxos.service import NO_EFFECTS
 from runtime.event_loop import (
     LONGEST_TURN,
     end_of_disk_threads,
@@ -172,6 +174,17 @@ async def test_a_node_that_failed_leaves_no_timer(log_of_one: LogLoopback, secon
             await asyncio.Event().wait()
     await asyncio.sleep(2 * LONGEST_TURN)  # for the timers of the virtual network and of `until`
     assert [timer for timer in loop._scheduled if not timer.cancelled()] == earlier_timers
+
+
+@in_event_loop
+async def test_a_stopped_node_performs_no_effect(log_of_one: LogLoopback) -> None:
+    """A batch of effects may still be scheduled, and its save would find the store closed."""
+    async with log_of_one.serving("A") as servers:
+        server = servers["A"]
+    with patch.object(server._service, "ready") as ready:
+        ready.return_value = NO_EFFECTS
+        server.world.feed()
+    assert not ready.called
 
 
 @pytest.mark.long
