@@ -311,7 +311,7 @@ FEATURES = """\
 | timers and outboxes | | | yes | | yes | |
 | SQLite and its migrations | | | | | yes | |
 | bad deploys, `try-deploy` and `repair` | | | | | yes | |
-| peers of release 0.8.0 | | | | | yes | |
+| peers of 0.8.0 and 0.9.0 | | | | | yes | |
 | a `MessageNetwork` | | | | yes | yes | yes |
 | the quota of the objects | | | | yes | yes | yes |
 | a full disk, or no file descriptors | | | stand-in | | stand-in | |

@@ -18,8 +18,6 @@ from pathlib import Path
 from types import ModuleType
 from typing import NamedTuple
 
-from operations.swarm.older_library import with_older_imports
-
 TEMPLATE = Path(__file__).with_name("shop.template").read_text()
 TAGS = frozenset(re.findall(r"\w+", " ".join(re.findall(r"#:(.*)", TEMPLATE))))
 MODULE = "swarm_shop"
@@ -98,18 +96,18 @@ def source_of(release):
     return "".join(lines)
 
 
-def shop_of(release, *, is_older=False):
+def shop_of(release, *, older=None):
     """Return the class of a release. As in a real deploy, all releases have one module name."""
-    sys.modules[MODULE] = _module_of(TAGS & release, is_older)
+    sys.modules[MODULE] = _module_of(TAGS & release, older)
     return sys.modules[MODULE].Shop
 
 
 @cache
-def _module_of(release, is_older):
+def _module_of(release, older):
     source = source_of(release)
-    if is_older:
-        source = with_older_imports(source)
-        release |= {"older"}  # for the name of its file
+    if older is not None:
+        source = older.with_own_imports(source)
+        release |= {older.package}  # for the name of its file
     module = ModuleType(MODULE)
     module.__file__ = f"/{'-'.join(sorted(release))}/{MODULE}.py"
     linecache.cache[module.__file__] = (len(source), None, source.splitlines(True), module.__file__)

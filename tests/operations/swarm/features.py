@@ -28,6 +28,7 @@ FEATURES = {
     "search": 0.7,
     # The cluster.
     "older_peers": 0.3,
+    "previous_release": 0.6,  # otherwise, older peers run the one before it
     "earlier_objects": 0.15,
     "one_node": 0.2,
     "five_nodes": 0.04,

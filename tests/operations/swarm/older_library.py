@@ -1,4 +1,4 @@
-"""The real code of release 0.8.0, which runs beside ours under another package name."""
+"""The real code of an earlier release, which runs beside ours under another package name."""
 
 import atexit
 import re
@@ -9,58 +9,72 @@ from dataclasses import astuple, replace
 from functools import cache
 from importlib import import_module
 from pathlib import Path
+from typing import NamedTuple
 
 from releases import RELEASES, extract_source
 
-PACKAGE = "older_paxos"
+
+class OlderLibrary(NamedTuple):
+    release: str
+    objects_version: int
+    """The version that stays active while a member runs this release."""
+
+    @property
+    def package(self):
+        return f"paxos_{self.release.replace('.', '_')}"
+
+    def with_own_imports(self, source):
+        return re.sub(r"\bfrom paxos\b", f"from {self.package}", source)
+
+    def module(self, name):
+        """Return one of its modules, such as "runtime"."""
+        _install(self)
+        return import_module(f"{self.package}.{name}")
+
+    def settings_like(self, settings):
+        """Return the same settings, made of its classes."""
+        runtime = self.module("runtime")
+        limits = settings.log_limits
+        lease = settings.lease
+
+        class SmallCluster(runtime.Cluster):
+            @property
+            def log_limits(self):
+                return replace(super().log_limits, window=limits.window, page=limits.page)
+
+        return SmallCluster(
+            settings.name,
+            {name: runtime.Address(it.host, it.port) for name, it in settings.addresses.items()},
+            self.module("quorum").Quorums.majority(settings.quorums.members),
+            timing=self.module("timing").Timing(*astuple(settings.timing)),
+            is_log=True,
+            joining=settings.joining,
+            snapshot_entries=settings.snapshot_entries,
+            value_bytes=settings.value_bytes,
+            object_bytes=settings.object_bytes,
+            stop_serving_if_diverged=settings.stop_serving_if_diverged,
+            lease=lease and self.module("log.reads").Lease(*astuple(lease)),
+        )
 
 
-def with_older_imports(source):
-    return re.sub(r"\bfrom paxos\b", f"from {PACKAGE}", source)
+OLDEST = OlderLibrary("0.8.0", objects_version=6)
+PREVIOUS = OlderLibrary("0.9.0", objects_version=7)
 
 
-def older(module):
-    """Return one of its modules, such as "runtime"."""
-    _install()
-    return import_module(f"{PACKAGE}.{module}")
+def older_library_of(switches):
+    return PREVIOUS if "previous_release" in switches else OLDEST
 
 
 @cache
-def _install():
+def _install(library):
     directory = Path(tempfile.mkdtemp())
     atexit.register(shutil.rmtree, directory)
-    source = extract_source(RELEASES["0.8.0"], directory)
-    package = (source / "paxos").rename(directory / PACKAGE)
+    source = extract_source(RELEASES[library.release], directory)
+    package = (source / "paxos").rename(directory / library.package)
     for file in package.rglob("*.py"):
-        text = with_older_imports(file.read_text())
+        text = library.with_own_imports(file.read_text())
         # Only here is the name in a string that of the package. Elsewhere, it may be stored.
         if file.parent.name == "_legacy" or file.name == "analysis.py":
-            text = text.replace('"paxos', f'"{PACKAGE}')
+            text = text.replace('"paxos', f'"{library.package}')
         file.write_text(text)
     sys.path.append(str(directory))
-
-
-def older_settings(settings):
-    """Return the same settings, made of its classes."""
-    runtime = older("runtime")
-    limits = settings.log_limits
-    lease = settings.lease
-
-    class SmallCluster(runtime.Cluster):
-        @property
-        def log_limits(self):
-            return replace(super().log_limits, window=limits.window, page=limits.page)
-
-    return SmallCluster(
-        settings.name,
-        {name: runtime.Address(it.host, it.port) for name, it in settings.addresses.items()},
-        older("quorum").Quorums.majority(settings.quorums.members),
-        timing=older("timing").Timing(*astuple(settings.timing)),
-        is_log=True,
-        joining=settings.joining,
-        snapshot_entries=settings.snapshot_entries,
-        value_bytes=settings.value_bytes,
-        object_bytes=settings.object_bytes,
-        stop_serving_if_diverged=settings.stop_serving_if_diverged,
-        lease=lease and older("log.reads").Lease(*astuple(lease)),
-    )

@@ -1,4 +1,4 @@
-"""A rolling upgrade from the real release 0.8.0, with which some seeds begin."""
+"""A rolling upgrade from a real earlier release, with which some seeds begin."""
 
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -7,8 +7,7 @@ from unittest.mock import patch
 from operations.swarm import backups, deploys, faults
 from operations.swarm.clients import error_of
 from operations.swarm.features import ENTRY_BYTES, thresholds_of
-from operations.swarm.older_library import PACKAGE, older
-from operations.swarm.site import EARLIER_OBJECTS
+from operations.swarm.older_library import OLDEST, older_library_of
 from paxos.runtime._net import dial
 from paxos.state_machine import CommandError
 
@@ -21,6 +20,8 @@ SHARED_THRESHOLDS = frozenset(
 @contextmanager
 def older_library_simulated(switches, *, segment_bytes, kept_entries):
     """Give that release the same sizes and name server, and nothing that reads the real host."""
+    library = older_library_of(switches)
+    older = library.module
     store = partial(
         older("store").create_log_store, segment_bytes=segment_bytes, manifest_bytes=4096
     )
@@ -40,7 +41,7 @@ def older_library_simulated(switches, *, segment_bytes, kept_entries):
     with ExitStack() as stack:
         for module, values in replacements.items():
             stack.enter_context(patch.multiple(older(f"runtime.{module}"), **values))
-        stack.enter_context(thresholds_of(switches & SHARED_THRESHOLDS, PACKAGE))
+        stack.enter_context(thresholds_of(switches & SHARED_THRESHOLDS, library.package))
         yield
 
 
@@ -50,9 +51,10 @@ def _forbidding_unknown_data(site):
 
     def report(error, *arguments):
         Exception.__init__(error, *arguments)
-        site.report(AssertionError(f"incompatible: 0.8.0 cannot decode some data: {error}"))
+        release = site.older.release
+        site.report(AssertionError(f"incompatible: {release} cannot decode some data: {error}"))
 
-    with patch.object(older("codec.decision").MalformedError, "__init__", report):
+    with patch.object(site.older.module("codec.decision").MalformedError, "__init__", report):
         yield
 
 
@@ -78,8 +80,8 @@ async def _install(operator, nodes, *, is_older):
 
 
 async def _log_refused_command(operator):
-    """Log an order that only the new rules for SQL would accept. It must never appear."""
-    if "sqlite" not in operator.release:
+    """Log an order that only the rules of version 7 would accept. It must never appear."""
+    if "sqlite" not in operator.release or operator.site.older != OLDEST:
         return
     clients = operator.clients
     number = next(clients.numbers)
@@ -106,7 +108,8 @@ async def _disturb(operator):
     await operator.check_replicas()
     if "objects" in operator.situation and any(node.is_older for node in operator.members):
         version = (await operator.leader()).server.machine.objects.active_version
-        assert version <= EARLIER_OBJECTS, "incompatible: the new objects are active"
+        allowed = operator.site.older.objects_version
+        assert version <= allowed, "incompatible: the new objects are active"
 
 
 async def downgrade_library(operator):

@@ -16,7 +16,7 @@ from operations.hosts import LogsByName, MessageSite, Node, Site
 from operations.swarm.app import ENVIRONMENT, Environment, shop_of
 from operations.swarm.kernel import Resources
 from operations.swarm.ledger import state_of
-from operations.swarm.older_library import older, older_settings
+from operations.swarm.older_library import OLDEST, older_library_of
 from paxos import PaxosError, Timing
 from paxos.log.reads import Lease
 from paxos.objects import ticking, with_objects
@@ -31,8 +31,7 @@ ELECTION_TIMEOUT = 1.0
 
 NEEDS_OBJECTS = frozenset({"objects", "timers", "jobs", "idioms"})
 
-EARLIER_OBJECTS = 6
-"""The version that stays active while a member runs release 0.8.0."""
+EARLIER_OBJECTS = OLDEST.objects_version
 
 
 @cache
@@ -52,7 +51,7 @@ def machine_of(release):
 class ShopNode(Node):
     release: frozenset = frozenset()
     is_older: bool = False
-    """Whether its host has release 0.8.0 of the library installed."""
+    """Whether its host has the earlier release of the library installed."""
 
     environment: Environment = field(default_factory=Environment)
     clock_offset: float = 0.0
@@ -118,6 +117,7 @@ class LogsOfAnyRelease(LogsByName):
 class ShopSite(Site):
     def __init__(self, root, rng, tasks, switches):
         super().__init__(root, rng, tasks, LogsOfAnyRelease())
+        self.older = older_library_of(switches)
         self.history = []
         self.expected_errors = []
         self.first_runs = {}
@@ -205,12 +205,14 @@ class ShopSite(Site):
         if not node.is_older:
             serve = partial(serve_log, settings, worker=self._draw_worker())
             return Library(serve, machine_of(node.release), ticking, PaxosError)
-        worker = older("testing.virtual_threads").VirtualDiskThread
-        serve = partial(older("runtime").serve_log, older_settings(settings), worker=worker)
-        machine = shop_of(node.release, is_older=True)
+        module = self.older.module
+        worker = module("testing.virtual_threads").VirtualDiskThread
+        older_settings = self.older.settings_like(settings)
+        serve = partial(module("runtime").serve_log, older_settings, worker=worker)
+        machine = shop_of(node.release, older=self.older)
         if node.release & NEEDS_OBJECTS:
-            machine = older("objects").with_objects(machine)
-        return Library(serve, machine, older("objects").ticking, older("errors").PaxosError)
+            machine = module("objects").with_objects(machine)
+        return Library(serve, machine, module("objects").ticking, module("errors").PaxosError)
 
     async def _serve(self, node, path, settings, process):
         ENVIRONMENT.set(node.environment)
