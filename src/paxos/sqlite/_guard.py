@@ -46,6 +46,7 @@ from paxos.sqlite._rules import (
     why_refuse_virtual,
 )
 from paxos.sqlite._schema import Schema, refers_to_own_table
+from paxos.sqlite._search_depth import CHECK_SEARCH, why_refuse_search, with_checked_searches
 from paxos.sqlite._sql import (
     SCHEMA_VERBS,
     alters_rowid_name,
@@ -267,6 +268,7 @@ class Guard:
         connection = self.connection
         connection.set_authorizer(self._authorize)
         connection.create_function(REPORT_LARGE_ID, 0, self._see_large_id)
+        connection.create_function(CHECK_SEARCH, 1, self._check_search, deterministic=True)
         for name, is_deterministic in CHECKED_FUNCTIONS.items():
             function = partial(self._call_function, name)
             # SQLite prefers an exact argument count to -1 (any), so override those variants too.
@@ -469,11 +471,8 @@ class Guard:
             text = confined(self.role + sql, is_revised=self.is_revised)
         except MisuseError as error:
             self.refuse(str(error))
-        if self.schema.searches and self.schema.may_read_rank(sql):
-            ranks = self.schema.names_of_rank(sql)
-            if reason := _search.why_refuse_sort(sql, ranks):
-                self.refuse(reason)
-            text = _search.sorted_outside_of_index(text, ranks)
+        if self.schema.searches:
+            text = self._with_safe_searches(sql, text)
         if self.role is READER:
             # SQLite can count a whole table in one step, without calling the progress handler.
             if may_count_table(sql):
@@ -487,6 +486,19 @@ class Guard:
             self._write(execute, text, values)
             if verb:
                 self._follow_savepoint(verb)
+
+    def _with_safe_searches(self, sql: str, text: str) -> str:
+        """Rewrite the `text` that the user's `sql` has become so far."""
+        schema = self.schema
+        if schema.may_read_rank(sql):
+            ranks = schema.names_of_rank(sql)
+            if reason := _search.why_refuse_sort(sql, ranks):
+                self.refuse(reason)
+            text = _search.sorted_outside_of_index(text, ranks)
+        try:
+            return with_checked_searches(text, schema.search_names)
+        except MisuseError as error:
+            self.refuse(str(error))
 
     def _follow_savepoint(self, verb: str) -> None:
         if verb == "savepoint":
@@ -653,6 +665,7 @@ class Guard:
                 reader = connect(self._path, "ro")
                 reader.execute("pragma cache_size = -8192")
                 reader.set_authorizer(self._authorize)
+                reader.create_function(CHECK_SEARCH, 1, self._check_search, deterministic=True)
                 reader.set_progress_handler(self._check_deadline, CLOCK_STEPS)
                 self._reader = reader
         return self._reader or self.connection
@@ -758,6 +771,19 @@ class Guard:
 
     def _see_large_id(self) -> None:
         self._has_seen_large_id = True
+
+    def _check_search(self, search: Any) -> Any:
+        try:
+            reason = why_refuse_search(search)
+        except BaseException as error:
+            self.refusal = error
+            raise
+        if not reason:
+            return search
+        if self.role is not READER:
+            self.refuse(reason)
+        self.refusal = CommandError(reason)  # so that the caller gets the reason
+        raise self.refusal
 
     def _call_function(self, name: str, *arguments: Any) -> Any:
         try:

@@ -15,6 +15,7 @@ from paxos.sqlite._search import (
     why_refuse_commands,
     why_refuse_sort,
 )
+from paxos.sqlite._search_depth import why_refuse_stored_search
 from paxos.sqlite._sql import all_names_in, calls_in, folded, quoted, unquoted, words_in
 
 _SELECT: Final = "select type, name, tbl_name, sql from sqlite_master where sql not null"
@@ -31,6 +32,9 @@ class Schema:
         found = (search_table_in(name, sql) for _, name, _, sql in self.definitions)
         self.searches = {folded(table.name): table for table in found if table is not None}
         """The FTS5 tables, by their `folded` names."""
+
+        self.search_names = frozenset(self.searches)
+        """Those names, as a key for a cache."""
 
         self.shadows = {name for table in self.searches.values() for name in table.shadows}
         """The tables that those have created."""
@@ -53,6 +57,7 @@ class Schema:
             reasons += map(why_refuse, self.triggers.values())
             for name, sql in [*self._views.items(), *self.triggers.items()]:
                 reasons.append(self._why_refuse_sort(name, sql))
+                reasons.append(why_refuse_stored_search(name, sql, self.search_names))
         return next(filter(None, reasons), "")
 
     def _why_refuse_sort(self, name: str, sql: str) -> str:
