@@ -150,7 +150,7 @@ def test_a_long_flat_search_is_accepted(solo, search):
         "select body from notes where notes match 'tea' and body != ?",
         "select body from notes where notes match '\"' || ? || '\"'",
         "select (select match from people where not match or match = ?) as match from notes",
-        "select count(*) from people where (match) and (select count(id) as match from people) != ?",
+        "select id from people where (match) and (select count(id) as match from people) != ?",
         "with a as (select 1), notes(body) as (select ?) select length(body) from notes",
     ],
 )
@@ -182,3 +182,23 @@ def test_a_definition_cannot_compute_a_search(solo, script):
 def test_a_view_that_searches_needs_no_function_of_the_library(solo):
     definition = solo.rows("select sql from sqlite_master where name = 'teas'")
     assert definition == [("CREATE VIEW teas as select body from notes where notes match 'tea'",)]
+
+
+@pytest.mark.parametrize(
+    "event",
+    [
+        "update on people",
+        "update of id, notes on people when old.notes is distinct from new.notes",
+    ],
+)
+def test_a_trigger_that_maintains_the_index_is_no_search(solo, event):
+    solo.run(f"""
+        create trigger changed after {event} begin
+            insert into notes(body) values (old.notes);
+            update notes set body = new.notes where rowid = new.id;
+            delete from notes where rowid != new.id and body = new.notes;
+            insert into notes(notes) values ('rebuild');
+        end;
+        update people set notes = '{chain(300)}';
+    """)
+    assert solo.rows("select body from notes where rowid = 1") == [(chain(300),)]

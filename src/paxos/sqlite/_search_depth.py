@@ -44,6 +44,8 @@ _CLAUSES: Final = frozenset(
     {";", "from", "group", "limit", "order", "returning", "select", "set", "values", "where"}
 )
 
+_BEFORE_UPDATED: Final = frozenset({"abort", "fail", "ignore", "replace", "rollback", "update"})
+
 _BEFORE_TERM: Final = frozenset({"(", "and", "having", "on", "or", "where"})
 
 _BEFORE_EXPRESSION: Final = frozenset({"all", "case", "distinct", "not", "select", "with"})
@@ -157,9 +159,9 @@ class _Statement:
                 clauses.append("from" if is_source else "")
             elif word == ")":
                 clauses = clauses[:-1] or [""]
-            elif word in _CLAUSES or word == "update":
+            elif word in _CLAUSES:
                 clauses[-1] = word
-            elif is_source or clauses[-1] == "update":
+            elif is_source or before in _BEFORE_UPDATED:
                 yield position
 
     def search_starts(self) -> Iterator[int]:
