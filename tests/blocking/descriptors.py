@@ -145,6 +145,6 @@ match WAY:
             closed.counter("hits").add()
         check_all()
     case "local-cluster":
-        with LocalCluster() as local:
+        with LocalCluster(seed=1) as local:
             local.counter("hits").add()
             check_all()

@@ -32,7 +32,7 @@ def test_the_fixture_survives_a_power_cut(paxos_cluster):
 
 
 def test_a_database_catches_up_and_restarts_from_a_snapshot():
-    with LocalCluster(Orders, snapshot_entries=20) as cluster:
+    with LocalCluster(Orders, seed=1, snapshot_entries=20) as cluster:
         cluster.crash("C")
         for _ in range(200):
             cluster.call(Orders.place.call("tea"))
@@ -54,7 +54,7 @@ def test_a_database_is_copied():
 def test_temporary_databases_are_removed(tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     Orders().place("tea")
-    with LocalCluster(Orders) as cluster:
+    with LocalCluster(Orders, seed=1) as cluster:
         cluster.call(Orders.place.call("tea"))
     del cluster
     gc.collect()
