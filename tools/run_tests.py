@@ -12,14 +12,16 @@ import os
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
+from contextlib import contextmanager
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, NoReturn
 
 import msgspec
 
@@ -32,22 +34,20 @@ NEW_TIMES = ROOT / ".pytest_cache/times.json"
 """What the runs in this directory have measured. It affects no plan until it is recorded."""
 
 SOURCES = ("src", "apps/etcd/src")
-TEST_FILES = (
-    "tests/**/test_*.py",
-    "apps/etcd/tests/**/test_*.py",
-    "benchmarks/**/test_*.py",
-    "docs/*/*.md",
-    "README.md",
-)
+TEST_DIRECTORIES = ("tests", "apps/etcd/tests", "benchmarks", "docs")
+TEST_NAMES = ("test_*.py", "*_test.py", "README.md")
+PAGES = ("README.md", "docs/*/*.md")
 
 DEFAULT_SECONDS = {Kind.QUICK: 0.5, Kind.SAMPLE: 3.0, Kind.LONG: 15.0}
 """The estimate for a file without a recorded time."""
 
 MARKS_LONG = re.compile(r"mark\.long|first_quick")
 HUNG_SECONDS = 2400
-MEMORY = Path("/dev/shm")  # noqa: S108 - pytest makes a private directory in it
+MEMORY = Path("/dev/shm")  # noqa: S108 - each batch gets its own directory in it
 MIN_FREE_BYTES = 8 << 30
 NO_TESTS_COLLECTED = 5
+
+running: set[subprocess.Popen[bytes]] = set()
 
 
 class Report(msgspec.Struct):
@@ -75,7 +75,8 @@ def source_seed() -> int:
 
 def find_test_files() -> list[str]:
     """Return each file that pytest would collect."""
-    paths = [path for pattern in TEST_FILES for path in ROOT.glob(pattern)]
+    patterns = [f"{directory}/**/{name}" for directory in TEST_DIRECTORIES for name in TEST_NAMES]
+    paths = {path for pattern in (*patterns, *PAGES) for path in ROOT.glob(pattern)}
     return sorted(path.relative_to(ROOT).as_posix() for path in paths)
 
 
@@ -125,23 +126,36 @@ def git(*arguments: str) -> str:
     return done.stdout
 
 
-def recent_changes(commits: int) -> list[list[str]]:
-    """Return the uncommitted files, and then those of each recent commit to code or tests."""
+def recent_changes(rules: Rules) -> list[list[str]]:
+    """Return the uncommitted files, and then those of each recent commit to code or to an area."""
     edited = git("diff", "--name-only", "HEAD").splitlines()
     added = git("ls-files", "--others", "--exclude-standard").splitlines()
     # The oldest commit of a shallow clone would seem to add every file.
-    options = ["-c", "log.showRoot=false", "log", f"-{commits}", "--name-only", "--format=%x00"]
-    history = git(*options, "--", "*.py").split("\0")
+    log = ["-c", "log.showRoot=false", "log", f"-{rules.recent_commits}"]
+    sources = [pattern for area in rules.areas for pattern in area.sources]
+    history = git(*log, "--name-only", "--format=%x00", "--", "*.py", *sources).split("\0")
     return [[*edited, *added], *(commit.split() for commit in history)]
 
 
-def environment_for(kind: Kind, seed: int) -> dict[str, str]:
-    """Quick tests use the real disk. Long ones write tens of GB, which is cheaper in memory."""
-    environment = {**os.environ, "PAXOS_SEED": str(seed)}
+def environment_for(seed: int, temporary: Path) -> dict[str, str]:
+    """Return the environment of a batch."""
+    environment = {**os.environ, "PAXOS_SEED": str(seed), "TMPDIR": str(temporary)}
     environment.pop("PYTHONDONTWRITEBYTECODE", None)  # each child process would start slower
-    if kind is not Kind.QUICK and _can_use_memory():
-        environment.setdefault("TMPDIR", str(MEMORY))
     return environment
+
+
+@contextmanager
+def temporary_directory(kind: Kind) -> Generator[Path]:
+    """Hold the files of a batch, so that none are left behind by the processes that tests kill.
+
+    Quick tests use the real disk. Long ones write tens of GB, which is cheaper in memory.
+    """
+    in_memory = kind is not Kind.QUICK and "TMPDIR" not in os.environ and _can_use_memory()
+    parent = MEMORY if in_memory else None
+    with tempfile.TemporaryDirectory(dir=parent, ignore_cleanup_errors=True) as name:
+        directory = Path(name)
+        directory.chmod(0o1777)  # like /tmp, since some tests run programs as another user
+        yield directory
 
 
 def _can_use_memory() -> bool:
@@ -165,35 +179,47 @@ def run_batch(batch: Batch, seed: int, deadline: float | None) -> Result:
         if time.time() > deadline:
             return Result(batch, True, "not started", Report(unfinished=batch.files))
         options.append(f"--skip-after={deadline}")
-    with tempfile.TemporaryDirectory() as directory:
+    with tempfile.TemporaryDirectory() as directory, temporary_directory(batch.kind) as temporary:
         report_path = Path(directory, "report.json")
         output_path = Path(directory, "output.txt")
         options.append(f"--batch-report={report_path}")
+        options.append(f"--basetemp={temporary / 'pytest'}")  # the path of a socket must be short
         command = [sys.executable, "-m", "pytest", *options, *pytest_arguments(batch)]
-        passed = _call(command, environment_for(batch.kind, seed), output_path)
-        report = Report()
-        if report_path.exists():
-            report = msgspec.json.decode(report_path.read_bytes(), type=Report)
-        return Result(batch, passed, output_path.read_text(errors="replace"), report)
+        passed = _call(command, environment_for(seed, temporary), output_path)
+        output = output_path.read_text(errors="replace")
+        if not report_path.exists():  # a test can exit with any status
+            return Result(batch, False, f"{output}\npytest ended without a report", Report())
+        report = msgspec.json.decode(report_path.read_bytes(), type=Report)
+        return Result(batch, passed, output, report)
 
 
 def _call(command: Sequence[str], environment: Mapping[str, str], output_path: Path) -> bool:
     """Write the output to a file. A process that a test has leaked would hold a pipe open."""
     with output_path.open("a") as output:
+        process = subprocess.Popen(  # noqa: S603 - our own tests
+            command,
+            cwd=ROOT,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+        )
+        running.add(process)
         try:
-            status = subprocess.call(  # noqa: S603 - our own tests
-                command,
-                cwd=ROOT,
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                timeout=HUNG_SECONDS,
-            )
+            process.wait(HUNG_SECONDS)
         except subprocess.TimeoutExpired:
+            process.kill()
+            process.wait()
             output.write(f"\nkilled after {HUNG_SECONDS} seconds\n")
-            return False
-    return status in (0, NO_TESTS_COLLECTED)
+        running.remove(process)
+    return process.returncode in (0, NO_TESTS_COLLECTED)
+
+
+def interrupt_batches(number: int, _frame: object) -> NoReturn:
+    """Exit as after Ctrl-C, so that the tests stop their processes, and their files are removed."""
+    for process in running.copy():
+        process.send_signal(signal.SIGINT)
+    sys.exit(128 + number)
 
 
 def run_all(batches: Sequence[Batch], seed: int, deadline: float | None, jobs: int) -> list[Result]:
@@ -229,12 +255,19 @@ def summary(results: Sequence[Result], seed: int) -> list[str]:
     for result in results:
         if result.passed:
             continue
-        selections = [[node_id] for node_id in result.report.failed]
+        targets = {_with_prerequisites(node_id) for node_id in result.report.failed}
+        selections = [[target] for target in sorted(targets)]
         if not selections:  # the process has died, or could not collect the tests
             selections = [pytest_arguments(result.batch)]
         command = f"PAXOS_SEED={seed} .venv/bin/pytest"
         lines += [f"FAILED: {command} {shlex.join(arguments)}" for arguments in selections]
     return lines
+
+
+def _with_prerequisites(node_id: str) -> str:
+    """Select the whole page for an example, because it builds on the earlier ones."""
+    file = node_id.partition("::")[0]
+    return file if file.endswith(".md") else node_id
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -281,13 +314,14 @@ def main() -> int:
         return 0
     rules = msgspec.toml.decode(RULES.read_bytes(), type=Rules)
     times = estimated_times()
-    batches = plan(rules, times, recent_changes(rules.recent_commits), seed)
+    batches = plan(rules, times, recent_changes(rules), seed)
     batches = [batch for batch in batches if batch.stage in (options.stages or list(Stage))]
     batches = [batch for batch in batches if options.kind in (None, batch.kind)]
     if options.list:
         print_plan(batches, times)
         return 0
     print(f"running {len(batches)} batches of tests with PAXOS_SEED={seed}", flush=True)
+    signal.signal(signal.SIGTERM, interrupt_batches)
     results = run_all(batches, seed, options.deadline, options.jobs)
     measured: dict[Kind, dict[str, float]] = {kind: {} for kind in Kind}
     for result in results:

@@ -1,15 +1,19 @@
 """The levels of checks that CONTRIBUTING.md describes: `tools/levels.py` and `run_tests.py`."""
 
+import os
 import shutil
+import signal
 import subprocess
+import sys
 import time
 from collections import Counter
+from pathlib import Path
 
 import msgspec
 import pytest
 
 import run_tests
-from levels import Batch, Kind, Rules, Stage, matches, plan, seed_of
+from levels import Area, Batch, Kind, Rules, Stage, matches, plan, seed_of
 from paxos.testing import AsyncLocalCluster, LocalCluster
 from support.seeds import seed_for
 
@@ -42,6 +46,14 @@ def test_the_fixed_set_touches_each_package(package):
     directory = "sim" if package == "proof" else package
     fixed = files_of(plan(RULES, TIMES, [], 0), Stage.FIXED)
     assert any(file.startswith(f"tests/{directory}/") for file in fixed)
+
+
+def test_each_pattern_of_tests_matches_a_file():
+    """Otherwise, a renamed file would silently leave its stage."""
+    patterns = [*RULES.fixed, *RULES.sampled, *RULES.risky, *RULES.seeds, *RULES.only_in_all]
+    patterns += [pattern for area in RULES.areas for pattern in area.tests]
+    files = run_tests.find_test_files()
+    assert [each for each in patterns if not any(matches(file, [each]) for file in files)] == []
 
 
 def test_the_newest_change_is_tested_first():
@@ -81,6 +93,24 @@ def project(tmp_path, monkeypatch):
     return tmp_path
 
 
+@pytest.mark.parametrize(
+    "file",
+    [
+        "README.md",
+        "apps/etcd/tests/deep/test_it.py",
+        "benchmarks/README.md",
+        "docs/README.md",
+        "docs/start/page.md",
+        "docs/test_it.py",
+        "tests/deep/it_test.py",
+    ],
+)
+def test_each_file_that_pytest_collects_is_found(project, file):
+    (project / file).parent.mkdir(parents=True, exist_ok=True)
+    (project / file).touch()
+    assert run_tests.find_test_files() == [file]
+
+
 def run(project, source, stage=Stage.QUICK, deadline=None):
     (project / "test_it.py").write_text(source)
     return run_tests.run_batch(Batch(stage, Kind.QUICK, ["test_it.py"], 1), 5, deadline)
@@ -92,12 +122,68 @@ def run(project, source, stage=Stage.QUICK, deadline=None):
         ("def test_it(): assert False", "test_it.py::test_it"),
         ("import missing", "-m 'not long' test_it.py"),
         ("import os\ndef test_it(): os._exit(3)", "-m 'not long' test_it.py"),
+        ("import os\ndef test_it(): os._exit(0)", "-m 'not long' test_it.py"),
+        ("import os\nos._exit(5)", "-m 'not long' test_it.py"),
+        ("import os\ndef test_it(): os.kill(os.getpid(), 9)", "-m 'not long' test_it.py"),
+        ("def test_it(): raise KeyboardInterrupt", "-m 'not long' test_it.py"),
     ],
-    ids=["assertion", "collection", "crash"],
+    ids=["assertion", "collection", "crash", "exit with 0", "exit with 5", "kill", "interrupt"],
 )
 def test_a_failure_comes_with_a_command_that_repeats_it(project, source, selection):
     result = run(project, source)
     assert run_tests.summary([result], 5) == [f"FAILED: PAXOS_SEED=5 .venv/bin/pytest {selection}"]
+
+
+def test_a_hung_batch_fails(project, monkeypatch):
+    monkeypatch.setattr(run_tests, "HUNG_SECONDS", 0.1)
+    result = run(project, "import signal\ndef test_it(): signal.pause()")
+    assert not result.passed
+
+
+def test_the_command_for_a_failed_example_also_runs_the_earlier_examples(project):
+    (project / "conftest.py").write_text(
+        "from sybil import Sybil\n"
+        "from sybil.parsers.markdown import PythonCodeBlockParser\n"
+        "pytest_collect_file = Sybil([PythonCodeBlockParser()], pattern='*.md').pytest()\n"
+    )
+    examples = ["one = 1", "assert one == 2", "assert one == 3"]
+    (project / "page.md").write_text("".join(f"```python\n{each}\n```\n\n" for each in examples))
+    result = run_tests.run_batch(Batch(Stage.QUICK, Kind.QUICK, ["page.md"], 1), 5, None)
+    assert run_tests.summary([result], 5) == ["FAILED: PAXOS_SEED=5 .venv/bin/pytest page.md"]
+
+
+@pytest.mark.parametrize("ending", ["pass", "os.kill(os.getpid(), 9)"], ids=["passed", "killed"])
+def test_a_batch_leaves_no_temporary_files(project, ending):
+    source = (
+        "import os, pathlib, tempfile\n"
+        "def test_it(tmp_path):\n"
+        "    pathlib.Path('made').write_text(f'{tmp_path}\\n{tempfile.mkdtemp()}')\n"
+        f"    {ending}\n"
+    )
+    run(project, source)
+    made = (project / "made").read_text().splitlines()
+    assert [Path(path).exists() for path in made] == [False, False]
+
+
+def test_sigterm_ends_the_batches_and_removes_their_files(project):
+    for path in (Path(run_tests.__file__), run_tests.RULES):
+        (project / path.parent.name).mkdir()
+        shutil.copy(path, project / path.parent.name)
+    (project / "tests/test_it.py").write_text(
+        "import os, pathlib, signal, time\n"
+        "def test_it(tmp_path):\n"
+        "    signal.signal(signal.SIGINT, signal.default_int_handler)\n"
+        "    pathlib.Path('made').write_text(str(tmp_path))\n"
+        "    os.kill(os.getppid(), signal.SIGTERM)\n"
+        "    time.sleep(120)\n"
+        "    pathlib.Path('finished').touch()\n"
+    )
+    paths = os.pathsep.join([os.environ["PYTHONPATH"], str(Path(run_tests.__file__).parent)])
+    command = [sys.executable, "tools/run_tests.py", "quick"]
+    status = subprocess.call(command, cwd=project, env={**os.environ, "PYTHONPATH": paths})
+    assert status == 128 + signal.SIGTERM
+    assert not Path((project / "made").read_text()).exists()
+    assert not (project / "finished").exists()
 
 
 def test_a_required_batch_runs_after_the_deadline_and_is_timed(project):
@@ -124,13 +210,16 @@ def test_changes_are_found_with_any_amount_of_history(project):
         subprocess.run([shutil.which("git"), *author, *arguments], cwd=project, check=True)
 
     def changes():
-        return [change for change in run_tests.recent_changes(5) if change]
+        return [change for change in run_tests.recent_changes(rules) if change]
 
+    areas = [Area(sources=["deploy/*"], tests=[])]
+    rules = msgspec.structs.replace(RULES, areas=areas)
+    (project / "deploy").mkdir()
     assert changes() == []
     git("init", "--quiet")
-    for name in ("root.py", "old.py", "new.py"):
+    for name in ("root.py", "old.py", "deploy/unit", "notes.md", "new.py"):
         (project / name).touch()
         git("add", "--all")
         git("commit", "--quiet", "--no-gpg-sign", "--message", name)
     (project / "root.py").write_text("edited")
-    assert changes() == [["root.py"], ["new.py"], ["old.py"]]
+    assert changes() == [["root.py"], ["new.py"], ["deploy/unit"], ["old.py"]]
