@@ -43,6 +43,9 @@ READS = [
     "with saved(search) as (select ?) select body from notes((select search from saved))",
     "select text from texts where text match ?",
     "select body, date('2030-01-01') from notes(?)",
+    "select 1 where 'green tea' in notes(?)",
+    "select body from notes where rowid in (select 1) and ((notes) = ?)",
+    "select 1 union select body from notes where notes = ?",
 ]
 
 WRITES = [
@@ -156,6 +159,56 @@ def test_a_long_flat_search_is_accepted(solo, search):
 )
 def test_a_document_with_many_nots_is_accepted(solo, sql):
     assert solo.do(rows_of(sql, [chain(300)])) == plain_rows(sql, [chain(300)])
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "select id from people where notes in ('tea') and id in (select rowid from notes('tea'))",
+        "select id from people where 'tea' = notes union select rowid from notes('coffee')",
+        "with a as (select rowid from notes('tea')) select id from people where notes in ('tea')",
+        "select * from notes('tea') where rowid in (select id from people where notes in ('tea'))",
+        "update people set end = notes where id in (select rowid from notes('tea')) returning end",
+        """insert into people(id) select rowid from notes('green') where true
+            on conflict do update set end = notes returning end""",
+        "select body from notes('tea') where bm25(notes) in (select rank from notes('tea'))",
+        "select body from notes('tea') order by bm25(notes) = 0 desc, rowid",
+        "select (-match + 1) from people",
+        "select match.id from (select id from people where id) match order by 1",
+        "select (select count(*) from notes where notes match 'tea')",
+    ],
+)
+def test_sql_that_resembles_a_search_has_the_names_and_rows_of_plain_sqlite(solo, sql):
+    def answer(db):
+        cursor = db.execute(sql)
+        return cursor.description, cursor.fetchall()
+
+    with closing(sqlite3.connect(":memory:")) as connection:
+        connection.executescript(SCHEMA)
+        assert solo.do(answer) == repr(answer(connection))
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "create table pets(owner references people(id) match simple)",
+        "create table pets(id); alter table pets add owner references people(id) match full",
+        "create table match(day); create index days on match(day)",
+        "create table hits as select (select count(*) from notes('tea'))",
+        "create view hits as select body from notes('tea'), people p where p.notes = body",
+        """create trigger gone after delete on people begin
+            delete from notes where rowid = old.id;
+            delete from people where notes = old.notes;
+        end""",
+    ],
+    ids=["foreign key", "new column", "index", "table from a search", "view", "trigger"],
+)
+def test_a_definition_is_stored_as_in_plain_sqlite(solo, script):
+    select = "select sql from sqlite_master where name in ('pets', 'days', 'hits', 'gone')"
+    solo.run(script)
+    with closing(sqlite3.connect(":memory:")) as connection:
+        connection.executescript(SCHEMA + script)
+        assert solo.rows(select) == connection.execute(select).fetchall() != []
 
 
 @pytest.mark.parametrize("term", ["? = notes", "? == notes.notes", "notes in (?, 'x')"])

@@ -16,11 +16,14 @@ from typing import Final, NamedTuple
 from paxos.errors import MisuseError
 from paxos.sqlite._sql import (
     CACHED_STATEMENTS,
+    SCHEMA_VERBS,
     all_names_in,
     find_tokens,
     folded,
     names_in,
+    special_verb,
     unquoted,
+    words_in,
 )
 
 CHECK_SEARCH: Final = "_paxos_search"
@@ -44,11 +47,19 @@ _CLAUSES: Final = frozenset(
     {";", "from", "group", "limit", "order", "returning", "select", "set", "values", "where"}
 )
 
-_BEFORE_UPDATED: Final = frozenset({"abort", "fail", "ignore", "replace", "rollback", "update"})
+_SCOPE_STARTS: Final = frozenset({";", "select", "update"})
+
+_BEFORE_TABLE: Final = frozenset({"abort", "fail", "ignore", "in", "replace", "rollback", "update"})
+"""Outside of FROM."""
 
 _BEFORE_TERM: Final = frozenset({"(", "and", "having", "on", "or", "where"})
 
-_BEFORE_EXPRESSION: Final = frozenset({"all", "case", "distinct", "not", "select", "with"})
+_OPERATORS: Final = frozenset("%&*+-/<>|~")
+
+_NOT_COLUMNS: Final = _OPERATORS.union(
+    {"(", "all", "case", "distinct", "not", "select", "with"}, _BEFORE_TABLE
+)
+"""After these words, "match" is a name."""
 
 _AFTER_OPERAND: Final = _CLAUSES.union(
     {"!", ")", ",", "=", "and", "between", "glob", "in", "is", "isnull", "like", "match", "not"},
@@ -56,8 +67,6 @@ _AFTER_OPERAND: Final = _CLAUSES.union(
     {"cross", "full", "inner", "join", "left", "natural", "right"},
     {"except", "having", "intersect", "union", "window"},
 )
-
-_OPERATORS: Final = frozenset("%&*+-/<>|~")
 
 
 class _Span(NamedTuple):
@@ -84,7 +93,7 @@ def why_refuse_search(search: object) -> str:
 @lru_cache(maxsize=CACHED_STATEMENTS)
 def with_checked_searches(sql: str, tables: frozenset[str]) -> str:
     """Put `CHECK_SEARCH` around each search of these FTS5 tables, or raise `MisuseError`."""
-    if names_in(sql)[:2] in (["create", "trigger"], ["create", "view"]):
+    if _is_stored(sql):
         return sql  # see `why_refuse_stored_search`
     additions: list[tuple[int, str]] = []
     for span in _searches_in(sql, tables):
@@ -94,29 +103,48 @@ def with_checked_searches(sql: str, tables: frozenset[str]) -> str:
     return sql
 
 
+def _is_stored(sql: str) -> bool:
+    """Whether the text of a statement may become part of the schema."""
+    if special_verb(sql) not in SCHEMA_VERBS:
+        return False
+    is_table_from_select = names_in(sql)[1:2] == ["table"] and "select" in words_in(sql)
+    return not is_table_from_select
+
+
 def why_refuse_stored_search(name: str, sql: str, tables: frozenset[str]) -> str:
     """Return why a view or trigger is refused, or "". Other programs lack `CHECK_SEARCH`."""
     try:
-        searches = [sql[span.start : span.end] for span in _searches_in(sql, tables)]
+        span = next(_searches_in(sql, tables), None)
     except MisuseError as error:
         return str(error)
-    for search in searches:
-        if not search.startswith("'") or len(find_tokens(search)) > 1:
-            return f"{name} is refused, because its search is not a literal: search in a statement"
-        if reason := why_refuse_search(unquoted(search)):
-            return reason
-    return ""
+    if span is None:
+        return ""
+    if _is_literal(sql[span.start : span.end]):
+        return _TOO_DEEP
+    return (
+        f"{name} is refused, because its search is not a literal: find the rows by rowid, or "
+        "search in a command or query"
+    )
+
+
+def _is_literal(expression: str) -> bool:
+    return expression.startswith("'") and len(find_tokens(expression)) == 1
 
 
 def _searches_in(sql: str, tables: frozenset[str]) -> Iterator[_Span]:
+    """Yield each search, except for the literals that are safe."""
     if all_names_in(sql).isdisjoint({"match", *tables}):
         return
     tokens = find_tokens(sql)
     statement = _Statement([folded(token[0]) for token in tokens], tables)
     for first in statement.search_starts():
         after = statement.end_of_operand(first)
-        if after > first:
-            yield _Span(tokens[first].start(), tokens[after - 1].end())
+        if after == first:
+            continue  # SQLite reports it
+        span = _Span(tokens[first].start(), tokens[after - 1].end())
+        search = sql[span.start : span.end]
+        if not _is_literal(search) or why_refuse_search(unquoted(search)):
+            yield span
 
 
 class _Statement:
@@ -124,12 +152,9 @@ class _Statement:
 
     def __init__(self, words: list[str], tables: frozenset[str]) -> None:
         self._words = words
+        self._scopes = list(self._scope_of_each_word())
         self._sources = [it for it in self._source_positions() if self._name(it) in tables]
-        self._tables = {self._name(position) for position in self._sources}
-        """Each also has a hidden column of its own name, which takes a search."""
-
-        aliases = (it + 2 if self._word(it + 1) == "as" else it + 1 for it in self._sources)
-        self._qualifiers = self._tables.union(map(self._name, aliases))
+        """The positions of the FTS5 tables."""
 
     def _word(self, position: int) -> str:
         """Return a token. One such as the limit in `:limit` is quoted, because it is no keyword."""
@@ -142,11 +167,28 @@ class _Statement:
     def _name(self, position: int) -> str:
         return unquoted(self._word(position))
 
-    def _before(self, position: int) -> str:
-        """Return the word before a name and its qualifiers."""
+    def _start_of_name(self, position: int) -> int:
+        """Return the position of a name's first qualifier, or else its own."""
         while self._word(position - 1) == ".":
             position -= 2
-        return self._word(position - 1)
+        return position
+
+    def _before(self, position: int) -> str:
+        """Return the word before a name and its qualifiers."""
+        return self._word(self._start_of_name(position) - 1)
+
+    def _scope_of_each_word(self) -> Iterator[int]:
+        """Yield the position at which the innermost SELECT or other statement starts."""
+        scopes = [0]
+        for position in range(len(self._words)):
+            word = self._word(position)
+            if word == "(":
+                scopes.append(scopes[-1])
+            elif word == ")":
+                scopes = scopes[:-1] or [0]
+            elif word in _SCOPE_STARTS:
+                scopes[-1] = position
+            yield scopes[-1]
 
     def _source_positions(self) -> Iterator[int]:
         """Yield the position of each word that may name a table which is read."""
@@ -161,7 +203,7 @@ class _Statement:
                 clauses = clauses[:-1] or [""]
             elif word in _CLAUSES:
                 clauses[-1] = word
-            elif is_source or before in _BEFORE_UPDATED:
+            elif is_source or before in _BEFORE_TABLE:
                 yield position
 
     def search_starts(self) -> Iterator[int]:
@@ -171,17 +213,21 @@ class _Statement:
             before = self._before(position)
             if before == "=" and self._is_hidden_column(position):
                 raise MisuseError(_USE_MATCH)
-            if before in _BEFORE_TERM and self._word(position) not in _BEFORE_EXPRESSION:
+            if before in _BEFORE_TERM and self._word(position) not in _NOT_COLUMNS:
                 yield from self._search_start_in_term(position)
 
     def _search_start_in_term(self, column: int) -> Iterator[int]:
         if self._name(column) == "match" and self._word(column + 1) == "(":
             yield column + 2  # the function behind the operator
+        start = self._start_of_name(column)
         position = column + 1
-        while self._word(position) == ")":
+        while self._word(start - 1) == "(" and self._word(position) == ")":
+            start -= 1
             position += 1
+        if self._word(start - 1) not in _BEFORE_TERM:
+            return  # an argument, as in bm25(notes)
         operator = self._word(position)
-        if operator == "match" and self._name(column) not in {"(", "rank"}:
+        if operator == "match" and self._name(column) != "rank":
             yield position + 1
         elif operator == "=" and self._is_hidden_column(column):
             yield position + 2 if self._word(position + 1) == "=" else position + 1
@@ -189,11 +235,19 @@ class _Statement:
             raise MisuseError(_USE_MATCH)
 
     def _is_hidden_column(self, position: int) -> bool:
-        if self._name(position) not in self._tables or self._word(position + 1) in {"(", "."}:
+        """Whether this is the column that has its FTS5 table's name, and takes a search."""
+        if self._word(position + 1) in {"(", "."} or self._word(position).startswith("'"):
             return False
-        if self._word(position - 1) == ".":
-            return self._name(position - 2) in self._qualifiers
-        return self._word(position - 1) not in {":", "@"} and self._word(position)[0] != "'"
+        return any(self._is_column_of(source, position) for source in self._sources)
+
+    def _is_column_of(self, source: int, column: int) -> bool:
+        table = self._name(source)
+        if self._name(column) != table or self._scopes[column] != self._scopes[source]:
+            return False
+        if self._word(column - 1) != ".":
+            return True
+        alias = source + 2 if self._word(source + 1) == "as" else source + 1
+        return self._name(column - 2) in {table, self._name(alias)}
 
     def end_of_operand(self, first: int) -> int:
         """Return the position after the right operand of MATCH or =, or after an argument."""
