@@ -15,7 +15,6 @@ from paxos.engine.log_service import LogService, controls_of
 from paxos.engine.rpc import Offer
 from paxos.log.entries import NO_OP, Entry
 from paxos.messages import Proposal
-from paxos.runtime._data_dir.earlier_database import keep_database
 from paxos.runtime._data_dir.recover import Recovered
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._net import log_protocol as wire
@@ -86,7 +85,7 @@ class MonitorDriver(MonitorWorld):
             self._write_history()
 
     def keep_database(self, done: Callable[[bool], None]) -> None:
-        self._on_disk(partial(keep_database, self._verdict_file.data_dir), done)
+        self._on_disk(self._files.keep_database, done)
 
     def keep_overwritten(self, history: NodeHistory, *, is_needed: bool) -> None:
         self._saved_history = history
