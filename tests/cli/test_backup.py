@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Generator
 from pathlib import Path
 
@@ -12,8 +13,11 @@ from paxos.cli import main
 from paxos.cli.key_values import KeyValues
 from paxos.objects.combined import with_objects
 from paxos.runtime import LogClient, serve_log, write_cluster_file
+from paxos.runtime._backup.format import write_backup
 from runtime.event_loop import with_threads
 from runtime.log_loopback import Ledger, LogLoopback, log_loopback
+from runtime.test_backup_file import ABOUT
+from runtime.test_rescue import damage, entry, run_log, write_votes
 from support.command_line import Capture, told, told_error
 
 
@@ -65,6 +69,7 @@ async def test_backing_up_a_data_directory_needs_its_state_machine_class(
         (["--data-dir", ".", "--node", "A"], "a data directory belongs to a single node"),
         (["--with", "own.py:Own"], "a running node already has its state machine class"),
         (["--salvage"], "name it with --data-dir"),
+        (["--no-heap-checks"], "name it with --data-dir"),
         (["--data-dir", "."], "is not the data directory of a log node"),
     ],
 )
@@ -97,3 +102,69 @@ async def test_a_backup_is_restored_under_a_new_name(shop: LogLoopback, capsys: 
     directory, make = shop.root / "new", with_objects(KeyValues)
     async with serve_log(new, directory, make, node_id="A"), LogClient(new) as client:
         assert await client.ask(KeyValues.get.call("tea")) == "hot"
+
+
+def back_up_ledgers(root: Path, names: str, *options: str) -> int:
+    own = root / "own.py"
+    own.write_text("from support.ledger import Ledger\n")
+    directories = [f"--data-dir={root / name}" for name in names]
+    return main(["backup", str(root / "backup"), *directories, f"--with={own}:Ledger", *options])
+
+
+@pytest.mark.parametrize(("names", "has_quorum"), [("A", False), ("AB", True)])
+def test_a_backup_of_directories_says_whether_writes_may_be_missing(
+    names: str, has_quorum: bool, tmp_path: Path, capsys: Capture
+) -> None:
+    run_log(tmp_path, 2)
+    assert back_up_ledgers(tmp_path, names) == 0
+    text = capsys.readouterr().out
+    assert ("no acknowledged write is missing" in text) == has_quorum
+    assert ("writes may be missing" in text) != has_quorum
+
+
+def test_a_damaged_directory_is_backed_up_only_with_salvage(
+    tmp_path: Path, capsys: Capture
+) -> None:
+    run_log(tmp_path, 8, "A")
+    damage(tmp_path / "A", "segment-*", b"<5>")
+    assert back_up_ledgers(tmp_path, "A", "--json") == 1
+    assert "--salvage" in told_error(capsys)
+    assert back_up_ledgers(tmp_path, "A", "--salvage", "--json") == 0
+    result = told(capsys)
+    assert (result["chosen_below"], result["known_below"], result["has_quorum"]) == (5, 8, False)
+    assert (len(result["damage"]), result["differences"]) == (1, [])
+
+
+@pytest.mark.parametrize(
+    ("chosen_below", "said"), [(2, ""), (1, "last entry"), (0, "last 2 entries")]
+)
+def test_entries_that_may_not_have_been_chosen_are_mentioned(
+    chosen_below: int, said: str, tmp_path: Path, capsys: Capture
+) -> None:
+    write_votes(tmp_path, "A", (1, [entry("tea"), entry("milk")], chosen_below))
+    assert back_up_ledgers(tmp_path, "A") == 0
+    assert main(["inspect", str(tmp_path / "backup")]) == 0
+    found = re.findall(r"includes the (last .*?), which", capsys.readouterr().out)
+    assert found == ([said, said] if said else [])
+
+
+@with_threads
+async def test_the_named_node_provides_the_backup(tmp_path: Path, capsys: Capture) -> None:
+    with log_loopback(tmp_path, "AB") as log:
+        write_cluster_file(tmp_path / "cluster.toml", log.cluster)
+        command = ["backup", str(tmp_path / "backup"), f"--cluster={tmp_path}/cluster.toml"]
+        async with log.serving("AB"):
+            for name in "AB":
+                assert await asyncio.to_thread(main, [*command, "--node", name, "--json"]) == 0
+                assert told(capsys)["node"] == name
+
+
+def test_a_restore_says_what_else_to_do(tmp_path: Path, capsys: Capture) -> None:
+    write_backup(tmp_path / "backup", ABOUT, [b"state"])
+    with log_loopback(tmp_path, "ABC", joining="D") as log:
+        write_cluster_file(tmp_path / "cluster.toml", log.with_cluster(name="shop-2").cluster)
+    paths = [str(tmp_path / "backup"), str(tmp_path / "new")]
+    assert main(["restore", *paths, "--node=B", f"--cluster={tmp_path}/cluster.toml"]) == 0
+    text = capsys.readouterr().out
+    assert 'Stop all nodes of "shop"' in text
+    assert "Restore A, C from" in text

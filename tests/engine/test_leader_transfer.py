@@ -1,6 +1,7 @@
 """Which members a leader asks to take over, and for how long."""
 
 from engine.cluster import TIMING, Cluster
+from paxos.engine.events import ReportedUnreachable, StepDown
 from paxos.engine.leader_transfer import MAX_SUCCESSORS, LeaderTransfer
 from paxos.heartbeat import NEVER
 from paxos.log import LogMachine
@@ -55,3 +56,46 @@ def test_a_hand_over_asks_at_most_once_per_election_timeout():
 def test_a_hand_over_never_asks_an_unfit_member():
     assert asked_by_hand_overs(range(2), unfit="BC") == ["D", "D"]
     assert asked_by_hand_overs(range(2), unfit="BCD") == ["", ""]
+
+
+def leader_with_links_to(connected):
+    cluster = Cluster().elect()
+    machine = LogMachine(cluster["A"].node, cluster.now)
+    return machine, LeaderTransfer(machine, connected)
+
+
+def test_a_member_without_a_connection_is_not_asked():
+    machine, transfer = leader_with_links_to("C")
+    for now in 100, 200:
+        transfer.hand_over(now)
+    assert [request.recipient for request in machine.ready().send] == ["C", "C"]
+
+
+def test_a_hand_over_does_not_disturb_the_transfer_of_a_stopping_leader():
+    machine, transfer = leader_with_links_to("BC")
+    transfer.stop(100, leads=True)
+    assert not transfer.hand_over(100)
+    assert len(machine.ready().send) == 1
+
+
+def test_a_follower_may_stop_at_once():
+    _, transfer = leader_with_links_to("BC")
+    transfer.stop(100, leads=False)
+    assert transfer.may_stop
+
+
+def test_a_leader_that_has_handed_over_is_not_about_to_stop():
+    cluster = Cluster().elect()
+    cluster.give("A", StepDown())
+    assert not cluster["A"].leads
+    assert not cluster["A"].may_stop
+
+
+def test_a_new_term_starts_with_the_best_member_again():
+    cluster = Cluster().elect()
+    for _ in range(2):
+        cluster.give("A", StepDown())
+        assert cluster["B"].leads
+        cluster.run(TIMING.interval)
+        cluster.give("B", ReportedUnreachable("A", -NEVER))
+        cluster.run(2 * TIMING.window)

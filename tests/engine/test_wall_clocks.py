@@ -6,7 +6,7 @@ import pytest
 from msgspec.msgpack import encode
 
 from paxos.engine._extensions import OfferKind
-from paxos.engine._wall_clocks import WallClocks
+from paxos.engine._wall_clocks import MAX_PEERS, MAX_SKEW, WallClocks
 
 RIGHT = 2e9
 AHEAD = RIGHT + 3600
@@ -48,3 +48,34 @@ def test_the_format_of_a_report():
     report = WallClocks(lambda: RIGHT).report()
     assert (report.chosen_below, report.size) == (0, 7)
     assert report.description.hex() == "cb41ddcd6500000000"
+
+
+def test_a_leader_whose_clock_is_behind_records_its_own_time():
+    assert recorded(BEHIND, RIGHT, RIGHT) == BEHIND
+
+
+@pytest.mark.parametrize(("lead", "time"), [(MAX_SKEW, RIGHT), (MAX_SKEW + 1, AHEAD)])
+def test_the_earlier_of_two_clocks_counts_unless_the_log_is_far_ahead_of_it(lead, time):
+    clocks = WallClocks(lambda: AHEAD)
+    clocks.record("B", WallClocks(lambda: RIGHT).report(), now=0)
+    assert clocks.majority_time("B", recorded=RIGHT + lead, now=0) == time
+
+
+def test_a_report_ages_from_its_arrival():
+    clocks = WallClocks(lambda: AHEAD)
+    clocks.record("B", WallClocks(lambda: RIGHT).report(), now=100)
+    assert clocks.majority_time("B", recorded=0, now=130) == RIGHT + 30
+
+
+def test_an_impossible_report_replaces_the_earlier_one():
+    clocks = WallClocks(lambda: RIGHT)
+    for time in BEHIND, 0:
+        clocks.record("B", WallClocks(lambda time=time: time).report(), now=0)
+    assert clocks.majority_time("B", recorded=0, now=0) == RIGHT
+
+
+def test_only_the_peers_that_have_reported_last_are_remembered():
+    clocks = WallClocks(lambda: RIGHT)
+    for peer in "B", "C", "B", *map(str, range(MAX_PEERS - 1)):
+        clocks.record(peer, WallClocks(lambda: BEHIND).report(), now=0)
+    assert [clocks.majority_time(peer, recorded=0, now=0) for peer in "BC"] == [BEHIND, RIGHT]

@@ -10,7 +10,7 @@ import pytest
 from paxos.runtime import UnreachableError
 from paxos.runtime._backup.create import create_backup, create_backup_from_dir
 from paxos.runtime._backup.format import BackupChunks, read_backup
-from paxos.state_machine.snapshots import CHUNK_BYTES, machine_parts
+from paxos.state_machine.snapshots import CHUNK_BYTES, PartKind, machine_parts, parts_in
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback, leader_of
 
@@ -54,6 +54,27 @@ async def test_online_backup_of_several_chunks_is_complete(
         written = await create_backup(log_of_one.cluster, tmp_path / "backup")
     assert written.size > 2 * CHUNK_BYTES
     assert counts_in(tmp_path / "backup") == dict.fromkeys(names, 1)
+
+
+@pytest.mark.parametrize("node_id", [None, "A"])
+@in_event_loop
+async def test_a_backup_does_not_reuse_an_outdated_snapshot(
+    log_of_one: LogLoopback, tmp_path: Path, node_id: str | None
+) -> None:
+    async with log_of_one.serving("A"), log_of_one.client() as client:
+        for count in 1, 2:
+            await client.call(Ledger.add.call("tea"))
+            await create_backup(log_of_one.cluster, tmp_path / "backup", node_id=node_id)
+            assert counts_in(tmp_path / "backup") == {"tea": count}
+
+
+@in_event_loop
+async def test_a_backup_has_no_sessions(log_of_one: LogLoopback, tmp_path: Path) -> None:
+    async with log_of_one.serving("A"), log_of_one.client() as client:
+        await client.call(Ledger.add.call("tea"))
+        written = await create_backup(log_of_one.cluster, tmp_path / "backup")
+    parts = parts_in(BackupChunks(tmp_path / "backup", written.size))
+    assert {kind for kind, _ in parts} == {PartKind.MACHINE}
 
 
 @in_event_loop

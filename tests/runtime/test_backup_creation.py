@@ -84,9 +84,9 @@ class Download:
     async def status(self):
         return self.node["A"].status()
 
-    def to(self, file):
+    def to(self, file, below=4):
         cluster_file = SimpleNamespace(name="shop")
-        return asyncio.run(create._fetch(self, cluster_file, file, below=4, timeout=1.0))
+        return asyncio.run(create._fetch(self, cluster_file, file, below, timeout=1.0))
 
 
 def test_an_online_backup_requests_each_part_once_and_describes_its_source(tmp_path):
@@ -97,6 +97,10 @@ def test_an_online_backup_requests_each_part_once_and_describes_its_source(tmp_p
     assert written.undecided == 0
     assert counts_in(tmp_path / "backup") == COUNTS
     assert download.offsets == [*range(0, download.node.archives["A"].store.snapshot.size, 16)]
+
+
+def test_a_backup_counts_all_slots_of_a_snapshot_that_is_newer_than_it_needs(tmp_path):
+    assert Download().to(tmp_path / "backup", below=1).chosen_below == 4
 
 
 @pytest.mark.parametrize(
@@ -124,7 +128,6 @@ def test_a_backup_starts_again_if_the_node_replaces_its_snapshot(tmp_path):
     assert read_backup(tmp_path / "backup").chosen_below == 4
 
 
-@pytest.mark.long
 def test_a_backup_of_a_crashed_node_fails_instead_of_using_another_node():
     async def main():
         async with GrowingCluster(nodes="ABC", seed=1) as cluster:
@@ -261,9 +264,24 @@ def test_a_backup_fails_if_files_keep_vanishing(log_of_one, monkeypatch):
 
 def test_the_newest_segment_is_copied_before_the_older_ones(tmp_path, monkeypatch):
     """Then only the tail of the log can be missing from the copy."""
-    for name in ("log-1", "log-2", STATE_FILE):
+    for name in ("log-2", "log-3", STATE_FILE, "log-1"):
         (tmp_path / name).touch()
     copied = []
     monkeypatch.setattr(create, "_copy_backward", lambda source, _: copied.append(source.name))
     create._copy(tmp_path, tmp_path / "copy")
-    assert copied == [STATE_FILE, "log-2", "log-1"]
+    assert copied == [STATE_FILE, "log-3", "log-2", "log-1"]
+
+
+def test_the_copy_of_a_segment_that_is_being_filled_has_no_gap(tmp_path, monkeypatch):
+    class Filling(io.BytesIO):
+        """The node writes two pieces after each read."""
+
+        def read(self, size):
+            piece = super().read(size)
+            self.getbuffer()[:] = self.getvalue().replace(b".", b"x", 2)
+            return piece
+
+    monkeypatch.setattr(create, "PIECE_BYTES", 1)
+    segment = SimpleNamespace(open=lambda _: Filling(b"......"))
+    create._copy_backward(segment, tmp_path / "copy")
+    assert (tmp_path / "copy").read_bytes() == b"xxxx.."

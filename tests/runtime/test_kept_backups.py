@@ -64,6 +64,48 @@ def test_a_backup_is_kept_unless_the_new_one_has_all_its_entries(tmp_path, old, 
     assert backups_in(tmp_path) == {"backup": new, **kept}
 
 
+@pytest.mark.parametrize(
+    ("change", "state"),
+    [({"cluster": "other"}, b"same"), ({"node_id": "B"}, b"other"), ({"chosen_below": 9}, b"same")],
+    ids=["name", "state", "slot"],
+)
+def test_a_backup_that_only_looks_like_the_new_one_is_kept(tmp_path, change, state):
+    old = write_backup(tmp_path / "backup", about(OURS, 10, 5), [b"same"])
+    write_backup(tmp_path / "backup", replace(about(OURS, 10, 5), **change), [state])
+    assert read_backup(tmp_path / f"backup.{OURS}") == old
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "kept"),
+    [
+        (about(OURS, 10), about(OURS, 20), ["second"]),
+        (about(OURS, 20), about(OURS, 10), ["first"]),
+        (about(OURS, 10), about(OURS, 20, 15), ["first", "second"]),
+        (about(OURS, 10), about(OURS, 20, is_suspect=True), ["first", "second"]),
+        (about(OURS, 20, 15), about(OURS, 10), ["first", "second"]),
+    ],
+)
+@pytest.mark.parametrize("last", [about(OURS, 1), about(THEIRS, 1)], ids=["older", "foreign"])
+def test_a_kept_backup_gives_way_only_to_one_with_all_its_entries(
+    tmp_path, first, second, kept, last
+):
+    file = tmp_path / "backup"
+    written = {}
+    for name, backup in {"first": first, "second": second}.items():
+        file.unlink(missing_ok=True)
+        written[name] = write(file, backup)
+        write(file, last)
+    file.unlink()
+    found = backups_in(tmp_path)
+    assert [found[name] for name in sorted(found)] == [written[name] for name in kept]
+
+
+def test_an_empty_file_is_not_kept(tmp_path):
+    (tmp_path / "backup").touch()
+    write(tmp_path / "backup", about(OURS, 10))
+    assert backups_in(tmp_path).keys() == {"backup"}
+
+
 @pytest.mark.long
 def test_no_order_of_backups_loses_the_best_of_a_cluster(tmp_path):
     kinds = [about(OURS, 10), about(OURS, 20), about(THEIRS, 15), about("", 30), about("", 40)]
@@ -88,6 +130,19 @@ def test_the_warning_says_which_file_has_what(tmp_path, caplog):
         write(tmp_path / "backup", about(OURS, below))
     assert f"backup.{OURS} has all slots below 20 of" in caplog.text
     assert "backup has all slots below 10 of" in caplog.text
+
+
+def test_the_warning_describes_the_better_backup_that_was_already_kept(tmp_path, caplog):
+    for below in (30, 20, 10):
+        write(tmp_path / "backup", about(OURS, below))
+    assert f"backup.{OURS} has all slots below 30 of" in caplog.messages[-1]
+
+
+def test_the_warning_says_what_is_in_doubt(tmp_path, caplog):
+    write(tmp_path / "backup", about(OURS, 10))
+    write(tmp_path / "backup", about(THEIRS, 20, 3, is_suspect=True))
+    _, new = caplog.messages[0].split(f"{tmp_path}/backup has")
+    assert all(text in new for text in (THEIRS, "3 not known to be chosen", "damaged or diverged"))
 
 
 def test_a_damaged_backup_is_kept(tmp_path):
