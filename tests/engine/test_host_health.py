@@ -76,7 +76,8 @@ class Leader:
         asked = {}
         for now in times:
             self.health.record_unreachable(ReportedUnreachable(node_id, last_client_at), now)
-            asked |= {now: request.recipient for request in self.machine.ready().send}
+            for request in self.machine.ready().send:
+                asked[now] = request.recipient
         return asked
 
 
