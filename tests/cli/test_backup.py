@@ -17,6 +17,7 @@ from paxos.runtime._backup.format import write_backup
 from runtime.event_loop import with_threads
 from runtime.log_loopback import Ledger, LogLoopback, log_loopback
 from runtime.test_backup_file import ABOUT
+from runtime.test_backup_warnings import JOBS, run_schedule
 from runtime.test_rescue import damage, entry, run_log, write_votes
 from support.command_line import Capture, told, told_error
 
@@ -42,6 +43,7 @@ async def test_a_running_cluster_is_backed_up_and_the_backup_described(
         assert await asyncio.to_thread(main, ["backup", file, "--cluster", cluster, "--json"]) == 0
     written = told(capsys)
     assert (written["cluster"], written["machine"]) == ("shop", "KeyValues")
+    assert written["cluster_id"] == client.cluster_id
     assert main(["inspect", file, "--json"]) == 0
     assert told(capsys) == written
     assert main(["inspect", file]) == 0
@@ -148,15 +150,26 @@ def test_entries_that_may_not_have_been_chosen_are_mentioned(
     assert found == ([said, said] if said else [])
 
 
+def test_heaps_are_checked_unless_the_option_says_otherwise(tmp_path: Path) -> None:
+    run_schedule(tmp_path, JOBS)
+    own = tmp_path / "own.py"
+    own.write_text("from replay.machines import Schedule\n")
+    file = tmp_path / "backup"
+    command = ["backup", str(file), f"--data-dir={tmp_path}/A", f"--with={own}:Schedule"]
+    assert main(command) == 0
+    assert b"ship" not in file.read_bytes()
+    assert main([*command, "--no-heap-checks"]) == 0
+    assert b"ship" in file.read_bytes()
+
+
 @with_threads
-async def test_the_named_node_provides_the_backup(tmp_path: Path, capsys: Capture) -> None:
-    with log_loopback(tmp_path, "AB") as log:
+async def test_only_the_named_node_provides_the_backup(tmp_path: Path) -> None:
+    with log_loopback(tmp_path, "A", joining="D") as log:
         write_cluster_file(tmp_path / "cluster.toml", log.cluster)
         command = ["backup", str(tmp_path / "backup"), f"--cluster={tmp_path}/cluster.toml"]
-        async with log.serving("AB"):
-            for name in "AB":
-                assert await asyncio.to_thread(main, [*command, "--node", name, "--json"]) == 0
-                assert told(capsys)["node"] == name
+        async with log.serving("A"):
+            assert await asyncio.to_thread(main, [*command, "--node=D", "--timeout=1"]) != 0
+            assert await asyncio.to_thread(main, [*command, "--node=A", "--timeout=1"]) == 0
 
 
 def test_a_restore_says_what_else_to_do(tmp_path: Path, capsys: Capture) -> None:

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from engine.cluster import TIMING, Cluster
+from engine.cluster import TIMING, Cluster, _Host, add
 from paxos import Envelope
 from paxos.engine._host_health import (
     CLIENT_TIME,
@@ -20,9 +20,10 @@ from paxos.engine._host_health import (
 from paxos.engine._timeouts import stretched
 from paxos.engine.events import HostFailed, Outputs, ReportedUnreachable, StepDown
 from paxos.engine.leader_transfer import LeaderTransfer
+from paxos.engine.log_service import HUNG_READ_TIMEOUTS
 from paxos.heartbeat import NEVER
 from paxos.log import LogMachine
-from paxos.log.messages import TakeOver
+from paxos.log.messages import AcceptIn, TakeOver
 from paxos.timing import Timing
 
 FAILURE = HostFailed("too many open files")
@@ -190,6 +191,24 @@ def test_a_resignation_ends():
     end = second_of_resignation(leader, range(100)) + RESIGNATION_TIMEOUTS * TIMING.window
     assert leader.health.has_resigned(end - 0.1)
     assert not leader.health.has_resigned(end)
+
+
+@pytest.mark.parametrize(("hangs", "has_work"), [(True, True), (True, False), (False, True)])
+def test_a_leader_gives_up_only_if_a_hung_read_may_block_its_work(monkeypatch, hangs, has_work):
+    cluster = Cluster().elect()
+    cluster.silent = {"C"}
+    for sequence in range(10):
+        cluster.call("A", add(sequence))
+    if hangs:
+        monkeypatch.setattr(_Host, "work", lambda *_: None)
+    cluster.silent = set()
+    cluster.lost = (AcceptIn,)
+    if has_work:
+        cluster.send("A", add(10))
+    cluster.run(HUNG_READ_TIMEOUTS * TIMING.window)
+    assert cluster["A"].leads
+    cluster.run(3 * TIMING.window)
+    assert cluster["A"].leads != (hangs and has_work)
 
 
 # A leader that gets no new connections.

@@ -53,6 +53,15 @@ def test_the_node_decides_between_ballots_with_one_number(tmp_path, order):
     assert rescued(tmp_path, order)[1] == {"acknowledged"}
 
 
+def test_a_quorum_fills_the_gap_before_an_entry_that_a_damaged_log_knows_to_be_chosen(tmp_path):
+    entries = [entry("<0>"), entry("<1>")]
+    write_votes(tmp_path, "A", (1, entries[:1], 0), (1, entries, 2))
+    damage(tmp_path / "A", "segment-*", b"<0>")
+    for name in "BC":
+        write_votes(tmp_path, name, (1, entries, 0))
+    assert rescued(tmp_path, "ABC", salvage=True)[1] == prefix(2)
+
+
 def leave_b_behind(root):
     """B has the first two of 90 entries. A has a snapshot, and has trimmed its log."""
     cluster = Cluster(root=root, snapshot_entries=80).elect()
@@ -163,15 +172,15 @@ def test_a_change_of_members_shows_that_a_new_node_belongs_to_the_cluster(tmp_pa
 
 @pytest.mark.parametrize("fault", ["missing segment", "end of a segment", "newest writes"])
 def test_lost_writes_are_noticed_wherever_they_were(tmp_path, fault):
-    run_log(tmp_path, 70, "A", snapshot_entries=1000)
-    cluster_dir = tmp_path / "A"
-    first, last = cluster_dir / "segment-00000001", cluster_dir / "segment-00000002"
+    run_log(tmp_path, 70, "A")
+    data_dir = tmp_path / "A"
+    first, last = data_dir / "segment-00000001", data_dir / "segment-00000002"
     if fault == "missing segment":
         last.unlink()
     if fault == "end of a segment":
         flip(first, first.stat().st_size - 500)
     if fault == "newest writes":
-        damage(cluster_dir, "segment-*", b"<69>")
+        damage(data_dir, "segment-*", b"<69>")
     result, names = rescued(tmp_path, "A", salvage=True)
     assert names < prefix(70)
     assert (result.backup.is_suspect, result.has_quorum) == (True, False)
@@ -194,3 +203,37 @@ def test_a_damaged_state_file_leaves_the_backup_in_doubt(tmp_path, offset):
     run_log(tmp_path, 8, "A", snapshot_entries=5)
     flip(tmp_path / "A" / STATE_FILE, offset)
     assert not has_quorum(tmp_path, "A", salvage=True)
+
+
+def test_no_vote_is_known_to_be_chosen_if_a_lost_manifest_may_have_listed_a_snapshot(tmp_path):
+    run_log(tmp_path, 8, "A", snapshot_entries=5)
+    flip(tmp_path / "A" / STATE_FILE, 8192 + 30)
+    backup = rescued(tmp_path, "A", salvage=True)[0].backup
+    assert (backup.chosen_below, backup.undecided) == (8, 8)
+
+
+@pytest.mark.parametrize("offset", [4096 + 30, 8192 + 30])
+def test_a_segment_that_only_a_lost_manifest_has_listed_is_read(tmp_path, offset):
+    run_log(tmp_path, 70, "A")
+    flip(tmp_path / "A" / STATE_FILE, offset)
+    result, names = rescued(tmp_path, "A", salvage=True)
+    assert (names, result.backup.undecided) == (prefix(70), 1)
+
+
+def test_the_slots_of_a_damaged_snapshot_are_reported_as_lost(tmp_path):
+    leave_b_behind(tmp_path)
+    damage(tmp_path / "A", "snapshot-*", b"<0>")
+    result, names = rescued(tmp_path, "AB", salvage=True)
+    assert (names, result.known_below) == (prefix(2), 90)
+
+
+def test_an_older_snapshot_replaces_a_damaged_one(tmp_path):
+    cluster = Cluster(root=tmp_path).elect()
+    for slot in range(90):
+        cluster.call("A", add(name=f"<{slot}>"))
+        if slot in {80, 85}:
+            cluster.give("A" if slot == 85 else "B", SnapshotWanted())
+            cluster.run(0.1)
+    stop(cluster)
+    damage(tmp_path / "A", "snapshot-*", b"<0>")
+    assert rescued(tmp_path, "AB", salvage=True)[1] == prefix(90)

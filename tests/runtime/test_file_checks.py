@@ -1,19 +1,18 @@
 """What a node does after each check for deleted files. `test_file_watch.py` has whole nodes."""
 
-import asyncio
 import errno
 import os
+from types import SimpleNamespace
 
 import pytest
 
 from engine.cluster import Cluster, add
 from paxos.durable.errors import DiskError
-from paxos.engine.events import SnapshotWanted
+from paxos.engine.events import SnapshotWanted, StepDown
+from paxos.runtime._monitors import file_watch
 from paxos.runtime._monitors.file_watch import CHECK_INTERVAL, FileWatch
 from paxos.store.archive import Archive
 from paxos.store.log_store import files_of
-from runtime.event_loop import in_event_loop, until
-from sqlite.shop import open_shop
 
 OLD_SEGMENT = "segment-00000001"
 LAST_SEGMENT = "segment-00000002"
@@ -162,15 +161,34 @@ def test_a_failure_that_breaks_the_log_stops_the_node(node, monkeypatch):
     assert node.failures == [error]
 
 
+def with_database(monkeypatch, missing_files):
+    receipts = SimpleNamespace(storage=SimpleNamespace(missing_files=missing_files))
+    monkeypatch.setattr(file_watch, "durable_receipts", lambda _: receipts)
+
+
 @pytest.mark.parametrize("others", [[], ["state"]], ids=["alone", "with the manifest"])
-@in_event_loop
-async def test_a_leader_hands_over_before_it_copies_its_deleted_database(tmp_path, others):
-    async with open_shop(tmp_path, "AB") as shop:
-        await shop.place("tea")
-        (leader,) = [name for name, node in shop.nodes.items() if node.server.leads]
-        shop.database(leader).unlink()
-        for name in others:
-            (tmp_path / leader / name).unlink()
-        await asyncio.sleep(CHECK_INTERVAL)
-        assert not shop.nodes[leader].server.leads
-        await until(lambda: [*(tmp_path / leader / "database").glob("*.sqlite")])
+def test_a_leader_steps_down_once_before_it_copies_its_deleted_database(
+    node, others, monkeypatch, caplog
+):
+    missing = []
+    with_database(monkeypatch, missing.copy)
+    node.check()
+    assert node.inputs == []
+    missing.append("state-1.sqlite")
+    node.delete(*others)
+    node.check()
+    assert "state-1.sqlite" in caplog.text
+    node.check()
+    assert node.inputs == [StepDown(), SnapshotWanted(), SnapshotWanted()]
+
+
+def test_a_database_that_the_node_has_replaced_during_the_check_is_not_reported(
+    node, monkeypatch, caplog
+):
+    def replace_database():
+        with_database(monkeypatch, list)
+        return ["state-1.sqlite"]
+
+    with_database(monkeypatch, replace_database)
+    node.check()
+    assert caplog.messages == []

@@ -13,12 +13,11 @@ from paxos.state_machine import query
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop, until
 from sqlite.shop import Orders, open_shop
+from variants import first_quick
 
-pytestmark = pytest.mark.long
 
-
-@pytest.mark.parametrize("end", ["stop", "crash"])
-@pytest.mark.parametrize("prefix", ["snapshot", "segment", "state", ""])
+@pytest.mark.parametrize("end", first_quick(["stop", "crash"]))
+@pytest.mark.parametrize("prefix", first_quick(["snapshot", "segment", "state", ""]))
 @in_event_loop
 async def test_a_node_restarts_with_all_its_data(prefix, end, caplog):
     async with AsyncLocalCluster(nodes="A", snapshot_entries=8, value_bytes=100_000) as cluster:
@@ -55,6 +54,7 @@ async def test_a_stopping_node_waits_for_a_slow_repair(monkeypatch):
         assert await cluster.counter("calls").add() == 9
 
 
+@pytest.mark.long
 @in_event_loop
 async def test_a_moved_data_directory_is_reported(log_of_one, caplog):
     path = log_of_one.data_dir("A")
@@ -69,8 +69,8 @@ def delete(shop, name, pattern="*"):
         path.unlink()
 
 
-@pytest.mark.parametrize("end", ["stop", "kill", "snapshot"])
-@pytest.mark.parametrize("pattern", ["*.sqlite", "*-wal", "*-shm", "*"])
+@pytest.mark.parametrize("end", first_quick(["stop", "kill", "snapshot"]))
+@pytest.mark.parametrize("pattern", first_quick(["*.sqlite", "*-wal", "*-shm", "*"]))
 @in_event_loop
 async def test_a_deleted_database_is_replaced(tmp_path, pattern, end, caplog):
     async with open_shop(tmp_path, "A", snapshot_entries=8) as shop:
@@ -95,6 +95,7 @@ async def test_a_deleted_database_is_replaced(tmp_path, pattern, end, caplog):
     assert "is replacing files" in caplog.text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EMFILE])
 @in_event_loop
 async def test_nodes_serve_until_they_can_copy_or_sync_their_databases(tmp_path, number, caplog):
@@ -128,6 +129,7 @@ class DatedOrders(Orders):
         return len(self.db.execute("select item, date('2020-01-01') from orders").fetchall())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("pattern", ["*.sqlite", "*-wal", "*-shm", "*"])
 @in_event_loop
 async def test_a_query_with_dates_opens_no_connection_to_deleted_files(tmp_path, pattern):

@@ -20,11 +20,18 @@ from runtime.test_backup import counts_in
 VERDICT = QuorumVerdict(("C",), ("A", "B"), {"counts": Span(0, 1)})
 
 
+async def until_all_are_listed(servers):
+    """A repair needs a source whose log has recorded the incarnation of the node."""
+    for server in servers.values():
+        await until(lambda server=server: all(member[1] for member in server.status().members))
+
+
 @asynccontextmanager
 async def with_wrong_node(log):
     """Run A and B. C has stopped, with a snapshot that also counts milk."""
-    async with log.serving("AB"), log.client() as client:
+    async with log.serving("AB") as servers, log.client() as client:
         async with log.serve("C") as server:
+            await until_all_are_listed(servers)
             await client.call(Ledger.add.call("tea"))
             await until(lambda: server.replica.machine.counts)
             server.replica.machine.counts["milk"] = 1
@@ -101,9 +108,8 @@ async def test_the_directory_of_another_cluster_with_the_same_names_is_refused(
 @in_event_loop
 async def test_without_a_quorum_only_a_source_that_is_not_behind_is_used(log_of_three):
     log = log_of_three
-    async with log.serving("ABC") as servers, log.client() as client:
-        await client.call(Ledger.add.call("tea"))
-        await until(lambda: all(server.replica.machine.counts for server in servers.values()))
+    async with log.serving("ABC") as servers:
+        await until_all_are_listed(servers)
     async with log.serving("BC"), log.client() as client:
         for _ in range(3):
             await client.call(Ledger.add.call("tea"))

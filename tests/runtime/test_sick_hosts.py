@@ -17,8 +17,7 @@ from paxos.testing import AsyncLocalCluster, virtual_network
 from paxos.testing.virtual_network import Host, NetworkInterface, current_host, on
 from runtime.event_loop import in_event_loop, on_real_sockets, skip_time, until
 from runtime.log_loopback import Ledger, leader_of
-
-pytestmark = pytest.mark.long
+from variants import first_quick
 
 
 def fail_on(hosts, monkeypatch, owner, name, number=errno.EMFILE):
@@ -57,7 +56,9 @@ async def write_within(cluster, seconds):
         await client.counter("writes").add()
 
 
-@pytest.mark.parametrize("are_sick", list(product([False, True], repeat=3)), ids=str)
+@pytest.mark.parametrize(
+    "are_sick", first_quick([*product([True, False], [False, True], [False, True])]), ids=str
+)
 @in_event_loop
 async def test_a_leader_changes_only_if_a_member_is_healthier(sick, are_sick):
     async with AsyncLocalCluster() as cluster:
@@ -72,6 +73,7 @@ async def test_a_leader_changes_only_if_a_member_is_healthier(sick, are_sick):
         assert elections(cluster) - before == (are_sick[0] and not all(are_sick))
 
 
+@pytest.mark.long
 @in_event_loop
 async def test_a_single_failure_causes_no_election(sick):
     async with AsyncLocalCluster() as cluster:
@@ -83,6 +85,7 @@ async def test_a_single_failure_causes_no_election(sick):
         assert await cluster.leader() == leader
 
 
+@pytest.mark.long
 @in_event_loop
 async def test_elections_become_rare_if_leading_makes_a_host_sick(sick):
     async with AsyncLocalCluster(nodes="AB") as cluster:
@@ -95,6 +98,7 @@ async def test_elections_become_rare_if_leading_makes_a_host_sick(sick):
         assert 1 <= counts[-1] - counts[-40] <= 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [errno.EMFILE, errno.EPERM])
 @on_real_sockets
 async def test_a_leader_that_cannot_accept_hands_over(log_of_three, monkeypatch, number):
@@ -111,7 +115,7 @@ async def test_a_leader_that_cannot_accept_hands_over(log_of_three, monkeypatch,
             assert await client.call(Ledger.add.call("tea"), timeout=8) == 1
 
 
-@pytest.mark.parametrize("number", [*_resources.REMEDIES, errno.ECONNREFUSED])
+@pytest.mark.parametrize("number", first_quick([*_resources.REMEDIES, errno.ECONNREFUSED]))
 @in_event_loop
 async def test_a_leader_that_cannot_dial_hands_over_if_its_host_is_at_fault(monkeypatch, number):
     async with AsyncLocalCluster() as cluster:
@@ -123,6 +127,7 @@ async def test_a_leader_that_cannot_dial_hands_over_if_its_host_is_at_fault(monk
         assert (await cluster.leader() == leader) == (number == errno.ECONNREFUSED)
 
 
+@pytest.mark.long
 @in_event_loop
 async def test_a_leader_that_cannot_read_for_the_follower_that_it_needs_resigns(
     monkeypatch, caplog
@@ -164,8 +169,8 @@ def block_new_connections(monkeypatch, how, is_blocked):
     monkeypatch.setattr(virtual_network.VirtualNetwork, "reach", reach)
 
 
-@pytest.mark.parametrize("how", ["slow", "dropped", "no handshake", "refused"])
-@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("how", first_quick(["refused", "slow", "dropped", "no handshake"]))
+@pytest.mark.parametrize("role", first_quick(["leader", "follower"]))
 @in_event_loop
 async def test_a_new_client_writes_although_one_node_gets_no_connections(monkeypatch, how, role):
     async with AsyncLocalCluster() as cluster:
@@ -177,6 +182,7 @@ async def test_a_new_client_writes_although_one_node_gets_no_connections(monkeyp
         assert elections(cluster) - before == (role == "leader" and how != "slow")
 
 
+@pytest.mark.long
 @in_event_loop
 async def test_a_leader_that_is_blocked_in_both_directions_is_replaced(monkeypatch):
     async with AsyncLocalCluster() as cluster:
@@ -186,6 +192,7 @@ async def test_a_leader_that_is_blocked_in_both_directions_is_replaced(monkeypat
         assert await cluster.leader() != leader
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cause", ["no node can dial", "a client is pinned", "an older leader"])
 @in_event_loop
 async def test_other_redirects_cause_no_election(monkeypatch, cause):
@@ -205,6 +212,7 @@ async def test_other_redirects_cause_no_election(monkeypatch, cause):
         assert elections(cluster) == before
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("blocked", ["the leader", "all"])
 @in_event_loop
 async def test_a_node_takes_over_for_its_own_client_only_if_it_is_healthier(monkeypatch, blocked):
@@ -240,6 +248,7 @@ def links_of(cluster, node):
     return cluster.program(node).server.world.peers.connected
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lost", ["messages", "acknowledgments", "both"])
 @in_event_loop
 async def test_forgotten_connections_are_replaced(lost):
@@ -255,6 +264,7 @@ async def test_forgotten_connections_are_replaced(lost):
         await until(lambda: len(peer_pipes(cluster) - forgotten) == 6, timeout=7)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_ever_answered", [False, True])
 @in_event_loop
 async def test_a_link_is_down_while_a_proxy_accepts_for_a_missing_peer(has_ever_answered):
@@ -276,6 +286,7 @@ async def test_a_link_is_down_while_a_proxy_accepts_for_a_missing_peer(has_ever_
         await until(lambda: links_of(cluster, "A")["C"], timeout=7)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cause", ["long round trips", "a pause", "a release without probes"])
 @in_event_loop
 async def test_a_working_link_is_left_alone(cause, monkeypatch):
