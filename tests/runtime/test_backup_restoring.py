@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from paxos import MisuseError, Quorums
-from paxos.runtime import rename_restored, restore, serve_log
+from paxos.runtime import read_backup, rename_restored, restore, serve_log
 from paxos.runtime._backup.format import write_backup
 from paxos.runtime._bootstrap.first_start import inspect_bootstrap, prepare
 from paxos.state_machine.sessions import SessionLimits
@@ -72,6 +72,14 @@ async def test_a_copy_that_was_exchanged_after_the_restore_is_refused(log_of_one
     with pytest.raises(MisuseError, match="differs from the backup of the other members"):
         async with serve_log(log_of_one.cluster, data_dir, Ledger2, node_id="A"):
             pass
+
+
+def test_a_second_restore_is_refused_before_it_replaces_the_copy(log_of_one, backup, data_dir):
+    written = restore(backup, log_of_one.cluster, "A", data_dir)
+    write_backup(backup, written, [b"another state"])
+    with pytest.raises(MisuseError, match="is in use"):
+        restore(backup, log_of_one.cluster, "A", data_dir)
+    assert read_backup(data_dir / "founding" / "backup") == written
 
 
 def test_a_renamed_node_keeps_its_backup_and_its_first_slot(log_of_one, backup, data_dir):

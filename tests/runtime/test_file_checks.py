@@ -1,5 +1,6 @@
 """What a node does after each check for deleted files. `test_file_watch.py` has whole nodes."""
 
+import asyncio
 import errno
 import os
 from types import SimpleNamespace
@@ -7,12 +8,14 @@ from types import SimpleNamespace
 import pytest
 
 from engine.cluster import Cluster, add
+from paxos import Tick
 from paxos.durable.errors import DiskError
 from paxos.engine.events import SnapshotWanted, StepDown
 from paxos.runtime._monitors import file_watch
-from paxos.runtime._monitors.file_watch import CHECK_INTERVAL, FileWatch
+from paxos.runtime._monitors.file_watch import CHECK_INTERVAL, POLL_INTERVAL, FileWatch
 from paxos.store.archive import Archive
 from paxos.store.log_store import files_of
+from runtime.event_loop import in_event_loop
 
 OLD_SEGMENT = "segment-00000001"
 LAST_SEGMENT = "segment-00000002"
@@ -39,7 +42,7 @@ class Node:
         self.fail = self.failures.append
         self.background = self
         self.disk = self
-        FileWatch(self, self.cluster["A"], self.store)
+        self.watch = FileWatch(self, self.cluster["A"], self.store)
 
     def call_later(self, delay, callback):
         self.delay = delay
@@ -121,6 +124,27 @@ def test_checks_become_rare_only_while_a_file_stays_missing(node):
         assert node.delays(6) == [5, 10, 20, 40, 60, 60]
         (node.data_dir / OLD_SEGMENT).write_bytes(contents)
         assert node.delays(1) == [5]
+
+
+@in_event_loop
+async def test_a_node_with_all_its_files_stops_at_once(node):
+    loop = asyncio.get_running_loop()
+    started = loop.time()
+    await node.watch.finish()
+    assert loop.time() - started < POLL_INTERVAL
+
+
+@in_event_loop
+async def test_a_stopping_node_waits_for_a_snapshot_that_covers_the_deleted_file(node):
+    def begin_slow_snapshot(event):
+        service.receive(event, node.cluster.now)
+        asyncio.get_running_loop().call_later(10, node.cluster.give, "A", Tick())
+
+    service = node.cluster["A"]
+    node.feed = begin_slow_snapshot
+    node.delete(OLD_SEGMENT)
+    await node.watch.finish()
+    assert node.store.snapshot is not None
 
 
 def test_a_lost_directory_is_reported(node, caplog):

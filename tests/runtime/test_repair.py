@@ -77,6 +77,14 @@ async def test_the_old_state_is_kept_even_after_a_second_repair(log_of_three, tm
 
 
 @in_event_loop
+async def test_the_old_state_is_kept_even_if_nothing_is_recorded_about_it(log_of_three):
+    data_dir = log_of_three.data_dir("C")
+    async with with_wrong_node(log_of_three):
+        (data_dir / RESULTS_FILE).unlink()
+        assert (await repair(log_of_three.cluster, data_dir, "A", timeout=30)).was_copied
+
+
+@in_event_loop
 async def test_a_repair_after_a_clean_run_replaces_the_kept_state(log_of_three):
     data_dir = log_of_three.data_dir("C")
     async with with_wrong_node(log_of_three):

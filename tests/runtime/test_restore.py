@@ -295,7 +295,6 @@ async def test_a_restored_directory_and_its_parents_survive_a_power_cut(
     assert synced >= {tmp_path, *above.parents[:3], above}
 
 
-@pytest.mark.long
 @in_event_loop
 async def test_two_concurrent_starts_build_one_log(log_of_one: LogLoopback, tmp_path: Path) -> None:
     async with log_of_one.serving("A"):
