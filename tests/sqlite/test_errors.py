@@ -4,6 +4,7 @@ import sqlite3
 
 import pytest
 
+from paxos.sqlite._constraints import record_violation, violation_in
 from paxos.state_machine import CommandError, MachineError
 from sqlite.solo import Solo, app
 
@@ -39,6 +40,10 @@ VIOLATIONS = {
     "update p set age = -777": "CHECK constraint failed: age >= 0",
     "update p set size = 777": "CHECK constraint failed: is_small",
     "insert into C values (778)": "FOREIGN KEY constraint failed in a write to c",
+    'insert into "c" values (778)': "FOREIGN KEY constraint failed in a write to c",
+    "create table Up(p references p); insert into up values (1)": (
+        "FOREIGN KEY constraint failed in a write to Up"
+    ),
     "delete from p": "FOREIGN KEY constraint failed in a write to p",
     "delete from keyed": "a trigger has refused a write to keyed: it's kept",
     "insert into p(id) values ('secret')": "a value is not an integer in a write to p",
@@ -70,6 +75,21 @@ def test_a_trigger_cannot_reveal_a_value():
     trigger = "create trigger g before update on p begin select raise(abort, old.mail); end"
     failure = failure_of(Solo(SCHEMA + trigger), lambda db: db.execute("update p set a = 1"))
     assert failure == f"{FAILED}: a trigger has refused a write to p"
+
+
+def test_a_message_that_no_trigger_spells_out_is_not_revealed():
+    """Unlike the test above, this runs with any release of SQLite."""
+    error = sqlite3.IntegrityError("secret")
+    error.sqlite_errorcode = sqlite3.SQLITE_CONSTRAINT_TRIGGER
+    solo = Solo(SCHEMA)
+    record_violation(error, "delete from keyed", ["keyed"], solo.guard.schema)
+    assert violation_in(error) == "a trigger has refused a write to keyed"
+
+
+def test_a_long_constraint_is_cut_off():
+    solo = Solo(f"create table t(x constraint {'n' * 400} check (x))")
+    failure = failure_of(solo, lambda db: db.execute("insert into t values (0)"))
+    assert len(failure.removeprefix(f"{FAILED}: ")) == 300
 
 
 def test_the_text_of_an_error_that_the_command_raises_is_not_revealed():

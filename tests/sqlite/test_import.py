@@ -1,4 +1,4 @@
-"""Moving an SQLite file into a cluster."""
+"""Moving an SQLite file into a cluster, and out of a backup."""
 
 # ruff: noqa: S608 - the tests build their own SQL
 
@@ -14,7 +14,8 @@ from paxos import MisuseError
 from paxos.cli import main
 from paxos.objects import join
 from paxos.runtime import BackupError, restore
-from paxos.sqlite import import_database
+from paxos.runtime._backup.format import read_backup, write_backup
+from paxos.sqlite import export_backup, import_database
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import log_loopback
 from sqlite.solo import App, app
@@ -63,6 +64,7 @@ UNFIT = {
     "alter table c add more": "only the file has the column c.more",
     "create unique index more on c(p)": "only the file has the index more",
     "drop table keyed": "lacks the table keyed",
+    "alter table c drop at": "lacks the column c.at",
     "insert into c(p) values (7)": "has no parent",
     "pragma ignore_check_constraints = on; insert into p(n) values (0)": "CHECK",
     "insert into c(rowid) values (9223372036854775807)": "the rowid",
@@ -133,3 +135,59 @@ def test_a_value_that_converts_back_is_imported(tmp_path, given, value, declared
 def test_dropping_the_user_version_is_logged(tmp_path, caplog):
     imported(tmp_path, "pragma user_version = 12")
     assert "user_version of" in caplog.text
+
+
+def rows_after_import(directory, script, *selects):
+    export_backup(imported(directory, script), directory / "new.sqlite")
+    with closing(sqlite3.connect(directory / "new.sqlite")) as new:
+        return [new.execute(select).fetchall() for select in selects]
+
+
+def test_an_import_keeps_rowids_counters_and_triggers_and_replaces_the_seeded_rows(tmp_path):
+    script = """insert into p(n) values (1), (2), (3); insert into keyed values ('own');
+        delete from c where p != 2; delete from p where id != 2"""
+    assert rows_after_import(
+        tmp_path,
+        script,
+        "select rowid, p from c",
+        "select * from sqlite_sequence",
+        "select * from keyed",
+        "select name from sqlite_master where type = 'trigger'",
+    ) == [[(2, 2)], [("p", 3)], [("own",)], [("g",)]]
+
+
+def test_the_migrations_may_add_a_trigger(tmp_path):
+    select = "select name from sqlite_master where type = 'trigger'"
+    assert rows_after_import(tmp_path, "drop trigger g", select) == [[("g",)]]
+
+
+def test_an_import_has_all_migrations_active(tmp_path):
+    assert read_backup(imported(tmp_path, "")).active_version == Moved.version
+
+
+def test_an_import_drops_no_row_that_a_constraint_would_ignore(tmp_path):
+    with pytest.raises(MisuseError, match="UNIQUE"):
+        import_value(tmp_path, "(code)", "1), (1", "(code unique on conflict ignore)")
+
+
+def test_an_import_never_overwrites_a_file(tmp_path):
+    (tmp_path / "backup").write_text("earlier")
+    with pytest.raises(MisuseError, match="already exists"):
+        imported(tmp_path, "")
+    assert (tmp_path / "backup").read_text() == "earlier"
+
+
+def test_an_export_never_overwrites_a_file(tmp_path):
+    with pytest.raises(MisuseError, match="already exists"):
+        export_backup(imported(tmp_path, ""), tmp_path / "old.sqlite")
+
+
+def test_only_its_owner_can_read_an_export(tmp_path):
+    export_backup(imported(tmp_path, ""), tmp_path / "new.sqlite")
+    assert (tmp_path / "new.sqlite").stat().st_mode & 0o077 == 0
+
+
+def test_a_backup_without_a_database_is_not_exported(tmp_path):
+    write_backup(tmp_path / "other", read_backup(imported(tmp_path, "")), [b"in memory"])
+    with pytest.raises(MisuseError, match="has no database"):
+        export_backup(tmp_path / "other", tmp_path / "new.sqlite")

@@ -6,15 +6,24 @@ from functools import partial
 
 import pytest
 
+from paxos.sqlite import _trials
+from paxos.sqlite._storage import _checksum
 from paxos.state_machine import (
     ActivateVersion,
     CommandError,
     MachineError,
     OutdatedError,
+    Replica,
 )
-from paxos.state_machine._disk.migrations import scripted_storage_of, try_migrations
+from paxos.state_machine._disk.migrations import (
+    basis_of_trial,
+    scripted_storage_of,
+    try_activation,
+    try_migrations,
+)
 from paxos.state_machine.sessions import NO_REQUEST, Migrate, decode_request
-from sqlite.solo import Solo, app
+from sqlite.solo import App, Solo, app
+from state_machine.replicas import run, submit
 
 OFF = "PRAGMA foreign_keys = OFF;"
 COPY = "create table next(id integer primary key, name not null); insert into next select * from p;"
@@ -52,11 +61,15 @@ KEEPING = {
         f"{OFF} {COPY} drop table p",
         f"{OFF} alter table next rename to p",
     ),
+    "saved, and column renamed": (
+        family("on delete set null"),
+        f"""create temp table s as select * from c; {REBUILD} replace into c select * from s;
+        alter table c rename p to q""",
+    ),
     "dump": (f"{OFF} begin transaction; {CASCADE} commit;", ""),
 }
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("scripts", KEEPING.values(), ids=KEEPING)
 def test_a_script_of_a_tool_keeps_the_child_rows_and_their_key(scripts):
     solo = Solo(*scripts)
@@ -83,6 +96,16 @@ LOSING = {
         f"{CASCADE} create table g(c references c on delete cascade); insert into g values (1)",
         KEEPING["saved"][1],
     ),
+    "joined child": (
+        CASCADE,
+        f'{REBUILD} create table d(id); insert into d select "C".id from p join "C"; drop table c',
+    ),
+    "default, and column renamed": (
+        family("on delete set default default 1"),
+        f"{REBUILD} alter table c rename p to q",
+    ),
+    "one row": (CASCADE, f"{REBUILD} replace into c values (1, 1)"),
+    "swapped parents": (CASCADE, f"{REBUILD} replace into c values (1, 2), (2, 1)"),
     "own child": (
         f"{family()} update p set name = 1",
         REBUILD.replace("not null", "references p on delete cascade"),
@@ -90,7 +113,6 @@ LOSING = {
 }
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("first", "second"), LOSING.values(), ids=LOSING)
 def test_a_rebuild_that_loses_children_is_refused_with_a_line_that_helps(first, second):
     solo = Solo(first, second)
@@ -99,8 +121,20 @@ def test_a_rebuild_that_loses_children_is_refused_with_a_line_that_helps(first, 
     assert Solo(first, OFF + second).migrate() == ""
 
 
+def test_a_rebuild_that_loses_one_of_two_equal_children_is_refused():
+    equal = "create table d(p references p on delete cascade); insert into d values (1), (1)"
+    assert OFF in Solo(family() + equal, f"{REBUILD} insert into d values (1)").migrate()
+
+
 @pytest.mark.parametrize(
-    "script", ["delete from p", "drop table p; drop table c", f"delete from c; {REBUILD}"]
+    "script",
+    [
+        "delete from p",
+        "drop table p; drop table c",
+        f"delete from c; {REBUILD}",
+        f"update c set p = null; {REBUILD}",
+        f"{REBUILD} create table d as select 1 as c from p; drop table c",
+    ],
 )
 def test_a_script_may_delete_children_on_purpose(script):
     assert Solo(CASCADE, script).migrate() == ""
@@ -153,6 +187,8 @@ FAILING = {
         alter table c rename to old; alter table n rename to c""": "has no parent",
     f"""{OFF} pragma legacy_alter_table = on; alter table p rename to old;
         create table p(id integer primary key); drop table old""": "has no parent",
+    "create table N(p references P); insert into N values (9)": "has no parent",
+    "pragma ignore_check_constraints = on": "PRAGMA ignore_check_constraints is refused",
     "rollback": "ROLLBACK is refused",
     "release _paxos_migration": "SAVEPOINT is refused",
     "create temp table _paxos(x)": "is refused",
@@ -207,7 +243,6 @@ def test_a_refused_entry_stays_refused_whatever_the_code_says_now(tmp_path, late
     assert again.replica.digest == solo.replica.digest
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("commits", range(6))
 def test_a_kill_at_any_commit_of_an_activation_applies_it_once(tmp_path, commits, monkeypatch):
     scripts = (CASCADE, OFF + REBUILD, "insert into c values (null, 1)", OFF + UNIQUE)
@@ -278,3 +313,158 @@ def test_a_default_or_trigger_that_would_be_refused_gives_a_warning(script, text
     assert text in warning
     solo.migrate()
     assert caplog.messages == [f"after a migration, {warning}"]
+
+
+def test_a_warning_is_not_repeated_for_a_later_migration():
+    assert try_migrations(Solo(next(iter(WARNINGS)), "create table u(x)").machine).warnings == []
+
+
+@pytest.mark.parametrize(("table", "count"), [("T", 1), ("u", 0)])
+def test_a_trigger_is_warned_of_only_if_its_table_has_an_index_on_the_function(table, count):
+    schema = "create table T(x); create table u(x); create index i on T(date(x))"
+    trigger = f"create trigger g after delete on u begin update {table} set x = date('now'); end"
+    assert len(try_migrations(Solo(schema, trigger).machine).warnings) == count
+
+
+@pytest.mark.parametrize("value", ["OFF", "0", "false", "'no'"])
+def test_each_spelling_turns_the_foreign_keys_off(value):
+    solo = Solo(CASCADE, f"pragma foreign_keys = {value}; {REBUILD}")
+    assert solo.migrate() == ""
+    assert solo.rows("select * from c") == CHILDREN
+
+
+@pytest.mark.parametrize(
+    ("action", "script", "children"),
+    [
+        ("on delete cascade", "pragma foreign_keys = on; delete from p where id = 1", [(2, 2)]),
+        ("on delete set null", "delete from p where id = 1", [(1, None), (2, 2)]),
+        ("on update cascade", "update p set id = 3 where id = 1", [(1, 3), (2, 2)]),
+    ],
+)
+def test_a_migration_runs_the_actions_of_foreign_keys(action, script, children):
+    solo = Solo(family(action), script)
+    assert solo.migrate() == ""
+    assert solo.rows("select * from c") == children
+
+
+def test_a_migration_runs_the_actions_of_a_key_that_it_creates():
+    solo = Solo("", f"{CASCADE} delete from p where id = 1")
+    assert solo.migrate() == ""
+    assert solo.rows("select * from c") == [(2, 2)]
+
+
+@pytest.mark.parametrize(
+    "scripts", [(f"{OFF} {CASCADE} delete from p",), (CASCADE, f"{OFF} delete from p")]
+)
+def test_the_last_migration_of_a_new_cluster_may_leave_no_orphan(scripts):
+    with pytest.raises(MachineError, match="has no parent"):
+        Solo(*scripts).append(ActivateVersion(len(scripts), 0))
+
+
+def test_an_earlier_migration_of_a_new_cluster_may_leave_an_orphan_to_a_later_one():
+    solo = Solo(CASCADE, f"{OFF} delete from p", "insert into p values (1, 1), (2, 2)")
+    solo.append(ActivateVersion(3, 0))
+    assert solo.rows("select * from c") == CHILDREN
+
+
+def test_a_new_cluster_finds_the_orphan_of_an_earlier_migration():
+    solo = Solo(CASCADE, f"{OFF} delete from p", "")
+    with pytest.raises(MachineError, match="has no parent"):
+        solo.append(ActivateVersion(3, 0))
+
+
+def test_a_migration_sees_neither_the_history_nor_the_settings_of_an_earlier_one():
+    first = "insert into p values (7, 7), (8, 8); pragma legacy_alter_table = on"
+    second = """create table seen as select last_insert_rowid(), changes();
+        create view v as select id from p; alter table p rename to q"""
+    solo = Solo(family(), first, second)
+    assert solo.migrate() == ""
+    assert solo.rows("select distinct seen.* from seen, v") == [(0, 1)]
+
+
+def test_a_rejection_names_one_script_of_one_version():
+    logged = Solo("", "create table t(x)", "create table u(x)")
+    logged.migrate()
+    first, second = (_checksum(it).hex() for it in logged.machine.own.migrations[1:])
+
+    def version_with(*scripts):
+        return Solo("", *scripts, log=logged.log).version
+
+    assert version_with(f"-- rejects {first}", "") == 1
+    assert version_with("", f"-- rejects {second}") == 1
+    assert version_with(f"-- rejects {second}", f"-- rejects {first}") == 3
+
+
+# Trials.
+
+
+def test_a_trial_runs_every_batch_on_the_uncommitted_rows_and_changes_nothing():
+    solo = Solo(family(), f"{OFF} create table new(x)", "create unique index i on c(p)")
+    assert try_migrations(solo.machine).failure == ""
+    solo.run("insert into c values (3, 1)")
+    assert "migration 3 would fail" in try_migrations(solo.machine).failure
+    assert "migration 3 would fail" in try_activation(solo.machine, 3).failure
+    assert solo.rows("select * from sqlite_master where name = 'new'") == []
+
+
+@pytest.mark.parametrize("objects", [6, 8])
+def test_a_trial_refuses_to_lose_children(objects):
+    solo = Solo(CASCADE, REBUILD, objects=objects)
+    assert OFF in try_activation(solo.machine, 2).failure
+    assert solo.rows("select * from c") == CHILDREN
+
+
+@pytest.mark.parametrize(
+    ("objects", "script"), [(6, "begin; commit"), (7, "create virtual table t using fts5(a)")]
+)
+def test_only_the_trial_of_a_deploy_assumes_the_newest_rules(objects, script):
+    solo = Solo("", script, objects=objects)
+    assert scripted_storage_of(solo.machine).why_unfit(2) == ""
+    assert try_migrations(solo.machine).failure == ""
+    assert "is refused" in try_activation(solo.machine, 2).failure
+
+
+def test_a_log_without_objects_is_warned_of_a_default_that_reads_the_clock(caplog):
+    replica = Replica(app("", "create table t(x default current_date)"))
+    run(replica, App.run.call(""))
+    (warning,) = try_migrations(replica.machine).warnings
+    submit(replica, ActivateVersion(2, 0))
+    assert caplog.messages == [f"after a migration, {warning}"]
+
+
+def test_a_member_checks_a_script_again_once_its_tables_have_changed():
+    solo = Solo(family(), UNIQUE, "select missing")
+    storage = scripted_storage_of(solo.machine)
+    assert storage.why_unfit(2) == ""
+    assert "migration 3" in storage.why_unfit(3)
+    assert "migration 3" in storage.why_unfit(3)
+    assert storage.why_unfit(2) == ""
+    solo.run("alter table p rename name to title")
+    assert "no such column" in storage.why_unfit(2)
+
+
+def test_a_member_does_not_object_to_a_script_that_only_its_lack_of_rows_would_fail():
+    solo = Solo(family(), "create table n(x not null); insert into n select max(id) from p")
+    assert scripted_storage_of(solo.machine).why_unfit(2) == ""
+
+
+def test_a_member_does_not_object_to_a_script_that_takes_too_long_to_check(monkeypatch):
+    monkeypatch.setattr(_trials, "SCHEMA_SECONDS", 0)
+    numbers = "with recursive n(i) as (select 1 union all select i + 1 from n where i < 1000)"
+    solo = Solo("", f"create table big as {numbers} select i from n; select missing")
+    assert scripted_storage_of(solo.machine).why_unfit(2) == ""
+
+
+@pytest.mark.parametrize(
+    ("last", "write", "is_outdated"),
+    [
+        (UNIQUE, "delete from c", True),
+        ("create view v as select 1", "delete from c", False),
+        ("create view v as select 1", "create table v(x)", True),
+    ],
+)
+def test_a_trial_is_outdated_by_the_writes_that_could_change_its_result(last, write, is_outdated):
+    solo = Solo(family(), "", last)
+    before = basis_of_trial(solo.machine, 3)
+    solo.run(write)
+    assert (basis_of_trial(solo.machine, 3) != before) == is_outdated

@@ -15,10 +15,16 @@ from weakref import ref
 
 import pytest
 
+from paxos import MisuseError
 from paxos.sqlite import _guard
+from paxos.sqlite._clock import at_time, reads_clock
+from paxos.sqlite._rules import why_refuse_call
 from paxos.state_machine import CommandError, MachineError
+from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.migrations import scripted_storage_of
+from paxos.state_machine._trust import Doubt
 from paxos.testing import LocalCluster
+from sqlite.node import Node
 from sqlite.solo import App, Solo, app, index_of
 from sqlite.test_sql import REFUSED
 
@@ -85,12 +91,50 @@ def test_a_statement_reads_the_clock_with_a_function_that_an_index_uses():
     assert solo.rows("select * from t") == [("2001-09-09", "2001-09-09 01:46:40")]
 
 
+def test_a_statement_may_read_the_clock_of_an_indexed_function_several_times():
+    solo = Solo("create table t(x, y, z); create index i on t(date(x))")
+    solo.run("insert into t values (date('now'), date(date('NOW', '+1 day')), lower('now'))")
+    solo.run("insert into t(x) values (DATE('NOW'))")
+    assert solo.rows("select * from t") == [
+        ("2001-09-09", "2001-09-10", "now"),
+        ("2001-09-09", None, None),
+    ]
+
+
+@pytest.mark.parametrize("word", ["subsec", "SUBSECOND"])
+def test_subseconds_in_place_of_the_time_read_the_clock_of_the_log(word):
+    """Only newer releases of SQLite know these words, so this runs no SQL."""
+    now = datetime(2001, 2, 3, 4, 5, 6, 7000, UTC)
+    assert reads_clock("time", [word])
+    assert at_time("time", [word], now) == ("time", ["2001-02-03 04:05:06.007", word])
+    assert why_refuse_call("time", [word], is_replicated=True)
+    assert not reads_clock("time", ["04:05", word])
+    assert not why_refuse_call("time", ["04:05", word], is_replicated=True)
+
+
+@pytest.mark.parametrize(
+    "call",
+    ["time('now', 'localtime')", "time('04:05', 'UTC')", "time('04:05', 'utc' || char(0) || 'x')"],
+)
+def test_a_command_cannot_use_the_time_zone_of_its_host(call):
+    with pytest.raises(CommandError, match="store UTC"):
+        Solo(TABLE).run(f"select {call}")
+
+
+def test_the_first_migration_may_convert_a_given_time():
+    assert app("create table t as select date(2452162)")().read("select * from t") == (
+        "[('2001-09-09',)]"
+    )
+
+
 def test_the_caller_learns_why_a_statement_is_refused():
     solo = Solo(TABLE)
     allowed = ("SAVEPOINT", "DEFERRED", "CURRENT_", "'now'")
     refused = {sql: name for sql, name in REFUSED.items() if not any(it in name for it in allowed)}
     refused["release _PAXOS_command"] = "SAVEPOINT"
     refused["create table c(x references _paxos_receipts(page))"] = "table of the library"
+    refused['create table c(x references "_PAXOS")'] = "table of the library"
+    refused["pragma legacy_alter_table = on"] = "PRAGMA legacy_alter_table"
     refused["create table u(rowid, OID, _rowid_)"] = "could not be restored"
     for sql, name in refused.items():
         with pytest.raises(CommandError, match="failed with MisuseError") as caught:
@@ -142,6 +186,107 @@ def test_an_unfinished_statement_survives_savepoints_and_new_tables(unfinished, 
     assert solo.do(loop) == "[1, 2, 3, 4]"
 
 
+FETCHES = {
+    "one": lambda cursor: [cursor.fetchone() for _ in range(4)],
+    "many": lambda cursor: [cursor.fetchmany(), cursor.fetchmany(1), cursor.fetchmany(5)],
+    "all": lambda cursor: [cursor.fetchall(), cursor.fetchall()],
+    "again": lambda cursor: cursor.execute("select 9").fetchall(),
+}
+
+
+@pytest.mark.parametrize("fetch", FETCHES.values(), ids=FETCHES)
+def test_rows_that_were_read_ahead_are_fetched_like_any_others(fetch):
+    def rest(db, between):
+        cursor = db.execute("values (1), (2), (3)")
+        db.execute(between)
+        return fetch(cursor)
+
+    solo = Solo(TABLE)
+    expected = solo.do(partial(rest, between="select 1"))
+    assert solo.do(partial(rest, between="create table u(x)")) == expected
+
+
+def test_an_error_in_a_row_that_was_read_ahead_is_not_taken_for_the_end():
+    def read(db):
+        cursor = db.execute("select json(column1) from (values ('1'), ('2'), ('3'), ('{'))")
+        db.execute("create table u(x)")
+        assert cursor.fetchone() == ("1",)
+        with pytest.raises(sqlite3.OperationalError, match="malformed JSON"):
+            cursor.fetchall()
+
+    assert Solo(TABLE).do(read) == "None"
+
+
+def test_a_generator_that_a_later_command_closes_undoes_nothing_of_it():
+    def rows(db):
+        with db:
+            yield
+
+    def finish(db):
+        with db:
+            db.execute("delete from t")
+            generator.close()
+
+    solo = Solo(TABLE)
+    generator = rows(solo.machine.own.db)
+    solo.do(lambda _: next(generator))
+    solo.do(finish)
+    assert solo.rows("select * from t") == []
+
+
+@pytest.mark.parametrize(
+    ("use", "error"),
+    [
+        (lambda db: db.row_factory, "AttributeError"),
+        (lambda db: setattr(db, "row_factory", None), "AttributeError"),
+        (lambda db: db.__enter__(), "TypeError"),
+        (lambda db: db.execute("select ?", [Decimal(1)]), "ProgrammingError"),
+        (
+            lambda db: db.executemany("insert into t values (?)", [[time()]]),
+            "ProgrammingError",
+        ),
+        (lambda db: db.execute("select random()"), "MisuseError"),
+    ],
+)
+def test_a_command_before_the_revised_rules_keeps_its_failure(use, error):
+    with pytest.raises(CommandError, match=f"failed with {error}$"):
+        Solo(TABLE, objects=6).do(use)
+
+
+def test_an_error_after_a_failed_command_does_not_get_its_reason():
+    solo = Solo(TABLE)
+    with pytest.raises(CommandError, match="random"):
+        solo.run("select random()")
+    with pytest.raises(CommandError, match=r"failed with ZeroDivisionError$"):
+        solo.do(lambda _: 1 / 0)
+
+
+def test_a_command_runs_no_further_statement_after_a_refusal():
+    def persist(db):
+        for sql in "select random()", "select 1":
+            with suppress(MisuseError):
+                seen.append(db.execute(sql).fetchall())
+
+    seen = []
+    with pytest.raises(CommandError, match="random"):
+        Solo(TABLE).do(persist)
+    assert seen == []
+
+
+@pytest.mark.parametrize("first", [Solo.do, Solo.look])
+@pytest.mark.parametrize("second", [Solo.do, Solo.look])
+def test_each_call_starts_without_a_row_factory(first, second):
+    solo = Solo(TABLE)
+    assert first(solo, first_row) == second(solo, first_row) == "((1,), 'made')"
+
+
+def test_a_local_read_leaves_no_row_factory():
+    solo = Solo(TABLE)
+    with stored.isolated(solo.machine):
+        first_row(solo.machine.own.db)
+    assert solo.rows("select 1") == [(1,)]
+
+
 def first_row(db):
     row = db.execute("select 1").fetchone()
     db.row_factory = lambda _cursor, _row: "made"
@@ -175,8 +320,8 @@ STORED = {
 }
 
 
-@pytest.mark.parametrize(("value", "stored"), STORED.items())
-def test_a_fixed_table_converts_parameters_that_have_no_adapter(value, stored, monkeypatch):
+@pytest.mark.parametrize(("value", "text"), STORED.items())
+def test_a_fixed_table_converts_parameters_that_have_no_adapter(value, text, monkeypatch):
     def insert(db):
         db.execute("insert into t values (?)", [value])
         db.execute("insert into t values (:x)", defaultdict(lambda: value))
@@ -188,7 +333,17 @@ def test_a_fixed_table_converts_parameters_that_have_no_adapter(value, stored, m
     solo.do(insert)
     monkeypatch.setitem(sqlite3.adapters, key, lambda _: "adapted")
     solo.do(insert)
-    assert solo.rows("select x from t") == [(stored,)] * 3 + [("adapted",)] * 3
+    assert solo.rows("select x from t") == [(text,)] * 3 + [("adapted",)] * 3
+
+
+def test_the_deprecated_adapters_of_python_are_not_used(monkeypatch):
+    def default(_):
+        return "deprecated"
+
+    default.__module__ = "sqlite3.dbapi2"
+    monkeypatch.setitem(sqlite3.adapters, (date, sqlite3.PrepareProtocol), default)
+    row = Solo(TABLE).do(lambda db: db.execute("select ?, ?", [1, date(2001, 2, 3)]).fetchone())
+    assert row == "(1, '2001-02-03')"
 
 
 EXHAUSTING = [
@@ -208,7 +363,6 @@ EXHAUSTING = [
 COUNTED = "create table t(x); create table a(id integer primary key autoincrement, x unique)"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("script", EXHAUSTING)
 def test_running_out_of_ids_fails_only_its_command_or_migration(script):
     solo = Solo(COUNTED, script)
@@ -225,8 +379,17 @@ def test_running_out_of_ids_in_executemany_fails_only_its_command():
         Solo(COUNTED).do(lambda db: db.executemany("insert into a(id) values (?)", [[MAX], [None]]))
 
 
-def test_a_full_disk_is_not_taken_for_a_lack_of_ids():
-    solo = Solo(COUNTED)
+def test_a_lack_of_ids_on_a_disk_that_may_be_full_stops_the_node(monkeypatch):
+    usage = SimpleNamespace(free=_guard.AMPLE_SPACE - 1)
+    monkeypatch.setattr(_guard.shutil, "disk_usage", lambda _: usage)
+    with pytest.raises(MachineError, match="SQLITE_FULL"):
+        Solo(COUNTED).run(EXHAUSTING[0])
+
+
+@pytest.mark.parametrize("other_id", [1, MAX - 1])
+def test_a_full_disk_is_not_taken_for_a_lack_of_ids(other_id):
+    solo = Solo(f"{COUNTED}; create table b(id integer primary key autoincrement)")
+    solo.run(f"insert into b values ({other_id})")
     solo.guard.execute("pragma max_page_count = 10")
     with pytest.raises(MachineError, match="SQLITE_FULL"):
         solo.run("insert into a(x) values (zeroblob(100000))")
@@ -256,8 +419,14 @@ def test_a_disguised_rollback_undoes_only_its_command():
         Solo(TABLE).run("insert or \ufeffrollback into t values ('earlier')")
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("sql", ["select {}", "select abs({}), x from t", "select date({})"])
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "select {}",
+        pytest.param("select abs({}), x from t", marks=pytest.mark.long),
+        pytest.param("select date({})", marks=pytest.mark.long),
+    ],
+)
 def test_an_endless_recursion_through_sql_fails_only_its_command(sql):
     def recurse(db, depth=0):
         db.execute(sql.format(depth))
@@ -294,7 +463,6 @@ def test_the_steps_of_a_command_do_not_grow_with_the_tables():
     assert steps_beside(20) == steps_beside(0)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("source", ["(select date(x) as day from t)", "days", "Generated"])
 def test_a_long_query_uses_the_builtin_date_functions_and_sees_all_commands(source, monkeypatch):
     def count(db):
@@ -323,6 +491,30 @@ def test_a_short_query_with_a_date_causes_no_commit():
 
 
 LONG_WITH_DATES = App.read.call(f"{NUMBERS} select count(date(i)) from n").payload
+
+
+def test_a_long_query_that_may_not_commit_sees_the_uncommitted_rows(tmp_path):
+    node = Node(tmp_path)
+    node.add(1)
+    node.doubt(Doubt.UNCHECKED)
+    assert node.rows(f"{NUMBERS} select count(date(i)) from n, t") == [(2000,)]
+
+
+def test_a_long_query_keeps_the_settings_of_its_cursor():
+    def fetch(db):
+        db.row_factory = lambda _, row: row[0]
+        cursor = db.cursor()
+        cursor.arraysize = 2
+        return cursor.execute(f"{NUMBERS} select i from n where date(i) not null").fetchmany()
+
+    assert Solo(TABLE).look(fetch) == "[1, 2]"
+
+
+def test_a_query_with_a_date_is_checked_like_any_other():
+    solo = Solo(TABLE)
+    solo.machine.own.open_reader().close()
+    with pytest.raises(MisuseError, match="_paxos is refused"):
+        solo.rows("select date(1), owner from _paxos")
 
 
 def test_the_time_limit_of_a_query_does_not_interrupt_its_commit(tmp_path, monkeypatch):

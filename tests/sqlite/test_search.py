@@ -168,6 +168,9 @@ REFUSED_IN_COMMANDS = {
 REFUSED_EVERYWHERE = {
     "insert into t(t) values ('integrity-check')": "'integrity-check' is refused",
     "insert into t(t, rank) values ('secure-delete', 1)": "'secure-delete' is refused",
+    "insert into t(t) select title from source": "unless it is a literal",
+    "insert into t(t) with c(x) as (select 'optimize') select x from c": "unless it is a literal",
+    "insert into t(rank, t) select * from (select 9, 'merge')": "unless it is a literal",
     "insert into t(t) values ('opti' || 'mize')": "unless it is a literal",
     "create trigger g after insert on source begin insert into t(t) values ('optimize'); end": (
         "'optimize' is refused"
@@ -192,6 +195,11 @@ REFUSED_EVERYWHERE = {
     "select distinct t.rank as r from t('tea')": r"write \+rank",
     "select distinct r from (select rank as r from t('tea'))": r"write \+rank",
     "select rank from t('tea') union select 1": r"write \+rank",
+    "select rank from t('tea') except select 1": r"write \+rank",
+    "select [rank] from t('tea') intersect select 1": r"write \+rank",
+    "select sum(1) over (order by rank range between current row and 1 following) from t('tea')": (
+        r"write \+rank"
+    ),
     "select sum(1) over (order by rank range 1 preceding) from t('tea')": r"write \+rank",
     "create view v as select distinct rank from t('tea')": r"write \+rank",
     "select bm25(id) from source": r"bm25\(\) cannot be used here",
@@ -232,10 +240,31 @@ def test_unsafe_sql_fails_its_migration(sql, reason):
     assert solo.version == 1
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "insert into words(words) values ('optimize')",
+        "select * from words_data",
+        "select * from blocks",
+        "select distinct rank from words('tea')",
+    ],
+)
+def test_the_rules_ignore_the_case_of_a_name(sql):
+    solo = Solo("create virtual table Words using fts5(a)")
+    solo.guard.execute("create view Blocks as select id from Words_data")
+    solo.guard.forget_schema()
+    with pytest.raises(CommandError, match="is refused"):
+        solo.run(sql)
+
+
 ALLOWED_IN_MIGRATIONS = [
     "insert into t(t) values ('optimize'); insert into t(t, rank) values ('merge', 9)",
     "insert into t(t, rank) values ('rank', 'bm25(9, 1)'), ('automerge', 8)",
     'insert into t(t) values ("rebuild")',
+    "insert into t(t, rank) values ('crisismerge', 100), ('pgsz', 1000)",
+    "select distinct +rank from t('tea'); select distinct rank + 1 from t('tea')",
+    "select distinct title from t('tea') where rank < 0",
+    "select rank from t('tea') union all select 1",
     "create view v as select 1 order by 1; create view w as select 1 from v, t order by rank",
     "alter table t rename to u; insert into u(title) values ('tea')",
     "drop trigger added; drop trigger removed; drop table t",

@@ -2,6 +2,8 @@
 
 import sqlite3
 from contextlib import closing, suppress
+from math import inf
+from threading import Event
 from unittest.mock import Mock
 
 import pytest
@@ -9,8 +11,10 @@ import pytest
 from paxos import MisuseError
 from paxos.log.entries import Commands
 from paxos.sqlite import SQLiteStateMachine
+from paxos.sqlite._rows import ROWS_BYTES
 from paxos.sqlite._rules import CHECKED_FUNCTIONS, REFUSED_FUNCTIONS
 from paxos.sqlite._sql import may_count_table
+from paxos.sqlite._timer import NativeTimer
 from paxos.state_machine import (
     ActivateVersion,
     ClientRequest,
@@ -108,6 +112,10 @@ REFUSED = {
     "create virtual table v using fts5(x)": "VIRTUAL",
     "create table c(p references t(x) deferrable initially /**/ deferred)": "INITIALLY DEFERRED",
     "select count(*) from _paxos_receipts": "_paxos_receipts",
+    "delete from _paxos_migrations": "_paxos_migrations",
+    "update _paxos set commands = 0": "_paxos",
+    "create index i on _paxos(owner)": "_paxos",
+    "create temp view v as select 1": "TEMP",
     "drop table _PAXOS": "_paxos",
     "insert into t(rowid) values (9223372036854775807)": "rowid",
     "insert into t(rowid) values (9223372036854775807), (null)": "rowid",
@@ -117,6 +125,8 @@ REFUSED = {
     "update or fail t set rowid = 9223372036854775807": "rowid",
     "create table u(rowid, OID, _rowid_)": "hide its rowid",
     "alter table t add column OID": "ALTER TABLE",
+    "alter table t add rowid": "ALTER TABLE",
+    "create table u(oid); alter table u rename oid to x": "ALTER TABLE",
     "alter table t rename x to [_rowid_]": "ALTER TABLE",
     "create table u(rowid, x); alter table u drop rowid": "ALTER TABLE",
     "select FTS5_source_id()": "fts5_source_id()",
@@ -231,6 +241,7 @@ def test_a_conflict_undoes_only_its_own_command(replica, script):
         "create table u(n integer primary key) without rowid; insert into u values (~(1 << 63))",
         "create table u(rowid primary key, oid, _rowid_) without rowid",
         "create table u(oid primary key); alter table t add y references u(oid)",
+        "create table deferred(x); insert into deferred select 1 as 'rollback'",
         "create table snippet(highlight); select highlight from snippet",
         "select strftime('%Y', '2020-01-01', '+1 year'), 'now'",
     ],
@@ -319,6 +330,48 @@ def test_only_a_count_without_a_condition_needs_a_timer(sql, needs_timer):
     assert may_count_table(sql) == needs_timer
 
 
+def test_a_timer_fires_at_once_if_its_time_has_passed():
+    fired = Event()
+    timer = NativeTimer(-1, fired.set)
+    assert fired.wait(30)
+    timer.stop()
+
+
+@pytest.mark.parametrize("seconds", [60, inf])
+def test_a_stopped_timer_never_fires(seconds):
+    fired = Event()
+    NativeTimer(seconds, fired.set).stop()
+    assert not fired.is_set()
+
+
+def test_stopping_a_timer_waits_for_its_function():
+    """Otherwise, it could interrupt the next command."""
+
+    def interrupt():
+        fired.set()
+        is_early.append(stopped.wait(0.02))
+
+    fired = Event()
+    stopped = Event()
+    is_early = []
+    timer = NativeTimer(0, interrupt)
+    fired.wait(30)
+    timer.stop()
+    stopped.set()
+    assert is_early == [False]
+
+
+def test_the_time_limit_of_a_query_does_not_apply_to_a_later_command():
+    class Impatient(Scripts):
+        query_seconds = 0
+
+    replica = Replica(Impatient)
+    with pytest.raises(CommandError, match="more than 0 seconds"):
+        ask(replica, "select 1")
+    apply(replica, Scripts.run.call(MANY_ROWS))
+    assert values(replica) == ["earlier"]
+
+
 def test_a_quick_count_stops_its_timer(replica):
     assert ask(replica, "select count(*) from t") == "[(1,)]"
     assert raw_connection(replica)._timer is None
@@ -402,6 +455,47 @@ def test_a_copy_has_the_same_rows_rowids_and_counters(replica):
             "[(4, 'text'), (7, 'text')]"
         )
     assert copy.state_digest() == replica.state_digest()
+
+
+def test_a_copy_has_the_views_indexes_and_triggers(replica):
+    apply(replica, Scripts.run.call(AWKWARD))
+    select = "select sql from sqlite_master order by name"
+    assert ask(copy_of(replica), select) == ask(replica, select)
+
+
+def test_a_copy_keeps_each_row_of_a_table_of_several_chunks(replica):
+    apply(replica, Scripts.run.call(MANY_ROWS))
+    assert max(map(len, replica.machine.snapshot())) < 2 * ROWS_BYTES
+    assert ask(copy_of(replica), "select count(*), max(rowid) from u") == "[(201, 201)]"
+
+
+def test_a_copy_accepts_children_before_their_parents_and_rows_that_fail_a_check(replica):
+    script = """
+        create table c(p references p(id), x check (x != last_insert_rowid() or x = 0));
+        create table p(id integer primary key);
+        insert into p values (5); insert into c values (5, 0), (5, 7), (5, 9);
+        update c set x = 1 where rowid = 2
+    """
+    apply(replica, Scripts.run.call(script))
+    assert ask(copy_of(replica), "select x from c") == "[(0,), (1,), (9,)]"
+
+
+def test_a_restored_state_tells_whether_it_has_exactly_these_chunks(replica):
+    before = list(replica.machine.snapshot())
+    assert replica.machine.has_converted(before)
+    assert not replica.machine.has_converted([*before[:-1], before[-1].replace(b"ear", b"EAR")])
+
+
+@pytest.mark.parametrize(
+    "sql", ["create virtual table v using fts4(x)", "create index v on t(own(x))"]
+)
+def test_a_definition_that_another_program_has_added_is_not_copied(replica, sql):
+    replica.machine.open_reader().close()
+    with closing(sqlite3.connect(receipts_of(replica.machine).storage._path)) as other:
+        other.create_function("own", 1, str, deterministic=True)
+        other.execute(sql)
+    with pytest.raises(MachineError, match="could not be restored, because of v"):
+        list(replica.machine.snapshot())
 
 
 def test_a_copy_has_no_counters_if_all_were_reset(replica):
@@ -522,6 +616,7 @@ def test_a_failed_migration_stops_the_node_with_the_remedy():
     ("members", "message"),
     [
         ({"migrations": "create table t(x)"}, "must be a list"),
+        ({"migrations": ["", b""]}, "must be a list"),
         ({"migrations": ["", ""], "version": 3}, "the number of its migrations"),
         ({"__annotations__": {"cache": dict[str, int]}}, "would be in memory"),
     ],

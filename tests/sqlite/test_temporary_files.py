@@ -21,3 +21,16 @@ def test_a_large_update_keeps_its_journal_next_to_the_database(tmp_path, monkeyp
     solo.run("update t set x = replace(x, '0', '1')")
     files = [link.resolve() for link in DESCRIPTORS.iterdir()]
     assert tmp_path / "it's" in {file.parent for file in files if "(deleted)" in file.name}
+
+
+@pytest.mark.parametrize("chooser", ["nobody", "the operator", "another node"])
+def test_a_node_chooses_the_directory_only_if_nobody_has(tmp_path, monkeypatch, chooser):
+    own = tmp_path / "it's own"
+    monkeypatch.setenv("SQLITE_TMPDIR", str(tmp_path) if chooser == "the operator" else "")
+    with closing(sqlite3.connect(":memory:")) as connection:
+        connection.execute("pragma temp_store_directory = ''")
+        if chooser == "another node":
+            Solo("", directory=tmp_path / "other")
+        Solo("", directory=own)
+        chosen = connection.execute("pragma temp_store_directory").fetchall()
+    assert (chosen == [(str(own),)]) == (chooser == "nobody")
