@@ -22,6 +22,7 @@ SCHEMA = """
     create table c(p references p on delete restrict);
     create table keyed(a, b, primary key (a, b)) without rowid;
     create trigger guard before delete on keyed begin select raise(abort, 'it''s kept'); end;
+    create trigger idle after delete on c begin select 1; end;
     create virtual table words using fts5(text);
     insert into p(id, mail, name, a, b) values (777, 'secret', 'secret', 777, 777);
     insert into c(rowid, p) values (777, 777);

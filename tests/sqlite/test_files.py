@@ -3,6 +3,8 @@
 import os
 import shutil
 import sqlite3
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -142,13 +144,38 @@ def test_a_borrowed_database_is_left_unchanged(node):
     assert node.committed() == [1]
 
 
-def test_a_forked_child_leaves_a_temporary_directory_to_its_parent(monkeypatch):
+def test_a_node_on_a_simulated_disk_writes_nothing_at_its_path(tmp_path):
+    place = Place(str(tmp_path), "the owner", disk=object())
+    stored.made_at(place, app(TABLE)).run("insert into t values (1)")
+    assert not list(tmp_path.iterdir())
+
+
+def test_an_sqlite_that_is_too_old_is_refused(monkeypatch):
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 30, 1))
+    with pytest.raises(MachineError, match="or newer"):
+        app(TABLE)().run("")
+
+
+def test_another_thread_can_use_a_reader(node):
+    with closing(node.machine.own.open_reader()) as reader, ThreadPoolExecutor(1) as pool:
+        assert pool.submit(lambda: reader.execute("select x from t").fetchall()).result() == [(1,)]
+
+
+def test_a_reader_cannot_write(node):
+    reader = node.machine.own.open_reader()
+    with closing(reader), pytest.raises(sqlite3.OperationalError, match="readonly"):
+        reader.execute("delete from t")
+
+
+@pytest.mark.parametrize("is_forked", [False, True])
+def test_only_its_own_process_removes_a_temporary_directory(tmp_path, monkeypatch, is_forked):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     files = Files(None)
     directory = files.directory
-    monkeypatch.setattr(os, "getpid", lambda: 0)
+    if is_forked:
+        monkeypatch.setattr(os, "getpid", lambda: 0)
     del files
-    assert directory.exists()
-    directory.rmdir()
+    assert directory.exists() == is_forked
 
 
 @pytest.mark.parametrize("has_migrated", [False, True])
@@ -417,8 +444,9 @@ def test_a_reader_is_refused_while_a_file_is_missing(node):
 
 def test_a_long_query_sees_the_rows_of_a_deleted_wal(node):
     numbers = "with recursive n(i) as (select 1 union all select i + 1 from n where i < 300)"
-    delete(node, "-wal")
+    path = delete(node, "-wal")
     assert node.rows(f"{numbers} select count(date(i)) from n, t") == [(300,)]  # noqa: S608 - fixed
+    assert not path.exists()
 
 
 def test_a_sync_leaves_deleted_files_to_the_rescue(node):
@@ -435,7 +463,7 @@ def test_a_trial_under_the_earlier_rules_waits_for_the_rescue(tmp_path):
     assert "was deleted" in try_activation(replica.machine, 2).failure
 
 
-# Space.
+# Space, and closing.
 
 
 def test_deleted_rows_count_as_allocated_but_not_as_used(node):
@@ -450,3 +478,9 @@ def test_deleted_rows_count_as_allocated_but_not_as_used(node):
 def test_the_space_of_a_database_that_is_not_open_is_unknown(node):
     node.kill()
     assert node.storage.space() == storage_of(replica_at(node.directory)).space() == Space()
+
+
+def test_a_closed_database_answers_no_query(node):
+    node.kill()
+    with pytest.raises(MachineError, match="is closed"):
+        node.look(lambda _: None)

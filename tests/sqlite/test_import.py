@@ -161,8 +161,11 @@ def test_the_migrations_may_add_a_trigger(tmp_path):
     assert rows_after_import(tmp_path, "drop trigger g", select) == [[("g",)]]
 
 
-def test_an_import_has_all_migrations_active(tmp_path):
-    assert read_backup(imported(tmp_path, "")).active_version == Moved.version
+def test_an_import_runs_all_migrations(tmp_path):
+    with closing(sqlite3.connect(tmp_path / "old.sqlite")) as connection:
+        connection.execute("create table t(x)")
+    import_database(tmp_path / "old.sqlite", tmp_path / "backup", app("", "create table t(x)"))
+    assert read_backup(tmp_path / "backup").active_version == 2
 
 
 def test_an_import_drops_no_row_that_a_constraint_would_ignore(tmp_path):

@@ -181,6 +181,15 @@ def test_a_silent_member_is_asked_at_doubling_intervals_and_then_named():
     assert reply.reason.startswith("C did not confirm")
 
 
+def test_an_activation_ends_if_its_rules_are_never_chosen():
+    (a,) = members(TABLE, INDEX, peers="", objects=7)
+    a.begin()
+    for now in range(0, 150, TIMEOUT):
+        list(a.checks.advance(None, now, TIMEOUT))
+    a.step(now=150)
+    assert a.caller[0].reason.startswith("a quorum did not confirm")
+
+
 def test_only_so_many_activations_wait():
     a = Member("A", TABLE, INDEX, peers="B")
     for number in range(MAX_CHECKS + 1):

@@ -121,6 +121,12 @@ def test_a_rebuild_that_loses_children_is_refused_with_a_line_that_helps(first, 
     assert Solo(first, OFF + second).migrate() == ""
 
 
+def test_a_rebuild_leaves_no_index_of_the_library():
+    solo = Solo(*KEEPING["saved"])
+    assert solo.migrate() == ""
+    assert solo.rows("select name from sqlite_master where type = 'index'") == []
+
+
 def test_a_rebuild_that_loses_one_of_two_equal_children_is_refused():
     equal = "create table d(p references p on delete cascade); insert into d values (1), (1)"
     assert OFF in Solo(family() + equal, f"{REBUILD} insert into d values (1)").migrate()
@@ -140,10 +146,28 @@ def test_a_script_may_delete_children_on_purpose(script):
     assert Solo(CASCADE, script).migrate() == ""
 
 
-def test_a_new_cluster_keeps_the_effect_of_a_cascading_rebuild():
+@pytest.mark.parametrize("has_run_commands", [False, True])
+def test_an_entry_without_scripts_keeps_the_effect_of_a_cascading_rebuild(has_run_commands):
     solo = Solo(CASCADE, REBUILD)
+    if has_run_commands:
+        solo.run("")
     solo.append(ActivateVersion(2, 0))
     assert solo.rows("select * from c") == []
+
+
+def test_a_new_plain_instance_keeps_the_effect_of_a_cascading_rebuild():
+    plain = app(CASCADE, REBUILD)()
+    plain.active_version = 2
+    assert plain.read("select * from c") == "[]"
+
+
+@pytest.mark.parametrize("activate", [Solo.migrate, lambda it: it.append(ActivateVersion(2, 0))])
+def test_a_migration_can_turn_the_foreign_keys_off_after_an_uncommitted_command(activate):
+    solo = Solo(CASCADE, OFF + REBUILD)
+    solo.run("insert into c values (3, 1)")
+    activate(solo)
+    assert solo.version == 2
+    assert solo.rows("select * from c") == [*CHILDREN, (3, 1)]
 
 
 def test_a_plain_instance_that_has_run_commands_refuses_to_lose_children():
@@ -154,8 +178,13 @@ def test_a_plain_instance_that_has_run_commands_refuses_to_lose_children():
         plain.read("select 1")
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("schema", [family(), CASCADE.replace("p references", "p int references")])
+@pytest.mark.parametrize(
+    "schema",
+    [
+        pytest.param(family(), marks=pytest.mark.long),
+        CASCADE.replace("p references", "p int references"),
+    ],
+)
 def test_a_rebuild_takes_linear_time_without_an_index_on_the_key(schema):
     def steps_for(count):
         solo = Solo(schema, KEEPING["saved"][1])

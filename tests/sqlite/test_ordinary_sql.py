@@ -206,6 +206,46 @@ def test_rows_that_were_read_ahead_are_fetched_like_any_others(fetch):
     assert solo.do(partial(rest, between="create table u(x)")) == expected
 
 
+def test_fetchmany_returns_as_many_rows_as_asked():
+    rows = Solo(TABLE).do(lambda db: db.execute("values (1), (2), (3)").fetchmany(2))
+    assert rows == "[(1,), (2,)]"
+
+
+@pytest.mark.parametrize("is_atomic", [False, True])
+def test_a_block_that_is_undone_undoes_the_finished_ones_within_it(is_atomic):
+    def nested(db):
+        block = storage.savepoint if is_atomic else lambda: db
+        with suppress(KeyError), block():
+            db.execute("delete from t")
+            with block():
+                db.execute("insert into t values (1)")
+            raise KeyError
+
+    solo = Solo(TABLE)
+    storage = scripted_storage_of(solo.machine)
+    solo.do(nested)
+    assert solo.rows("select * from t") == [("earlier",)]
+
+
+@pytest.mark.parametrize(
+    ("script", "has_changed"),
+    [
+        ("select 1", False),
+        ("delete from t", True),
+        ("savepoint a; delete from t; rollback to a", False),
+        ("delete from t; savepoint a; insert into t values (1); rollback to a", True),
+        ("savepoint a; delete from t; savepoint b; release b; rollback to a", False),
+    ],
+)
+def test_a_command_has_changed_only_what_it_has_not_undone(script, has_changed):
+    def change(db):
+        db.executescript(script)
+        return scripted_storage_of(solo.machine).has_changed()
+
+    solo = Solo(TABLE)
+    assert solo.do(change) == repr(has_changed)
+
+
 def test_an_error_in_a_row_that_was_read_ahead_is_not_taken_for_the_end():
     def read(db):
         cursor = db.execute("select json(column1) from (values ('1'), ('2'), ('3'), ('{'))")
@@ -356,6 +396,8 @@ EXHAUSTING = [
     "update sqlite_sequence set seq = 1e30; insert into a default values",
     f"update a set id = {MAX}; insert into a default values",
     f"alter table a rename to b; replace into b(id) values ({MAX}), (null)",
+    f"""alter table a rename to b; create table a(id integer primary key autoincrement);
+        replace into a values ({MAX}), (null)""",
     f"create table b(id integer primary key autoincrement); replace into b values ({MAX}), (null)",
     f"""create trigger g after insert on t begin insert into a(id) values (new.x); end;
         insert into t values ({MAX}), (null)""",
@@ -414,6 +456,63 @@ def test_the_largest_rowid_is_found_behind_a_cached_statement(link, remembered, 
         solo.do(lambda db: db.execute("update t set x = ?", [MAX]))
 
 
+@pytest.mark.parametrize(
+    "script",
+    [
+        f"savepoint s; drop table t; rollback to s; update t set rowid = {MAX}",
+        f"update t set rowid = {MAX}; alter table t rename to u",
+    ],
+)
+def test_the_largest_rowid_is_found_after_a_change_of_the_schema(script):
+    with pytest.raises(CommandError, match="the rowid"):
+        Solo(TABLE).run(script)
+
+
+def test_the_largest_rowid_is_found_if_other_statements_yield_the_parameters():
+    def update(db):
+        rows = (db.execute("select ?", [it]).fetchone() for it in [MAX])
+        db.executemany("update t set rowid = ?", rows)
+
+    with pytest.raises(CommandError, match="the rowid"):
+        Solo(TABLE).do(update)
+
+
+def test_a_key_to_a_table_of_the_library_stays_allowed_where_it_once_was():
+    create = "create table c(x references _paxos)"
+    earlier = Solo("", objects=6)
+    earlier.run(create)
+    assert earlier.rows("select * from c") == Solo(create).rows("select * from c") == []
+
+
+def test_a_command_that_has_lost_the_transaction_cannot_write_outside_of_it(tmp_path):
+    def persist(db):
+        for sql in "delete from t", "insert into t values (2)":
+            with suppress(Exception):
+                db.execute(sql)
+
+    node = Node(tmp_path)
+    node.add(1)
+    node.guard.execute("create trigger g after delete on t begin select raise(rollback, ''); end")
+    with pytest.raises(MachineError):
+        node.do(persist)
+    assert node.committed() == []
+
+
+def test_a_command_that_runs_out_of_memory_stops_the_node_and_is_never_committed(tmp_path):
+    def greedy(db):
+        db.execute("insert into t values (1)")
+        db.row_factory = lambda *_: bytes(1 << 60)
+        with suppress(Exception):
+            db.execute("select 1").fetchall()
+
+    node = Node(tmp_path)
+    with pytest.raises(MachineError, match="MemoryError"):
+        node.do(greedy)
+    with pytest.raises(MachineError):
+        node.receipts.commit()
+    assert node.committed() == []
+
+
 def test_a_disguised_rollback_undoes_only_its_command():
     with pytest.raises(CommandError, match="IntegrityError"):
         Solo(TABLE).run("insert or \ufeffrollback into t values ('earlier')")
@@ -422,8 +521,8 @@ def test_a_disguised_rollback_undoes_only_its_command():
 @pytest.mark.parametrize(
     "sql",
     [
-        "select {}",
-        pytest.param("select abs({}), x from t", marks=pytest.mark.long),
+        pytest.param("select {}", marks=pytest.mark.long),
+        "select abs({}), x from t",
         pytest.param("select date({})", marks=pytest.mark.long),
     ],
 )
@@ -510,6 +609,24 @@ def test_a_long_query_keeps_the_settings_of_its_cursor():
     assert Solo(TABLE).look(fetch) == "[1, 2]"
 
 
+def test_the_timer_of_a_count_also_interrupts_a_later_statement_with_a_date(monkeypatch):
+    def expire(db):
+        db.execute("select count(*) from t").fetchall()
+        cursor = db.execute(f"{NUMBERS} select date(i) from n")
+        (interrupt,) = running
+        interrupt()
+        cursor.fetchall()
+
+    def start_timer(_seconds, function):
+        running.append(function)
+        return SimpleNamespace(stop=running.clear)
+
+    running = []
+    monkeypatch.setattr(_guard, "NativeTimer", start_timer)
+    with pytest.raises(CommandError, match="took more than"):
+        Solo(TABLE).look(expire)
+
+
 def test_a_query_with_a_date_is_checked_like_any_other():
     solo = Solo(TABLE)
     solo.machine.own.open_reader().close()
@@ -560,6 +677,20 @@ def test_queries_leave_no_references_to_their_cursors(sql):
     for _ in range(2000):
         solo.rows(sql)
     assert references() - before < 1000
+
+
+def test_a_query_keeps_its_time_limit_after_a_short_statement_with_a_date(monkeypatch):
+    def slow(db):
+        db.execute("select date(1)").fetchall()
+        solo.guard.connection.create_function("wait", 0, lambda: now.append(1000))
+        db.execute(f"{NUMBERS} select wait(), (select max(i) from n)")
+
+    now = [0]
+    monkeypatch.setattr(_guard, "time", SimpleNamespace(monotonic=lambda: now[-1]))
+    solo = Solo(TABLE)
+    solo.run("delete from t")
+    with pytest.raises(CommandError, match="took more than"):
+        solo.look(slow)
 
 
 def test_a_query_with_a_date_keeps_its_time_limit():

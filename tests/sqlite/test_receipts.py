@@ -1,5 +1,6 @@
 """When a database commits, and how its receipts stand in for commands after a restart."""
 
+import sqlite3
 from contextlib import suppress
 from functools import partial
 
@@ -91,6 +92,15 @@ def test_a_scan_of_an_unchecked_replay_sees_its_rows_and_commits_nothing(node):
     chunks = list(node.machine.own.snapshot())
     assert node.committed() == []
     assert chunks == list(Solo(TABLE, log=node.log).machine.own.snapshot())
+
+
+def test_a_scan_of_an_unchecked_replay_leaves_the_connection_as_it_was(node):
+    node.doubt(Doubt.UNCHECKED)
+    list(node.machine.own.snapshot())
+    with pytest.raises(MisuseError, match="only a command"):
+        node.rows("delete from t")
+    with pytest.raises(sqlite3.OperationalError, match="UTF-8"):
+        node.rows("select cast(x'ff' as text)")
 
 
 @pytest.mark.parametrize("cause", ["a long query", "an early commit"])
@@ -226,6 +236,21 @@ def test_only_the_snapshots_in_its_block_are_partial(node):
     assert b"a row" not in b"".join(chunks)
     with stored.snapshots_of(node.machine, are_partial=False):
         assert b"a row" in b"".join(node.replica.snapshot())
+
+
+def test_a_restart_from_a_snapshot_asks_for_no_sync(node):
+    node.add(1)
+    snapshot = node.snapshot(is_partial=True)
+    node.stop()
+    assert not stored.durable_receipts(restored(node.directory, snapshot).machine).has_migrated
+
+
+def test_a_call_that_fails_before_it_reaches_the_database_has_a_receipt_too(node):
+    node.append(ClientRequest(None, 0, 0, b"junk"))
+    node.receipts.commit()
+    node.add(1)
+    node.stop()
+    assert Node(node.directory, log=node.log).replica.digest == node.replica.digest
 
 
 def test_a_replay_does_not_count_as_running_commands(node):
@@ -366,6 +391,13 @@ def test_entries_that_overlap_run_each_migration_once(tmp_path):
         node.append(migration_of(node, versions))
     assert node.committed() == [2, 3]
     assert node.version == 3
+
+
+def test_entries_with_and_without_scripts_run_each_migration_once(tmp_path):
+    node = Node(tmp_path, COUNTING)
+    node.append(migration_of(node))
+    node.append(ActivateVersion(3, 0))
+    assert node.committed() == [2, 3]
 
 
 def test_an_entry_with_scripts_does_nothing_before_the_revised_rules():

@@ -267,6 +267,7 @@ ALLOWED_IN_MIGRATIONS = [
     "select rank from t('tea') union all select 1",
     "create view v as select 1 order by 1; create view w as select 1 from v, t order by rank",
     "alter table t rename to u; insert into u(title) values ('tea')",
+    "create trigger g after update on source begin select bm25(t) from t('tea'); end",
     "drop trigger added; drop trigger removed; drop table t",
     "alter table source add t_data; update source set t_data = 't_idx'",
     "create table if not exists 't_data'(id integer primary key, block blob)",  # from `.schema`

@@ -7,6 +7,7 @@ from threading import Event
 from unittest.mock import Mock
 
 import pytest
+from msgspec import msgpack
 
 from paxos import MisuseError
 from paxos.log.entries import Commands
@@ -120,6 +121,7 @@ REFUSED = {
     "insert into t(rowid) values (9223372036854775807)": "rowid",
     "insert into t(rowid) values (9223372036854775807), (null)": "rowid",
     "insert into t(rowid) values (9223372036854775806); insert into t values (1), (2)": "rowid",
+    "insert into t(rowid) values (9223372036854775807); delete from t where x is null": "rowid",
     "update t set rowid = 9223372036854775807 where x = 'earlier'": "rowid",
     "create table u(rowid); insert into u(oid) values (9223372036854775807), (1)": "rowid",
     "update or fail t set rowid = 9223372036854775807": "rowid",
@@ -480,6 +482,13 @@ def test_a_copy_accepts_children_before_their_parents_and_rows_that_fail_a_check
     assert ask(copy_of(replica), "select x from c") == "[(0,), (1,), (9,)]"
 
 
+def test_a_copy_has_the_rows_of_a_table_without_rowid_in_the_order_of_its_key(replica):
+    script = """create table u(k, primary key(k collate nocase desc)) without rowid;
+        insert into u values ('a'), ('B'), ('c')"""
+    apply(replica, Scripts.run.call(script))
+    assert msgpack.encode(["rows", [["c"], ["B"], ["a"]]]) in replica.machine.snapshot()
+
+
 def test_a_restored_state_tells_whether_it_has_exactly_these_chunks(replica):
     before = list(replica.machine.snapshot())
     assert replica.machine.has_converted(before)
@@ -494,7 +503,7 @@ def test_a_definition_that_another_program_has_added_is_not_copied(replica, sql)
     with closing(sqlite3.connect(receipts_of(replica.machine).storage._path)) as other:
         other.create_function("own", 1, str, deterministic=True)
         other.execute(sql)
-    with pytest.raises(MachineError, match="could not be restored, because of v"):
+    with pytest.raises(MachineError, match="could not be restored, because of v:"):
         list(replica.machine.snapshot())
 
 
