@@ -275,7 +275,8 @@ def test_copies_do_not_pile_up_if_each_start_fails_before_a_sync(node):
     node.stop()
     for _ in range(3):
         stored.close(restored(node.directory, snapshot).machine)
-        replica_at(node.directory).restored(*snapshot)
+        for _ in range(2):
+            replica_at(node.directory).restored(*snapshot)
     assert len(list(node.directory.glob("state-*.sqlite"))) == 1
     assert len(list(node.directory.glob(COPIES))) == 1
 
@@ -427,6 +428,14 @@ def test_a_rescued_database_is_watched_too(node):
     node.storage.use_rescued()
     path = delete(node)
     assert node.storage.missing_files() == [str(path)]
+
+
+def test_a_rescue_never_reuses_the_name_of_a_deleted_database(node):
+    for _ in range(2):
+        shutil.rmtree(node.directory)
+        node.storage.rescue()
+        node.storage.use_rescued()
+    assert current_in(node.directory).name == "state-3.sqlite"
 
 
 def test_a_migration_does_not_continue_with_an_empty_wal(node):

@@ -121,6 +121,11 @@ def test_a_rebuild_that_loses_children_is_refused_with_a_line_that_helps(first, 
     assert Solo(first, OFF + second).migrate() == ""
 
 
+def test_a_rebuild_may_change_the_other_columns_of_the_children_that_it_restores():
+    script = f"{KEEPING['saved'][1]}; update c set note = 'new'"
+    assert Solo(f"{CASCADE} alter table c add note", script).migrate() == ""
+
+
 def test_a_rebuild_leaves_no_index_of_the_library():
     solo = Solo(*KEEPING["saved"])
     assert solo.migrate() == ""

@@ -416,6 +416,10 @@ def test_running_out_of_ids_fails_only_its_command_or_migration(script):
     assert solo.rows("select * from a order by id") == [(1, "taken"), (2, "later")]
 
 
+def test_running_out_of_ids_fails_only_its_migration_even_before_any_command():
+    assert "run out of IDs" in Solo(COUNTED, EXHAUSTING[1]).migrate()
+
+
 def test_running_out_of_ids_in_executemany_fails_only_its_command():
     with pytest.raises(CommandError, match="run out of IDs"):
         Solo(COUNTED).do(lambda db: db.executemany("insert into a(id) values (?)", [[MAX], [None]]))
@@ -518,14 +522,8 @@ def test_a_disguised_rollback_undoes_only_its_command():
         Solo(TABLE).run("insert or \ufeffrollback into t values ('earlier')")
 
 
-@pytest.mark.parametrize(
-    "sql",
-    [
-        pytest.param("select {}", marks=pytest.mark.long),
-        "select abs({}), x from t",
-        pytest.param("select date({})", marks=pytest.mark.long),
-    ],
-)
+@pytest.mark.long
+@pytest.mark.parametrize("sql", ["select {}", "select abs({}), x from t", "select date({})"])
 def test_an_endless_recursion_through_sql_fails_only_its_command(sql):
     def recurse(db, depth=0):
         db.execute(sql.format(depth))

@@ -171,9 +171,10 @@ def test_the_migrations_of_a_new_cluster_ask_for_no_sync(node):
     assert not node.receipts.has_migrated
 
 
-def test_a_command_after_a_migration_asks_for_no_further_sync(node):
+@pytest.mark.parametrize("cause", ["a migration", "an activation"])
+def test_a_command_after_a_migration_asks_for_no_further_sync(node, cause):
     node.add(1)
-    node.migrate()
+    COMMITS[cause](node)
     assert node.receipts.has_migrated
     node.receipts.has_migrated = False
     node.add(2)

@@ -482,11 +482,12 @@ def test_a_copy_accepts_children_before_their_parents_and_rows_that_fail_a_check
     assert ask(copy_of(replica), "select x from c") == "[(0,), (1,), (9,)]"
 
 
-def test_a_copy_has_the_rows_of_a_table_without_rowid_in_the_order_of_its_key(replica):
-    script = """create table u(k, primary key(k collate nocase desc)) without rowid;
-        insert into u values ('a'), ('B'), ('c')"""
+@pytest.mark.parametrize(("order", "keys"), [("asc", "aBc"), ("desc", "cBa")])
+def test_a_copy_has_a_table_without_rowid_in_the_order_of_its_key(replica, order, keys):
+    script = f"""create table u(k, primary key(k collate nocase {order})) without rowid;
+        insert into u values ('a'), ('B'), ('c')"""  # noqa: S608 - fixed words
     apply(replica, Scripts.run.call(script))
-    assert msgpack.encode(["rows", [["c"], ["B"], ["a"]]]) in replica.machine.snapshot()
+    assert msgpack.encode(["rows", [[key] for key in keys]]) in replica.machine.snapshot()
 
 
 def test_a_restored_state_tells_whether_it_has_exactly_these_chunks(replica):
