@@ -26,7 +26,7 @@ from paxos.state_machine.snapshots import machine_parts
 from paxos.store import open_log_store
 from support.ledger import Ledger
 
-SEED = int(os.environ.get("PAXOS_SEED", random.randrange(1 << 32)))
+SEED = int(os.environ.get("PAXOS_SEED", "0"))
 
 
 def rescued(root, names, *, salvage=False):
