@@ -1,24 +1,68 @@
 """A kept copy that moves aside stays whole."""
 
 from contextlib import suppress
+from pathlib import Path
 from unittest.mock import patch
 
 import pytest
 
+from divergence.banks import deployment
+from divergence.shops import renew, take_snapshots
 from paxos.durable.disk import Directory, real_disk
-from paxos.runtime._data_dir.older_copy import has_older_copy, move_copy_aside
+from paxos.runtime._data_dir.earlier_state import keep_earlier_state
+from paxos.runtime._data_dir.older_copy import make_room
+from runtime.event_loop import in_event_loop
 
-FILES = ["earlier-database.sqlite", "earlier-database.sqlite-wal", "earlier-state/state"]
+DATABASE_FILES = ["earlier-database.sqlite", "earlier-database.sqlite-wal"]
 
 
-@pytest.mark.parametrize("syncs", range(7))
-def test_an_interrupted_move_can_be_resumed(tmp_path, syncs):
-    (tmp_path / "earlier-state").mkdir()
-    for name in FILES:
-        (tmp_path / name).write_text(name)
+class MountedDisk:
+    """A disk whose paths do not exist for the operating system."""
+
+    def __init__(self, root):
+        self._root = root
+
+    def __getattr__(self, name):
+        method = getattr(real_disk(), name)
+        return lambda *arguments, **options: method(*map(self._real, arguments), **options)
+
+    def _real(self, argument):
+        return self._root / argument.relative_to("/") if isinstance(argument, Path) else argument
+
+
+async def directory_with_a_copy(root, machine):
+    async with deployment(root, "A", snapshot_entries=10) as nodes:
+        await nodes.start("A", machine)
+        await renew(nodes, machine)
+        await nodes.stop()
+        keep_earlier_state(real_disk(), root / "A")
+        await nodes.start("A", machine)
+        await take_snapshots(nodes, "A")
+    return root / "A"
+
+
+def copy_in(directory):
+    paths = directory.glob("earlier-*"), directory.glob("earlier-state/*")
+    return {path.name: path.read_bytes() for each in paths for path in each if path.is_file()}
+
+
+@pytest.mark.parametrize("syncs", range(11))
+@in_event_loop
+async def test_an_interrupted_move_can_be_resumed(tmp_path, shop, syncs):
+    data_dir = await directory_with_a_copy(tmp_path, shop())
+    for name in DATABASE_FILES:
+        (data_dir / name).write_text(name)
+    kept = copy_in(data_dir)
     steps = [None] * syncs + [InterruptedError]
     with patch.object(Directory, "sync", side_effect=steps), suppress(InterruptedError):
-        move_copy_aside(real_disk(), tmp_path)
-    if not has_older_copy(tmp_path, of_database=True):
-        move_copy_aside(real_disk(), tmp_path)
-    assert [(tmp_path / "older-copy" / name).read_text() for name in FILES] == FILES
+        make_room(real_disk(), data_dir, has_database=True)
+    assert make_room(real_disk(), data_dir, has_database=True)
+    assert copy_in(data_dir / "older-copy") == kept
+
+
+@in_event_loop
+async def test_a_copy_moves_on_a_custom_disk(tmp_path, shop):
+    data_dir = await directory_with_a_copy(tmp_path, shop())
+    kept = copy_in(data_dir)
+    assert make_room(MountedDisk(tmp_path), Path("/A"), has_database=False)
+    assert copy_in(data_dir / "older-copy") == kept
