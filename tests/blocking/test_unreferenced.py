@@ -49,11 +49,16 @@ def frequent_checks(monkeypatch):
     monkeypatch.setattr(portal, "IDLE_CHECK_INTERVAL", 0.001)
 
 
+def client_threads():
+    """Leave out the threads of the node, which it may start at any time."""
+    return {thread for thread in threading.enumerate() if thread.name == "paxos client"}
+
+
 def discarded_client(file, use):
     """Return the result of `use`, and the portal and thread of a client that had time to close."""
-    before = set(threading.enumerate())
+    before = client_threads()
     client = blocking.connect(file, timeout=60, session_ttl=60)
-    (thread,) = set(threading.enumerate()) - before
+    (thread,) = client_threads() - before
     kept, its_portal = use(client), client._portal
     del client
     gc.collect()
@@ -113,9 +118,9 @@ def test_the_context_of_an_earlier_request_does_not_keep_a_client_open(file, use
         return app["client"]._portal
 
     with blocking.connect(file, session_ttl=600) as other, other.lock("busy"):
-        before = set(threading.enumerate())
+        before = client_threads()
         its_portal = Context().run(handle_request)
-        for thread in set(threading.enumerate()) - before:
+        for thread in client_threads() - before:
             for _ in range(300):
                 # asyncio keeps its last canceled timer, and that one's context, until it wakes up.
                 its_portal.soon(asyncio.sleep(0))
