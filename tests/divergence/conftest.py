@@ -3,6 +3,7 @@ from itertools import count
 
 import pytest
 
+from divergence.benches import Bench
 from divergence.shops import COMMON
 from paxos._own_files import imported
 from paxos.objects import with_objects
@@ -24,3 +25,11 @@ def shop(tmp_path_factory, monkeypatch):
         return with_objects(imported(file).Shop)
 
     return load
+
+
+@pytest.fixture
+def bench(tmp_path):
+    bench = Bench(tmp_path)
+    yield bench
+    for node in list(bench.running.values()):
+        node.kill()

@@ -29,8 +29,6 @@ from runtime.log_loopback import log_loopback
 from sqlite.shop import open_shop
 from support.command_line import told
 
-pytestmark = pytest.mark.long
-
 SECONDS_AFTER_BACKUP = {"no snapshot": None, "right after a backup": 0, "later": 10}
 """A few seconds after a backup, a database gets a partial snapshot."""
 
@@ -38,10 +36,28 @@ SITUATIONS = [(kind, when) for kind in SOURCES for when in SECONDS_AFTER_BACKUP]
 SITUATIONS.remove(("memory", "later"))
 
 
+QUICK = {
+    ("constant", "memory"),
+    ("command that rejects a repeat", "memory"),
+    ("command of a timer", "memory"),
+    ("renamed command", "memory"),
+    ("removed attribute", "memory"),
+    ("bug in the new version", "memory"),
+    ("versioned command", "memory"),
+    ("failing migration", "sqlite"),
+    ("unique index", "sqlite"),
+}
+
+
+def case(name, kind, when):
+    is_quick = (name, kind) in QUICK and when == "right after a backup"
+    return pytest.param(name, kind, when, marks=() if is_quick else pytest.mark.long)
+
+
 def cases(edits, count):
     """Try all edits right after a backup. Try the first ones in the other situations, too."""
     return [
-        (name, kind, when)
+        case(name, kind, when)
         for position, (name, edit) in enumerate(edits.items())
         for kind, when in SITUATIONS
         if edit.only in {"", kind}
@@ -125,6 +141,7 @@ def test_a_safe_edit_is_approved_or_else_needs_the_old_class(verdict, data_dir, 
     assert code == 0 or (code == 3 and "--old" in reasons[0] and name != "nothing"), reasons
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", SOURCES)
 @pytest.mark.parametrize("what", ["command", "parameter", "branch", "outbox"])
 def test_a_version_that_was_never_active_can_be_rolled_back(tmp_path, verdict, load, kind, what):
@@ -150,6 +167,7 @@ def test_what_cannot_be_known_is_named(verdict, data_dir, old, new, doubt):
     assert doubt in reason
 
 
+@pytest.mark.long
 def test_an_approval_names_the_edits_that_other_calls_could_reveal(data_dir, load):
     new = Edit({"PRICE * months": "PRICE * min(months, 10)"}).applied_to("memory")
     classes = [with_objects(load(source).Billing) for source in (new, SOURCES["memory"])]
@@ -163,6 +181,7 @@ def test_an_old_class_that_is_not_the_deployed_one_proves_nothing(verdict, data_
     assert verdict(data_dir("memory", "right after a backup"), new, new)[0] == 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", SOURCES)
 @with_threads
 async def test_a_class_can_be_added_to_shared_objects(tmp_path, verdict, kind):
@@ -236,6 +255,7 @@ def run_command(path, new, old=None):
     return main(["try-deploy", str(path), "--json", "--with", f"{new}:Billing", *options])
 
 
+@pytest.mark.long
 def test_each_release_imports_its_own_modules(tmp_path, data_dir, capsys):
     source = Edit({"PRICE = 900": "from prices import PRICE"}).applied_to("memory")
     for release, price in {"old": 900, "new": 1200}.items():
@@ -247,6 +267,7 @@ def test_each_release_imports_its_own_modules(tmp_path, data_dir, capsys):
     assert "accounts differ when both classes repeat a call of renew" in told(capsys)["error"]
 
 
+@pytest.mark.long
 def test_only_the_data_directory_must_be_writable(tmp_path, data_dir, load, monkeypatch):
     path = shutil.copytree(data_dir("sqlite", "later"), tmp_path / "A")
     before = sorted(path.iterdir())
@@ -261,6 +282,7 @@ def test_only_the_data_directory_must_be_writable(tmp_path, data_dir, load, monk
     assert sorted(path.iterdir()) == before
 
 
+@pytest.mark.long
 def test_the_duration_of_a_migration_is_reported(data_dir, load, capsys):
     new = load(SAFE["unique index"].applied_to("sqlite"))
     assert run_command(data_dir("sqlite", "later"), new.__file__) == 0
@@ -269,6 +291,7 @@ def test_the_duration_of_a_migration_is_reported(data_dir, load, capsys):
     assert "will block all nodes for" in result["notes"][0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("line", "code"), [("while True: pass", 3), ("__import__('os')._exit(0)", 1)]
 )

@@ -1,0 +1,253 @@
+"""The record of results keeps what the next replay needs, through compactions and power cuts."""
+
+import errno
+from pathlib import Path
+
+import pytest
+
+from divergence.benches import OWNER
+from paxos.durable.disk import Directory
+from paxos.engine._divergence.findings import Difference
+from paxos.engine._divergence.record import (
+    MAX_DEPLOYS,
+    Code,
+    Deploy,
+    Header,
+    Page,
+    RunRecord,
+    Sample,
+    compacted,
+    decode_record,
+    encode_page,
+)
+from paxos.engine._divergence.unsaved import UnsavedRecord
+from paxos.engine._divergence.verdict import NodeHistory, Run
+from paxos.proof.sim.disk_state import crash_states
+from paxos.proof.sim.simulated_disk import FailingCall, SimulatedDisk
+from paxos.runtime._data_dir import results
+from paxos.runtime._data_dir.results import RESULTS_FILE, ResultsFile
+from paxos.runtime._data_dir.verdict import VerdictFile
+
+CODE = Code({"pay": 1}, {})
+HEADER = Header(OWNER, CODE)
+RESULT = (7, ())
+DIFFERENCE = Difference(3, 4, in_results=True)
+DATA_DIR = Path("/node")
+
+
+def file_with(*pages):
+    return compacted(b"", HEADER, snapshot_below=0) + b"".join(map(encode_page, pages))
+
+
+def merged(*pages):
+    return decode_record(file_with(*pages), OWNER).page
+
+
+def code_after(*classes):
+    """Each class has one fingerprint, and runs ten slots."""
+    code = Code({}, {})
+    for position, fingerprint in enumerate(classes):
+        deploy = Deploy(10 * position, {"pay": fingerprint})
+        code = Code({}, {}, deploys=code.deploys_with(deploy))
+    return code
+
+
+def test_a_restart_with_the_same_code_is_no_deploy():
+    assert [deploy.first for deploy in code_after(1, 1, 2, 2, 1).deploys] == [0, 20, 40]
+
+
+def test_only_the_latest_deploys_are_kept():
+    code = code_after(*range(MAX_DEPLOYS + 1))
+    assert (code.fingerprints_at(9), code.fingerprints_at(10)) == ({}, {"pay": 1})
+    assert code.fingerprints == {"pay": MAX_DEPLOYS}
+
+
+@pytest.mark.parametrize(
+    ("classes", "is_rollback"),
+    [
+        ((), False),
+        ((1,), False),
+        ((2,), False),
+        ((1, 2), True),
+        ((1, 2, 3), True),
+        ((2, 1, 2), False),
+    ],
+)
+def test_deploying_a_class_again_after_its_rollback_is_no_rollback(classes, is_rollback):
+    assert code_after(*classes).is_rolled_back_by({"pay": 1}) == is_rollback
+
+
+@pytest.mark.parametrize(("by", "slot"), [(9, 0), (10, 10), (39, 10), (40, 40)])
+def test_a_class_was_given_up_at_the_latest_deploy_that_followed_it(by, slot):
+    assert code_after(1, 2, 3, 1, 2).given_up_at({"pay": 1}, by) == slot
+
+
+def test_a_corrected_result_replaces_the_effects_and_the_crash_of_its_slot():
+    first = Page({3: RESULT, 4: RESULT}, effects={3: 1, 4: 1}, crashes={3, 4})
+    page = merged(first, Page({4: (8, ())}))
+    assert page == Page({3: RESULT, 4: (8, ())}, effects={3: 1}, crashes={3})
+
+
+def test_samples_last_until_they_are_replaced():
+    first = Page(state=Sample(1, {}), stop_state=Sample(2, {}))
+    second = Page(state=Sample(3, {}), stop_state=Sample(4, {}))
+    assert merged(first, second, Page()) == second
+
+
+def test_only_the_last_page_says_what_is_unresolved_and_whether_the_stop_was_clean():
+    page = Page(difference=DIFFERENCE, unchecked=DIFFERENCE, stopped_below=5)
+    assert (merged(Page(), page), merged(page, Page())) == (page, Page())
+
+
+@pytest.mark.parametrize(
+    "page",
+    [
+        Page({2: RESULT, 5: RESULT}),
+        Page({2: RESULT}, state=Sample(5, {})),
+        Page({5: RESULT}, state=Sample(2, {})),
+        Page(stop_state=Sample(5, {})),
+    ],
+)
+@pytest.mark.parametrize(("snapshot_below", "is_kept"), [(5, True), (6, False)])
+def test_a_compaction_drops_only_pages_that_a_snapshot_covers(page, snapshot_below, is_kept):
+    data = compacted(file_with(page), HEADER, snapshot_below)
+    assert decode_record(data, OWNER).page == (page if is_kept else Page())
+
+
+def test_a_compaction_does_not_adopt_the_pages_of_another_node():
+    other = OWNER._replace(incarnation="another")
+    data = compacted(file_with(Page({5: RESULT})), Header(other, CODE), snapshot_below=0)
+    assert decode_record(data, other).page == Page()
+
+
+def test_a_record_of_a_later_format_is_ignored():
+    data = compacted(b"", Header(OWNER, CODE, version=2), snapshot_below=0)
+    assert decode_record(data, OWNER).code is None
+
+
+@pytest.mark.parametrize(
+    ("code", "difference", "is_unresolved"),
+    [(CODE, None, False), (None, None, True), (CODE, DIFFERENCE, True)],
+)
+def test_a_record_without_code_or_with_a_difference_is_unresolved(code, difference, is_unresolved):
+    assert RunRecord(code, Page(difference=difference)).is_unresolved == is_unresolved
+
+
+def test_corrections_are_saved_once_and_only_after_they_are_accepted():
+    unsaved = UnsavedRecord()
+    unsaved.hold_correction(3, RESULT, effects=9, has_crashed=True)
+    unsaved.hold_correction(4, RESULT, effects=None, has_crashed=False)
+    pages = []
+    for _ in range(3):
+        pages.append(unsaved.take(CODE, None, None).page)
+        unsaved.accept_corrections()
+    assert pages == [Page(), Page({3: RESULT, 4: RESULT}, effects={3: 9}, crashes={3}), Page()]
+
+
+def test_a_crash_requires_one_sync():
+    unsaved = UnsavedRecord()
+    unsaved.require_sync()
+    assert [unsaved.take(CODE, None, None).needs_sync for _ in range(2)] == [True, False]
+
+
+def test_both_samples_are_forgotten():
+    unsaved = UnsavedRecord()
+    unsaved.forget_samples(5)
+    page = unsaved.take(CODE, None, None).page
+    assert page.state == page.stop_state == Sample(5, {})
+
+
+# The files.
+
+
+@pytest.fixture
+def disk():
+    disk = SimulatedDisk()
+    Directory.make(disk, DATA_DIR)
+    return disk
+
+
+@pytest.fixture
+def file(disk):
+    file = ResultsFile(disk, DATA_DIR, OWNER)
+    file.save(RunRecord(CODE, Page({0: RESULT})), snapshot_below=0)
+    return file
+
+
+def saved_slots(disk):
+    return tuple(ResultsFile(disk, DATA_DIR, OWNER).read().page.results)
+
+
+def after_crashes(moments, read):
+    return {read(SimulatedDisk(state)) for state in crash_states(moments)}
+
+
+@pytest.mark.parametrize(
+    "record",
+    [
+        RunRecord(CODE, Page({1: RESULT}), needs_sync=True),
+        RunRecord(CODE, Page({1: RESULT}, difference=DIFFERENCE)),
+        RunRecord(None, Page({1: RESULT})),
+    ],
+    ids=["crash", "difference", "other code"],
+)
+def test_an_important_page_is_durable_and_never_costs_an_earlier_one(disk, file, record):
+    assert not file.is_quick(record, snapshot_below=0)
+    moments = disk.moments_of(lambda: file.save(record, snapshot_below=0))
+    assert after_crashes(moments, saved_slots) == {(0,), (0, 1)}
+    assert after_crashes([disk.state], saved_slots) == {(0, 1)}
+
+
+def test_the_last_page_can_be_synced(disk, file):
+    file.save(RunRecord(CODE, Page({1: RESULT})), snapshot_below=0, sync=True)
+    assert after_crashes([disk.state], saved_slots) == {(0, 1)}
+
+
+def test_ordinary_pages_are_appended_without_a_sync(disk, file):
+    file.save(RunRecord(CODE, Page(difference=DIFFERENCE)), snapshot_below=0)
+    disk.fault = FailingCall(0, errno.EIO, ["sync"])
+    for slot in 1, 2:
+        record = RunRecord(CODE, Page({slot: RESULT}, difference=DIFFERENCE))
+        assert file.is_quick(record, snapshot_below=1)
+        file.save(record, snapshot_below=1)
+    assert (saved_slots(disk), disk.fault.nth) == ((0, 1, 2), 0)
+
+
+def test_a_large_file_is_compacted_once_for_each_snapshot(disk, file, monkeypatch):
+    monkeypatch.setattr(results, "MIN_COMPACTED_BYTES", 0)
+    record = RunRecord(CODE, Page({1: RESULT}))
+    file.save(record, snapshot_below=1)
+    assert saved_slots(disk) == (1,)
+    assert file.is_quick(record, snapshot_below=1)
+
+
+def test_a_deleted_file_is_written_again(disk, file):
+    disk.remove_file(DATA_DIR / RESULTS_FILE)
+    for slot in 1, 2:
+        file.save(RunRecord(CODE, Page({slot: RESULT})), snapshot_below=0)
+    assert saved_slots(disk) == (2,)
+
+
+def test_each_series_of_failures_is_logged_once(disk, file, caplog):
+    for error in errno.ENOSPC, errno.ENOSPC, None, errno.ENOSPC:
+        disk.fault = lambda _, error=error: error
+        file.save(RunRecord(CODE, Page()), snapshot_below=0)
+    assert len(caplog.records) == 2
+
+
+def saved_runs(disk):
+    return VerdictFile(DATA_DIR, "one", disk).read().runs
+
+
+def test_the_end_of_earlier_runs_outlasts_a_power_cut(disk):
+    VerdictFile(DATA_DIR, "one", disk).write(NodeHistory(runs=(Run(0, 0),)))
+    VerdictFile(DATA_DIR, "one", disk).end_earlier_runs(5)
+    assert after_crashes([disk.state], saved_runs) == {(Run(0, 0), Run(5))}
+
+
+def test_a_new_history_leaves_no_renamed_file_behind(disk):
+    file = VerdictFile(DATA_DIR, "one", disk)
+    file.write(NodeHistory(runs=(Run(0, 0),)))
+    file.end_runs(5)
+    file.write(NodeHistory(runs=(Run(9, 9),)))
+    assert (disk.names(DATA_DIR), saved_runs(disk)) == (("verdict",), (Run(9, 9),))
