@@ -214,6 +214,10 @@ class Node:
     def leader(self):
         return self.bench.leader
 
+    @property
+    def leads(self):
+        return self.leader == self.node_id
+
     def is_connected(self, node_id):
         return node_id in self.bench.running
 

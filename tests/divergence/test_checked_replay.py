@@ -14,7 +14,16 @@ from divergence.benches import entry_of
 from divergence.shops import take_snapshots
 from divergence.test_peer_digests import outvoted
 from divergence.test_record import after_crashes
-from divergence.tills import PAY, Book, RewordedTill, SkimmingTill, Till
+from divergence.test_verdicts import leave_behind
+from divergence.tills import (
+    PAY,
+    Book,
+    RewordedTill,
+    SkimmingTill,
+    Till,
+    stored_verdict,
+    two_against_one,
+)
 from paxos.durable import write_ahead_log
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.errors import StorageError
@@ -37,14 +46,15 @@ from paxos.runtime._data_dir.earlier_state import (
     has_older_earlier_state,
     keep_earlier_state,
 )
-from paxos.runtime._data_dir.own_copy import is_own_copy, record_own_copy
+from paxos.runtime._data_dir.own_copy import forget_own_copy, is_own_copy, record_own_copy
 from paxos.runtime._data_dir.recover import recover
+from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.state_machine._disk.storage import STORAGE_DIR
 from paxos.state_machine.sessions import DEFAULT_LIMITS
 from paxos.state_machine.snapshots import MAX_COMPARED
 from paxos.store.disk_tasks import DropFetched, InstallFetched
 from paxos.store.snapshot_info import SnapshotInfo
-from runtime.event_loop import in_event_loop
+from runtime.event_loop import in_event_loop, until
 
 OVERWRITTEN = NodeHistory(overwritten=Overwritten(Difference(1, 1), applied_below=2))
 
@@ -119,6 +129,14 @@ def test_a_database_that_is_ahead_of_its_own_copy_runs_no_command_again(restart)
         assert found.replica.machine.total() == 10
 
 
+def test_a_database_is_rebuilt_from_the_copy_of_a_peer(tmp_path, stopped_node):
+    log = stopped_node(paid_around_a_snapshot, Book)
+    data_dir = shutil.copytree(log.data_dir("A"), tmp_path / "A")
+    forget_own_copy(data_dir)
+    with closing(recover(data_dir, log.cluster, Book, DEFAULT_LIMITS)) as found:
+        assert found.checked_replay.observer.first_executed is not None
+
+
 @pytest.mark.parametrize(("verdict", "end"), [(None, 0), (outvoted(cents=(1, 4)), 5)])
 def test_a_database_claims_no_entry_of_the_copy_that_is_about_to_replace_it(
     tmp_path, restart, verdict, end
@@ -152,6 +170,30 @@ async def test_a_state_that_is_too_large_for_a_sample_is_checked_after_a_clean_s
         await nodes.call(PAY)
         with pytest.raises(ChangedReplayError, match="cents differ"):
             await nodes.restart("A", SkimmingTill)
+
+
+@in_event_loop
+async def test_a_history_is_saved_once_the_disk_allows_it(tmp_path):
+    async with deployment(tmp_path, "A") as nodes:
+        obstacle = tmp_path / "A" / "verdict.new"
+        obstacle.mkdir()
+        await nodes.start("A", Book)
+        await nodes.settle()
+        obstacle.rmdir()
+        file = VerdictFile(tmp_path / "A", nodes.servers["A"].identity.incarnation)
+        await until(lambda: file.read().runs)
+        assert sum("cannot save its comparisons" in line for line in nodes.warnings) == 1
+
+
+@in_event_loop
+async def test_a_lagging_node_that_differs_keeps_its_state_when_it_gets_a_snapshot(tmp_path):
+    async with two_against_one(tmp_path, Till, SkimmingTill, snapshot_entries=4) as nodes:
+        await nodes.call(PAY)
+        await until(lambda: stored_verdict(nodes, "C"))
+        await leave_behind(nodes, "C")
+        await nodes.start("C", SkimmingTill)
+        await until(lambda: any("has replaced the state" in line for line in nodes.errors))
+        assert has_earlier_state(real_disk(), tmp_path / "C")
 
 
 @pytest.mark.parametrize("make", [Till, Book])
@@ -305,7 +347,8 @@ def test_a_replacement_needs_room_for_two_more_databases_and_a_segment(
     assert files_to_keep(storage) == (names if has_room else [])
 
 
-def test_a_missing_database_cannot_be_kept(tmp_path, storage):
+@pytest.mark.usefixtures("storage")
+def test_a_missing_database_cannot_be_kept(tmp_path):
     assert not keep_database(tmp_path)
 
 
@@ -321,7 +364,8 @@ def snapshot(description):
     return SnapshotInfo(0, NO_CONFIGURATIONS, 0, bytes(32), description)
 
 
-def test_the_present_snapshot_stays_an_own_copy_only_if_it_was_one(tmp_path, storage):
+@pytest.mark.usefixtures("storage")
+def test_the_present_snapshot_stays_an_own_copy_only_if_it_was_one(tmp_path):
     peers, first, second, third = map(snapshot, [b"a peer's", b"first", b"second", b"third"])
     own = []
     for new, present in (first, peers), (second, first), (third, second):

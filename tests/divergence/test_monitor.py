@@ -22,9 +22,11 @@ from paxos.engine._divergence.database import SETTLING_TIME
 from paxos.engine._divergence.findings import Difference, Divergence, Overwritten, Span
 from paxos.engine._divergence.monitor import CHECK_DELAY, SAVE_BURST, SAVE_INTERVAL
 from paxos.engine._divergence.rewrites import Refusing
+from paxos.engine._divergence.sampler import MIN_STRIDE
 from paxos.engine._divergence.verdict import RESULTS, Run
 from paxos.engine.events import ReplaceState, StepDown
 from paxos.state_machine._checksums import DATABASE
+from paxos.state_machine._composite import OWN
 from paxos.state_machine._trust import Doubt
 
 # Reports.
@@ -77,9 +79,32 @@ def test_a_divergence_is_logged_once_and_so_is_its_end(bench):
 
 def test_status_samples_the_present_state(bench):
     node = bench.start("A", Till)
-    bench.call(ENLARGE)
-    bench.wait()
+    bench.call(PAY)
     assert list(node.monitor.findings().states) == [1]
+
+
+def test_a_busy_node_samples_at_the_slots_that_its_peers_sample_too(bench):
+    node = bench.start("A", Till)
+    bench.call(*[PAY] * (MIN_STRIDE + 1))
+    assert list(node.observer.comparison.states) == [MIN_STRIDE]
+
+
+def test_a_rewrite_that_is_found_after_the_start_writes_no_file(bench):
+    bench.start("A", Till)
+    bench.call(PAY)
+    node = bench.start("A", FailingTill, known_below=0)
+    node.catch_up()
+    assert node.kept == []
+
+
+def test_a_pause_during_a_snapshot_is_sampled_after_it(bench):
+    node = bench.start("A", Till)
+    bench.call(PAY)
+    stream = node.replica.snapshot()
+    bench.wait()
+    stream.close()
+    bench.wait()
+    assert node.record.page.state.applied_below == 1
 
 
 def test_a_provisional_node_takes_no_side(bench):
@@ -309,6 +334,13 @@ def test_answers_before_a_difference_do_not_need_the_replaced_state(bench):
     assert node.kept == ["state"]
 
 
+def test_a_stored_verdict_keeps_the_state_even_before_any_comparison(bench):
+    node = with_wrong_follower(bench, Till, SkimmingTill, PAY)
+    bench.start("C", SkimmingTill)
+    node.install_from("A")
+    assert node.kept == ["state"]
+
+
 def test_an_equal_state_is_not_kept(bench):
     node = with_wrong_follower(bench, Till, RefactoredTill, PAY, leader="C")
     node.install_from("A")
@@ -350,6 +382,15 @@ def test_answers_that_were_never_compared_with_an_edit_are_kept_with_a_warning(b
     assert node.history.overwritten == Overwritten(Difference(0, 1), 2, is_possible_only=True)
     assert "nothing could check that edit" in node.warnings[-1]
     assert not node.monitor.has_findings
+
+
+def test_a_possible_difference_does_not_displace_a_known_one(bench):
+    node = with_wrong_follower(bench, SkimmingTill, Till, PAY)
+    node.install_from("A")
+    bench.elect("C")
+    bench.call(PAY)
+    node.install_from("A")
+    assert not node.history.overwritten.is_possible_only
 
 
 def test_a_snapshot_ends_the_verdict_and_the_answers(bench):
@@ -423,7 +464,7 @@ def test_a_database_is_not_replaced_without(bench, lacks):
     bench.start("C", SkimmingBook if lacks == "new code" else Book)
     bench.wait()
     assert node.inputs == []
-    assert any("no room" in line for line in node.errors) == (lacks == "room")
+    assert sum("no room" in line for line in node.errors) == (lacks == "room")
 
 
 def test_a_replacement_is_abandoned_if_the_quorum_goes_away(bench):
@@ -517,6 +558,43 @@ def test_earlier_answers_do_not_count_if_a_comparison_or_deploy_came_after_them(
     bench.start("C", Book)
     bench.wait()
     assert node.monitor.may_replace_database == may_replace
+
+
+@pytest.mark.parametrize(
+    ("state", "peers", "may_replace"),
+    [("small", "old", True), ("large", "old", False), ("small", "deployed later", False)],
+)
+def test_a_rollback_excuses_earlier_answers_only_if_the_edit_explains_the_rows(
+    bench, state, peers, may_replace
+):
+    node = bench.start("C", Book)
+    bench.start("AB", Book if peers == "old" else RewordedBook)
+    bench.elect("C")
+    bench.call(OTHER)
+    bench.start("C", SkimmingBook)
+    bench.elect("A")
+    bench.call(OTHER)
+    bench.start("AB", Book)
+    bench.call(PAY)
+    bench.wait(3)
+    bench.start("C", Book)
+    if state == "large":
+        node.observer.sampler.record_sizes({OWN: 1 << 30})
+    bench.wait(3)
+    assert node.history.verdict
+    assert node.monitor.may_replace_database == may_replace
+
+
+def test_an_answer_counts_from_the_last_equal_sample_of_the_rows(bench):
+    node = with_wrong_follower(bench, Book, SkimmingBook, OTHER)
+    bench.elect("C")
+    bench.call(PAY)
+    bench.elect("A")
+    bench.call(OTHER)
+    bench.wait(3)
+    bench.start("C", Book)
+    assert node.history.verdict.cause == (1, 2)
+    assert not node.monitor.may_replace_database
 
 
 def test_a_run_begins_after_the_entries_that_the_database_had_kept(bench):

@@ -68,6 +68,9 @@ def outvoted(node_id="C", quorum="AB", **parts):
     return QuorumVerdict((node_id,), tuple(quorum), spans)
 
 
+HARMLESS = replace(outvoted("D", results=(3, 4)), was_state_equal=True)
+
+
 # Locating a difference.
 
 
@@ -293,6 +296,15 @@ def test_a_stored_verdict_adds_its_attributes_to_a_present_difference():
     assert completed == replace(present, difference=Difference(3, 3, True, (), ("cents",)))
 
 
+def test_a_peer_is_on_this_side_only_if_it_was_compared_in_all_that_differs():
+    comparison = compared(A=report({7: OTHER}, {7: UNEQUAL}), B=report({9: SAME}))
+    assert comparison.divergence("C", "ABC").own_side == ("C",)
+
+
+def test_a_node_that_is_no_member_is_on_no_side():
+    assert difference_in(compared(X=report({7: OTHER}))) is None
+
+
 @pytest.mark.parametrize(
     ("quorum", "states", "is_recalled"),
     [("BC", {}, True), ("BC", {4: EQUAL}, True), ("BC", {5: EQUAL}, False), ("BD", {}, False)],
@@ -317,6 +329,7 @@ def test_the_side_against_a_recalled_verdict_has_its_quorum_and_who_was_compared
     ("of_d", "was_on_own_side", "is_distrusted"),
     [
         (report({9: OTHER}, verdict=outvoted("D", cents=(0, 1))), False, True),
+        (report({9: OTHER}, verdict=HARMLESS), False, False),
         (report({9: OTHER}), True, False),
         (report(), True, True),
         (report(), False, False),
@@ -341,9 +354,6 @@ def test_a_node_is_distrusted_while_it_may_share_an_outvoted_state(
 def test_other_results_in_its_quorum_suspend_only_a_verdict_on_results(verdict, of_b, has_split):
     comparison = compared(A=report({8: OTHER, 9: OTHER}), B=report({8: OTHER, 9: of_b}))
     assert comparison.has_split(verdict, THREE) == has_split
-
-
-HARMLESS = replace(outvoted("D", results=(3, 4)), was_state_equal=True)
 
 
 @pytest.mark.parametrize(
@@ -466,6 +476,13 @@ def test_a_digest_confirms_no_result_from_before_an_acknowledgment(first, in_res
 )
 def test_the_runs_of_a_database_say_which_entries_it_ran_when_new(peer, ran_when_new):
     assert peer.ran_when_new(Span(4, 6)) == ran_when_new
+
+
+def test_one_database_in_a_quorum_that_ran_the_entries_when_new_is_enough():
+    late = report(agrees_with="AB", first_runs=(Span(5, 9),))
+    comparison = compared(A=report(agrees_with="AB"), B=late, X=report(agrees_with="AB"))
+    sides = comparison.sides_with_first_run(Span(4, 6), "ABX", THREE)
+    assert {tuple(side) for side in sides} == {("A", "B")}
 
 
 def with_code(code, since, start=0, **fields):

@@ -1,5 +1,8 @@
 """What a node records about its entries, and what a replay concludes from that."""
 
+import os
+from types import SimpleNamespace
+
 import pytest
 from msgspec.structs import replace
 
@@ -23,9 +26,9 @@ from paxos.engine._divergence.record import Page, RunRecord, Sample
 from paxos.engine._divergence.replay import LostCommandError
 from paxos.engine._divergence.rewrites import Refusing
 from paxos.objects import with_objects
-from paxos.state_machine import Outbox, command
+from paxos.state_machine import CommandError, Outbox, command
 from paxos.state_machine._checksums import checksums_of
-from paxos.state_machine._composite import OBJECTS
+from paxos.state_machine._composite import OBJECTS, OWN
 from paxos.state_machine._trust import Doubt
 
 OTHER = Till.ignore.call(b"")
@@ -38,10 +41,30 @@ class RefactoredTill(Till):
         return "paid"
 
 
-class OtherwiseFailingBook(Book):
+class RewordingBook(Book):
     @command
     def pay(self, cents: int) -> str:
-        raise KeyError(cents)
+        raise CommandError("not open")
+
+
+class DependentBook(Book):
+    """Its fingerprint does not show whether it fails."""
+
+    @command
+    def pay(self, cents: int) -> str:
+        return os.environ["PAXOS_TEST_RECEIPT"]
+
+
+class RefactoredDependentBook(Book):
+    @command
+    def pay(self, cents: int) -> str:
+        return str(os.environ["PAXOS_TEST_RECEIPT"])
+
+
+class DependentTill(Till):
+    @command
+    def pay(self, cents: int) -> str:
+        return os.environ["PAXOS_TEST_RECEIPT"]
 
 
 class QuietTill(Till):
@@ -53,6 +76,12 @@ class MailingTill(QuietTill):
     def pay(self, cents: int) -> str:
         self.mail.put(cents)
         return super().pay(cents)
+
+
+class RewordedAndFailing(Reworded):
+    @command
+    def put(self, owner: str, cents: int) -> None:
+        raise KeyError(owner)
 
 
 class UnremindingBank(Bank):
@@ -158,6 +187,13 @@ def test_another_meaning_of_stored_data_is_refused_only_by_a_setting(bench, refu
     assert (Doubt.UNCONFIRMED in node.doubts) == is_refused
 
 
+@pytest.mark.parametrize("new", [TYPE_EDITS["enum"][0], Bank], ids=["same", "removed"])
+def test_a_meaning_that_has_not_changed_is_no_difference(bench, new):
+    node = stopped_after(bench, TYPE_EDITS["enum"][0], PUT)
+    node.start(type("Edited", (Reworded, new), {}))
+    assert node.replay.difference is None
+
+
 def test_removed_timers_that_still_fire_are_reported_until_that_is_acknowledged(bench):
     node = bench.start("A", with_active_objects(RemindingBank))
     bench.call(Reminding.remind.call(99))
@@ -166,7 +202,7 @@ def test_removed_timers_that_still_fire_are_reported_until_that_is_acknowledged(
     assert "timers (removed" in str(node.replay.difference)
     bench.acknowledge()
     node.take_snapshot()
-    bench.start("A", with_active_objects(UnremindingBank))
+    bench.start("A", with_active_objects(type("Edited", (Reworded, UnremindingBank), {})))
     assert node.replay.difference is None
 
 
@@ -312,6 +348,23 @@ def test_an_acknowledged_replay_counts_as_the_first_run(bench, edited, end):
     assert node.replay.rewrite
 
 
+def test_a_replayed_acknowledgment_without_a_record_does_not_cover_a_new_difference(bench):
+    node = bench.start("A", Till)
+    bench.call(PAY)
+    bench.wait(0.5)
+    bench.acknowledge()
+    node.kill()
+    node.start(RewordedTill)
+    assert node.replay.difference
+
+
+def test_a_replay_in_progress_keeps_the_sample_of_the_first_run(bench):
+    node = stopped_after(bench, Till, PAY, PAY)
+    node.start(Till, known_below=1)
+    node.stop()
+    assert node.record.page.state.applied_below == 2
+
+
 def test_an_acknowledgment_does_not_end_a_rewrite(bench):
     node = stopped_after(bench, Till, PAY)
     node.start(SkimmingTill)
@@ -344,6 +397,13 @@ def test_going_back_restores_a_success_that_the_edit_has_only_replayed(bench):
     bench.start("A", FailingTill)
     bench.start("A", Till)
     assert (node.replay.difference, node.doubts) == (None, set())
+
+
+def test_going_back_restores_a_rejection_that_the_edit_has_only_reworded(bench):
+    node = killed_after(bench, Bank, unrecorded=[CLOSE])
+    bench.start("A", Reworded)
+    bench.start("A", Bank)
+    assert node.replay.difference is None
 
 
 def test_going_back_does_not_undo_a_success_that_the_edit_has_only_replayed(bench):
@@ -391,6 +451,14 @@ def test_a_sample_checks_only_the_calls_before_it(bench):
     node.kill()
     node.start(RefactoredTill)
     assert node.replay.unchecked == Difference(1, 1, commands=("pay",))
+
+
+def test_a_sample_of_the_shared_objects_alone_checks_no_call(bench):
+    node = bench.start("A", with_active_objects(Till))
+    node.observer.sampler.record_sizes({OWN: 1 << 30})
+    bench.call(PAY)
+    bench.start("A", with_active_objects(SkimmingTill))
+    assert node.replay.unchecked
 
 
 def test_a_replayed_acknowledgment_does_not_cover_an_unchecked_edit(bench):
@@ -511,6 +579,27 @@ def test_a_doubtful_replay_is_not_recorded_until_a_snapshot_covers_it(bench):
     assert node.record.code is not None
 
 
+def test_an_unrecorded_call_that_never_decoded_is_not_lost(bench):
+    node = killed_after(bench, Bank, unrecorded=[WithBonus.bonus.call()])
+    node.start(Doubling)
+    assert node.replay.difference is None
+
+
+def test_an_unrecorded_call_with_wrong_arguments_is_not_lost(bench):
+    malformed = SimpleNamespace(payload=PUT.payload[:-1] + b"\xc0")
+    node = killed_after(bench, Bank, unrecorded=[malformed])
+    node.start(Doubling)
+    assert node.replay.difference is None
+
+
+def test_a_vote_is_lost_only_if_its_call_is_not_known_to_have_failed(bench):
+    node = stopped_after(bench, Bank, CLOSE, PUT)
+    node.start(Accounts, known_below=0, accepts_loss=True)
+    for slot, entry in enumerate(bench.log):
+        node.replay.check_vote(slot, entry)
+    assert list(node.replay.lost) == ["put"]
+
+
 # Crashes of a database.
 
 
@@ -527,6 +616,30 @@ def test_an_edit_must_not_crash_on_an_unrecorded_call(bench, make, is_refused):
     node.start(make, known_below=0)
     node.catch_up()
     assert (Doubt.UNCONFIRMED in node.doubts) == is_refused
+
+
+def test_a_crash_is_found_among_the_successes_of_its_entry(bench):
+    node = bench.start("A", Book)
+    bench.choose(entry_of(OTHER, PAY))
+    node.kill()
+    node.start(FailingBook)
+    assert "pay fails in slot 0" in node.replay.rewrite.cause
+
+
+def test_an_edited_call_that_succeeds_beside_a_crash_is_no_rewrite(bench):
+    node = bench.start("A", Book)
+    bench.call(OTHER)
+    bench.log.append(entry_of(PAY, Till.pad.call(1 << 62)))
+    node.kill()
+    node.slots.end = 2
+    node.start(SkimmingBook)
+    assert (node.record.page.crashes, node.replay.rewrite) == ({1}, None)
+
+
+def test_a_committed_crash_whose_record_was_lost_is_not_blamed_on_an_edit(bench):
+    node = killed_after(bench, FailingBook, unrecorded=[PAY])
+    node.start(Book)
+    assert node.replay.rewrite is None
 
 
 def test_a_crash_that_is_refused_is_not_committed(bench):
@@ -548,7 +661,7 @@ def test_an_edit_may_crash_on_a_new_call(bench):
     [
         (RejectingBook, FailingBook, False, True),
         (RejectingBook, FailingBook, True, False),
-        (RejectingBook, RejectingBook, False, False),
+        (RejectingBook, RewordingBook, False, False),
     ],
 )
 def test_a_rejection_must_not_become_a_crash(bench, old, new, has_crashed, is_refused):
@@ -645,6 +758,39 @@ def test_voters_confirm_a_crash_whose_result_was_not_recorded(bench, others, wit
     assert witness_for(node) == witness
 
 
+@pytest.mark.parametrize(
+    ("of_a", "witness"), [(DependentBook, "A"), (RefactoredDependentBook, None)]
+)
+def test_one_member_confirms_an_unrecorded_crash_if_it_has_the_earlier_code(bench, of_a, witness):
+    bench.start("A", of_a)
+    node = bench.start("C", DependentBook)
+    bench.wait()
+    node.kill()
+    bench.call(PAY)
+    node.slots.end = 1
+    node.start(RefactoredDependentBook)
+    assert witness_for(node) == witness
+
+
+def test_all_other_members_confirm_a_rewrite_that_no_edit_explains(bench, monkeypatch):
+    node = bench.start("C", DependentTill)
+    bench.call(PAY)
+    monkeypatch.setenv("PAXOS_TEST_RECEIPT", "paid")
+    for node_id in "ABC":
+        bench.start(node_id, DependentTill).catch_up()
+    assert witness_for(node) == "A"
+
+
+def test_a_member_must_agree_through_the_last_slot_that_differs(bench):
+    node = with_wrong_follower(bench, Bank, RewordedAndFailing, PUT, leader="A")
+    bench.log.append(entry_of(CLOSE))
+    node.catch_up()
+    bench.start("C", Bank)
+    assert witness_for(node) is None
+    bench["A"].catch_up()
+    assert witness_for(node) == "A"
+
+
 def test_nobody_confirms_a_replay_before_its_end(bench):
     node = with_wrong_follower(bench, Till, FailingTill, PAY, leader="A")
     bench.call(PAY)
@@ -664,9 +810,7 @@ def test_a_leader_confirms_nothing_unless_it_led_in_the_last_rewritten_slot_too(
 def test_without_a_common_sample_only_the_same_code_confirms_a_state(bench, make, witness):
     node = with_wrong_follower(bench, Till, SkimmingTill, PAY, leader="A")
     bench.start("C", make)
-    node.observer.sampler.record_sizes({"own": 1 << 30})
-    node.observer.comparison.states.clear()
-    node.observer.sample = lambda *_: None
+    node.observer.sampler.record_sizes({OWN: 1 << 30})
     assert witness_for(node) == witness
 
 

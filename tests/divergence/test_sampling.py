@@ -113,6 +113,24 @@ def test_regular_scans_become_rarer_as_a_database_grows(bench, node, monkeypatch
     assert slots_of_scans(node, Scanner(node.replica), below=16) == slots
 
 
+def test_a_running_scan_is_not_started_again(bench, node, monkeypatch):
+    monkeypatch.setattr(scanning, "MIN_STRIDE", 2)
+    scanner = Scanner(node.replica)
+    scanner.start_extra(now=0)
+    bench.call(PAY)
+    scanner.start_if_due()
+    scanner.start_extra(now=1000)
+    assert finished(scanner).applied_below == 1
+
+
+def test_a_database_that_is_ahead_of_the_log_is_not_read_yet(bench, node):
+    bench.call(PAY)
+    bench.start("A", Book, known_below=1)
+    scanner = Scanner(node.replica)
+    scanner.start_extra(now=0)
+    assert (scanner.is_running, node.observer.sampler.take()) == (False, None)
+
+
 def test_a_replay_that_may_be_refused_is_not_scanned(node, monkeypatch):
     monkeypatch.setattr(scanning, "MIN_STRIDE", 2)
     node.replay.trust.set(Doubt.UNCHECKED, "a reason")
@@ -126,7 +144,7 @@ def test_a_doubt_is_scanned_at_the_next_power_of_two_after_it(bench, node):
     assert slots_of_scans(node, scanner, below=10) == [7]
 
 
-def test_a_doubt_needs_one_scan_of_each_slot_and_of_the_objects(bench, node):
+def test_a_doubt_needs_one_scan_of_each_slot_and_of_the_objects(node):
     scanner = Scanner(node.replica)
     wanted = [scanner.wants_extra]
     for step, with_objects in enumerate([False, False, True, True]):

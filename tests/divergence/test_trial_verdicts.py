@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from divergence.test_peer_digests import state
-from divergence.tills import PAY, Till
+from divergence.tills import PAY, Book, Till
 from paxos.engine._divergence.findings import Difference
 from paxos.engine._divergence.record import Code, Deploy, Page, RunRecord, Sample
 from paxos.runtime._try_deploy.rehearsal import (
@@ -15,13 +15,16 @@ from paxos.runtime._try_deploy.rehearsal import (
     Rehearsal,
     Run,
     has_every_call,
+    rehearse,
     select_calls,
 )
 from paxos.runtime._try_deploy.trial_run import Activation, JobReport, Stages
 from paxos.runtime._try_deploy.trial_verdict import Evidence, Pair, judge
+from paxos.state_machine import CommandError, Replica, command
 from paxos.state_machine._checksums import Key
 from paxos.state_machine._command_code import ANY_COMMAND
 from paxos.state_machine._composite import OBJECTS
+from paxos.state_machine._disk import stored
 from paxos.state_machine._interface import Aspect, MemberKind, Part
 from paxos.state_machine._tracing import RunningCall
 from paxos.state_machine._typed.versions import OBJECTS_MARK
@@ -208,6 +211,8 @@ def test_the_shared_objects_need_a_sample_only_if_the_class_has_effects(has_outb
         (part("COMMAND", "pay.plan", "CHOICE"), None, "unsafe"),
         (part("COMMAND", "pad"), None, "in doubt"),
         (part("EFFECT", "mail"), None, "in doubt"),
+        (part("EFFECT", "mail.old", "BOUNDS"), None, "safe"),
+        (None, part("MIGRATION", "first"), "safe"),
         (None, part("EFFECT", "mail"), "unsafe"),
         (None, part("ATTRIBUTE", "notes"), "unsafe"),
         (None, part("ATTRIBUTE", "pay", "BOUNDS"), "safe"),
@@ -358,6 +363,25 @@ def test_the_latest_calls_are_rehearsed_in_order_and_also_the_latest_of_each_com
 def test_calls_of_removed_commands_and_of_shared_objects_are_not_rehearsed():
     calls = [Till.pad.call(1).payload, OBJECTS_MARK + PAY.payload, PAY.payload]
     assert select_calls(calls, omitted=["pad"]) == [PAY.payload]
+
+
+class Unique(Book):
+    migrations = ("create table payments(cents unique); create table padding(data)",)
+
+    @command
+    def ignore(self, data: bytes) -> None:
+        raise CommandError("no") from KeyError(data)
+
+
+def test_a_rehearsal_tells_rejections_and_violated_constraints_from_bugs():
+    replica = Replica(Unique)
+    stored.prepare(replica.machine)
+    calls = [PAY, PAY, Till.ignore.call(b""), Till.pad.call(1 << 62)]
+    payloads = [call.payload for call in calls]
+    rehearsal = rehearse(replica, payloads, (), lambda call, run: run(call.command), samples=1)
+    endings = [run.ending.name for run in rehearsal.runs]
+    assert endings == ["SUCCEEDED", "VIOLATED_CONSTRAINT", "REJECTED", "CRASHED"]
+    assert [name for name, _ in rehearsal.states] == ["pay", ""]
 
 
 def test_a_full_selection_may_lack_calls():

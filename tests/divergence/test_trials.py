@@ -37,21 +37,20 @@ SITUATIONS.remove(("memory", "later"))
 
 
 QUICK = {
-    ("constant", "memory"),
-    ("command that rejects a repeat", "memory"),
-    ("command of a timer", "memory"),
-    ("renamed command", "memory"),
-    ("removed attribute", "memory"),
-    ("bug in the new version", "memory"),
-    ("versioned command", "memory"),
-    ("failing migration", "sqlite"),
-    ("unique index", "sqlite"),
+    ("constant", "memory", "right after a backup"),
+    ("command that rejects a repeat", "memory", "right after a backup"),
+    ("command of a timer", "memory", "right after a backup"),
+    ("renamed command", "memory", "right after a backup"),
+    ("removed attribute", "memory", "right after a backup"),
+    ("bug in the new version", "memory", "right after a backup"),
+    ("versioned command", "memory", "right after a backup"),
+    ("failing migration", "sqlite", "later"),
+    ("unique index", "sqlite", "later"),
 }
 
 
-def case(name, kind, when):
-    is_quick = (name, kind) in QUICK and when == "right after a backup"
-    return pytest.param(name, kind, when, marks=() if is_quick else pytest.mark.long)
+def case(*choices):
+    return pytest.param(*choices, marks=() if choices in QUICK else pytest.mark.long)
 
 
 def cases(edits, count):
