@@ -27,6 +27,7 @@ from divergence.tills import (
 from paxos.durable import write_ahead_log
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.errors import StorageError
+from paxos.durable.segments import segment_name
 from paxos.durable.state_file import Owner
 from paxos.engine._divergence.findings import EARLIER_STATE, Difference, Overwritten
 from paxos.engine._divergence.rewrites import ChangedReplayError
@@ -233,6 +234,22 @@ def test_only_the_copy_of_a_resolved_difference_is_displaced(tmp_path, restart, 
         assert (files_of_copy(tmp_path) == before) == bool(unresolved)
 
 
+def test_a_copy_may_be_displaced_as_soon_as_its_difference_is_resolved(tmp_path, restart):
+    with restart(with_older_copy, Till, RewordedTill) as found:
+        before = files_of_copy(tmp_path)
+        files = found.checked_replay
+        files.observer.replay.resolve()
+        files.save(files.observer.replay.take_unsaved())
+        files.keep_earlier_state()
+        assert files_of_copy(tmp_path) != before
+
+
+def test_a_database_gets_no_copy_of_its_log_when_a_replay_differs(tmp_path, restart):
+    with restart(paid, Book) as found:
+        found.checked_replay.keep_earlier_state()
+    assert not has_earlier_state(real_disk(), tmp_path / "A")
+
+
 def test_no_snapshot_is_installed_if_an_older_copy_is_in_the_way_of_answered_calls(restart):
     with restart(with_older_copy, Till, RewordedTill) as found:
         found.checked_replay.keep_overwritten(OVERWRITTEN, is_needed=True)
@@ -292,7 +309,9 @@ def disk():
 def test_a_copy_has_all_bytes_of_the_log(disk, monkeypatch):
     monkeypatch.setattr(earlier_state, "PIECE_BYTES", 1000)
     keep_earlier_state(disk, DATA_DIR)
-    assert set(valid_copy(disk)) <= set(contents(disk, DATA_DIR))
+    copied = dict(valid_copy(disk))
+    assert copied.items() <= dict(contents(disk, DATA_DIR)).items()
+    assert segment_name(1) in copied
     assert not has_older_earlier_state(disk, DATA_DIR)
 
 

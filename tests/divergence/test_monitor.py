@@ -107,6 +107,31 @@ def test_a_pause_during_a_snapshot_is_sampled_after_it(bench):
     assert node.record.page.state.applied_below == 1
 
 
+def test_large_states_are_compared_at_a_common_snapshot(bench):
+    node = with_wrong_follower(bench, Till, SkimmingTill, ENLARGE)
+    bench.call(PAY)
+    bench.wait()
+    assert node.history.verdict is None
+    for each in bench.running.values():
+        each.take_snapshot()
+    bench.wait()
+    assert Doubt.OUTVOTED in node.doubts
+
+
+def test_a_first_run_starts_after_the_own_log_even_if_the_peers_lag(bench):
+    bench.start("C", Till)
+    bench.call(PAY, PAY)
+    node = bench.start("AC", Till)
+    bench.wait()
+    assert node.reports["A"].first_run.start == 2
+
+
+def test_idle_nodes_set_no_timer(bench):
+    with_wrong_follower(bench, Book, SkimmingBook, PAY)
+    bench.wait(60)
+    assert bench.timers == []
+
+
 def test_a_provisional_node_takes_no_side(bench):
     bench.start("ABC", Till)
     bench.call(PAY)
@@ -322,7 +347,7 @@ def test_a_state_that_differs_is_kept_before_a_snapshot_replaces_it(bench, leade
     node.install_from("A")
     assert node.kept == [kept]
     assert node.history.overwritten == Overwritten(Difference(0, 0, in_results=True), 1)
-    assert "has replaced the state of C" in node.errors[-1]
+    assert "the state of C, although the results differ" in node.errors[-1]
 
 
 def test_answers_before_a_difference_do_not_need_the_replaced_state(bench):
@@ -341,6 +366,25 @@ def test_a_stored_verdict_keeps_the_state_even_before_any_comparison(bench):
     assert node.kept == ["state"]
 
 
+def test_a_report_that_arrived_early_is_compared_before_a_snapshot_is_installed(bench):
+    bench.start("A", Till)
+    bench.call(PAY)
+    node = bench.start("C", RewordedTill)
+    bench.wait()
+    node.catch_up()
+    node.install_from("A")
+    assert node.kept == ["state"]
+
+
+def test_a_database_commits_its_last_calls_before_it_is_kept(bench):
+    node = with_wrong_follower(bench, Book, SkimmingBook, PAY)
+    bench.call(PAY)
+    node.containment.before_install()
+    node.kill()
+    node.start(Book)
+    assert node.replica.machine.total() == 8
+
+
 def test_an_equal_state_is_not_kept(bench):
     node = with_wrong_follower(bench, Till, RefactoredTill, PAY, leader="C")
     node.install_from("A")
@@ -353,6 +397,7 @@ def test_a_state_whose_replay_differs_is_kept(bench):
     node = bench.start("C", RewordedTill)
     node.install_from("A")
     assert node.kept == ["state"]
+    assert node.replay.difference
 
 
 @pytest.mark.parametrize(("make", "kept"), [(RewordedTill, ["state"]), (Till, [])])
@@ -595,6 +640,15 @@ def test_an_answer_counts_from_the_last_equal_sample_of_the_rows(bench):
     bench.start("C", Book)
     assert node.history.verdict.cause == (1, 2)
     assert not node.monitor.may_replace_database
+
+
+def test_a_database_does_not_take_its_own_log_for_new_entries_if_the_peers_lag(bench):
+    node = bench.start("C", Book)
+    bench.call(PAY, PAY)
+    node.kill()
+    bench.start("AC", Book)
+    bench.wait()
+    assert node.history.runs == (Run(0, 2),)
 
 
 def test_a_run_begins_after_the_entries_that_the_database_had_kept(bench):

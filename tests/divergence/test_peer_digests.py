@@ -98,6 +98,20 @@ def test_a_few_reports_narrow_a_difference_down_to_its_slot(cause):
     assert len(one.report_to("A", None).digests) < 20
 
 
+def test_results_differ_somewhere_between_an_equal_digest_and_another_one():
+    comparison = compared(A=report({3: SAME, 8: OTHER}))
+    assert difference_in(comparison) == Difference(3, 7, in_results=True)
+
+
+def test_a_peer_that_is_ahead_gets_no_digest_of_its_slot():
+    assert max(compared(A=report({30: SAME})).report_to("A", None).digests) == 20
+
+
+def test_an_older_equal_sample_does_not_widen_a_difference():
+    comparison = compared(A=report({5: SAME, 8: OTHER}))
+    assert difference_in(tell(comparison, A=report({2: SAME}))).first == 5
+
+
 def test_a_lagging_peer_gets_the_digest_of_its_own_slot():
     assert 3 in compared(A=report({2: SAME, 3: SAME})).report_to("A", None).digests
 
@@ -233,6 +247,14 @@ def test_there_is_no_verdict_if_the_second_peer_has(of_b):
 
 def test_there_is_no_verdict_if_the_peers_do_not_agree_with_each_other():
     assert compared(A=report({7: OTHER}), B=report({7: OTHER})).verdict("C", THREE) is None
+
+
+def test_peers_that_agree_only_on_another_attribute_give_no_verdict():
+    comparison = compared(
+        A=report(states={9: UNEQUAL}, agrees_with="B"),
+        B=report(states={9: state(cents=2, notes=0)}, agrees_with="A"),
+    )
+    assert comparison.verdict("C", THREE) is None
 
 
 def test_a_common_sample_from_before_a_difference_is_no_verdict():

@@ -223,7 +223,10 @@ def test_a_rewrite_puts_the_first_edited_success_at_stake(bench):
 
 
 def test_a_call_that_now_succeeds_is_a_rewrite_that_changes_no_answer(bench):
-    node = killed_after(bench, FailingTill, PAY)
+    node = bench.start("A", FailingTill)
+    bench.choose(entry_of(OTHER, PAY))
+    bench.wait(0.5)
+    node.kill()
     node.start(Till)
     assert "failed, but now succeeds" in node.replay.rewrite.cause
     assert not node.replay.rewrites.changes_answers(1)
@@ -358,6 +361,13 @@ def test_a_replayed_acknowledgment_without_a_record_does_not_cover_a_new_differe
     assert node.replay.difference
 
 
+def test_a_confirmed_replay_has_no_unchecked_calls(bench):
+    node = killed_after(bench, FailingTill, PAY)
+    node.start(Till)
+    node.replay.resolve()
+    assert (node.replay.unchecked, node.doubts) == (None, set())
+
+
 def test_a_replay_in_progress_keeps_the_sample_of_the_first_run(bench):
     node = stopped_after(bench, Till, PAY, PAY)
     node.start(Till, known_below=1)
@@ -418,6 +428,7 @@ def test_going_back_does_not_change_a_result_of_a_new_call(bench):
     bench.start("A", FailingTill)
     bench.call(PAY)
     bench.start("A", Till)
+    assert "failed, but now succeeds" in node.replay.rewrite.cause
     assert node.doubts == {Doubt.UNCHECKED, Doubt.UNCONFIRMED}
 
 
@@ -441,6 +452,17 @@ def test_edited_calls_without_a_sample_are_unchecked_until_that_is_acknowledged(
     assert sum("could not check" in line for line in node.warnings) == 2
     bench.acknowledge()
     assert node.replay.unchecked is None
+
+
+@pytest.mark.parametrize(("calls", "is_checked"), [((), True), ((PAY,), False)])
+def test_a_state_is_checked_if_its_sample_covers_the_last_replayed_slot(bench, calls, is_checked):
+    node = bench.start("A", Till)
+    bench.call(PAY)
+    bench.wait()
+    bench.call(*calls)
+    node.kill()
+    node.start(Till)
+    assert node.replay.checks_whole_state == is_checked
 
 
 def test_a_sample_checks_only_the_calls_before_it(bench):
@@ -592,6 +614,18 @@ def test_an_unrecorded_call_with_wrong_arguments_is_not_lost(bench):
     assert node.replay.difference is None
 
 
+def test_a_vote_that_still_decodes_is_not_lost_although_its_command_has_changed(bench):
+    class Tipping(Bank):
+        @command
+        def put(self, owner: str, cents: int, tip: int = 0) -> None:
+            super().put(owner, cents + tip)
+
+    node = stopped_after(bench, Bank, PUT)
+    node.start(Tipping, accepts_loss=True)
+    node.replay.check_vote(1, entry_of(PUT))
+    assert node.replay.lost == {}
+
+
 def test_a_vote_is_lost_only_if_its_call_is_not_known_to_have_failed(bench):
     node = stopped_after(bench, Bank, CLOSE, PUT)
     node.start(Accounts, known_below=0, accepts_loss=True)
@@ -673,6 +707,12 @@ def test_a_rejection_must_not_become_a_crash(bench, old, new, has_crashed, is_re
 
 
 # Which code has run which slot.
+
+
+def test_a_kill_leaves_only_the_slots_without_a_result_unrecorded(bench):
+    node = killed_after(bench, Till, PAY, PAY, unrecorded=[PAY])
+    node.start(RefactoredTill)
+    assert node.record.code.deploys[-1].rerun == range(2, 3)
 
 
 def test_a_node_knows_which_class_ran_each_slot_first(bench):

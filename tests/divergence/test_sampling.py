@@ -14,6 +14,7 @@ from paxos.engine.budget import stopped_clock
 from paxos.state_machine import Replica
 from paxos.state_machine._checksums import checksums_of
 from paxos.state_machine._composite import OBJECTS, OWN
+from paxos.state_machine._disk.stored import durable_receipts
 from paxos.state_machine._trust import Doubt
 from paxos.state_machine.executor import SLOW
 
@@ -111,6 +112,23 @@ def test_regular_scans_become_rarer_as_a_database_grows(bench, node, monkeypatch
     bench.call(Till.pad.call(size))
     monkeypatch.setattr(scanning, "MIN_STRIDE", 4)
     assert slots_of_scans(node, Scanner(node.replica), below=16) == slots
+
+
+def test_a_request_starts_one_scan(node):
+    scanner = Scanner(node.replica)
+    durable_receipts(node.replica.machine).is_scan_requested = True
+    scanner.start_if_due()
+    finished(scanner)
+    assert slots_of_scans(node, scanner, below=3) == []
+
+
+def test_two_scans_of_one_state_are_equal(node):
+    scanner = Scanner(node.replica)
+    samples = []
+    for now in 0, 1000:
+        scanner.start_extra(now)
+        samples.append(dict(finished(scanner).checksums))
+    assert samples[0] == samples[1]
 
 
 def test_a_running_scan_is_not_started_again(bench, node, monkeypatch):
