@@ -311,7 +311,7 @@ def test_a_copy_has_all_bytes_of_the_log(disk, monkeypatch):
     keep_earlier_state(disk, DATA_DIR)
     copied = dict(valid_copy(disk))
     assert copied.items() <= dict(contents(disk, DATA_DIR)).items()
-    assert segment_name(1) in copied
+    assert segment_name(0) in copied
     assert not has_older_earlier_state(disk, DATA_DIR)
 
 
