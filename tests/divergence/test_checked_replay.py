@@ -27,7 +27,6 @@ from divergence.tills import (
 from paxos.durable import write_ahead_log
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.errors import StorageError
-from paxos.durable.segments import segment_name
 from paxos.durable.state_file import Owner
 from paxos.engine._divergence.findings import EARLIER_STATE, Difference, Overwritten
 from paxos.engine._divergence.rewrites import ChangedReplayError
@@ -303,15 +302,20 @@ def disk():
     write_ahead_log.init(
         DATA_DIR, owner, secret=bytes(16), segment_bytes=8192, manifest_bytes=4096, disk=disk
     )
+    with closing(write_ahead_log.open(DATA_DIR, disk=disk)) as log:
+        log.append(b"an entry" * 200)
     return disk
 
 
 def test_a_copy_has_all_bytes_of_the_log(disk, monkeypatch):
     monkeypatch.setattr(earlier_state, "PIECE_BYTES", 1000)
     keep_earlier_state(disk, DATA_DIR)
-    copied = dict(valid_copy(disk))
-    assert copied.items() <= dict(contents(disk, DATA_DIR)).items()
-    assert segment_name(0) in copied
+    replayed = []
+    log = write_ahead_log.open(
+        COPY, replay=lambda _, batch: replayed.append(bytes(batch)), disk=disk
+    )
+    log.close()
+    assert replayed == [b"an entry" * 200]
     assert not has_older_earlier_state(disk, DATA_DIR)
 
 

@@ -475,6 +475,13 @@ def test_a_sample_checks_only_the_calls_before_it(bench):
     assert node.replay.unchecked == Difference(1, 1, commands=("pay",))
 
 
+def test_a_call_that_fails_does_not_acknowledge_unchecked_calls(bench):
+    node = killed_after(bench, Bank, PUT)
+    node.start(Doubling)
+    bench.call(CLOSE)
+    assert node.replay.unchecked
+
+
 def test_a_sample_of_the_shared_objects_alone_checks_no_call(bench):
     node = bench.start("A", with_active_objects(Till))
     node.observer.sampler.record_sizes({OWN: 1 << 30})

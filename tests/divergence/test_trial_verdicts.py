@@ -376,11 +376,11 @@ class Unique(Book):
 def test_a_rehearsal_tells_rejections_and_violated_constraints_from_bugs():
     replica = Replica(Unique)
     stored.prepare(replica.machine)
-    calls = [PAY, PAY, Till.ignore.call(b""), Till.pad.call(1 << 62)]
+    calls = [Till.ignore.call(b""), PAY, PAY, Till.pad.call(1 << 62)]
     payloads = [call.payload for call in calls]
     rehearsal = rehearse(replica, payloads, (), lambda call, run: run(call.command), samples=1)
     endings = [run.ending.name for run in rehearsal.runs]
-    assert endings == ["SUCCEEDED", "VIOLATED_CONSTRAINT", "REJECTED", "CRASHED"]
+    assert endings == ["REJECTED", "SUCCEEDED", "VIOLATED_CONSTRAINT", "CRASHED"]
     assert [name for name, _ in rehearsal.states] == ["pay", ""]
 
 
