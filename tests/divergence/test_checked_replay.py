@@ -28,7 +28,7 @@ from paxos.durable import write_ahead_log
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.errors import StorageError
 from paxos.durable.state_file import Owner
-from paxos.engine._divergence.findings import EARLIER_STATE, Difference, Overwritten
+from paxos.engine._divergence.findings import EARLIER_STATE, OLDER_COPY, Difference, Overwritten
 from paxos.engine._divergence.rewrites import ChangedReplayError
 from paxos.engine._divergence.verdict import NodeHistory, Run
 from paxos.errors import FaultError
@@ -215,12 +215,13 @@ def test_no_snapshot_is_installed_if_the_state_cannot_be_kept(tmp_path, restart)
             found.checked_replay.before_task(InstallFetched())
 
 
-def files_of_copy(root):
-    return {path.name: path.read_bytes() for path in (root / "A" / EARLIER_STATE).iterdir()}
+def files_of_copy(root, *parents):
+    paths = root.joinpath("A", *parents, EARLIER_STATE).glob("*")
+    return {path.name: path.read_bytes() for path in paths}
 
 
 @pytest.mark.parametrize("unresolved", [None, "replay", "snapshot"])
-def test_only_the_copy_of_a_resolved_difference_is_displaced(tmp_path, restart, unresolved):
+def test_only_the_copy_of_a_resolved_difference_is_deleted(tmp_path, restart, unresolved):
     past = with_older_copy if unresolved == "replay" else with_resolved_copy
     with restart(past, Till, RewordedTill) as found:
         before = files_of_copy(tmp_path)
@@ -230,7 +231,8 @@ def test_only_the_copy_of_a_resolved_difference_is_displaced(tmp_path, restart, 
         files.keep_overwritten(OVERWRITTEN, is_needed=False)
         files.before_task(InstallFetched())
         assert files.verdict_file.read() == OVERWRITTEN
-        assert (files_of_copy(tmp_path) == before) == bool(unresolved)
+        assert files_of_copy(tmp_path) != before
+        assert files_of_copy(tmp_path, OLDER_COPY) == (before if unresolved else {})
 
 
 def test_a_copy_may_be_displaced_as_soon_as_its_difference_is_resolved(tmp_path, restart):
@@ -249,8 +251,10 @@ def test_a_database_gets_no_copy_of_its_log_when_a_replay_differs(tmp_path, rest
     assert not has_earlier_state(real_disk(), tmp_path / "A")
 
 
-def test_no_snapshot_is_installed_if_an_older_copy_is_in_the_way_of_answered_calls(restart):
+def test_no_snapshot_is_installed_if_two_copies_are_in_the_way_of_answered_calls(tmp_path, restart):
     with restart(with_older_copy, Till, RewordedTill) as found:
+        data_dir = tmp_path / "A"
+        shutil.copytree(data_dir / EARLIER_STATE, data_dir / OLDER_COPY / EARLIER_STATE)
         found.checked_replay.keep_overwritten(OVERWRITTEN, is_needed=True)
         assert found.checked_replay.verdict_file.read().overwritten is None
         with pytest.raises(FaultError, match="in the way"):
@@ -264,16 +268,17 @@ def test_a_copy_that_has_nothing_older_than_the_log_is_not_in_the_way(restart):
 
 
 @pytest.mark.parametrize(
-    ("history", "has_copy", "is_kept"),
-    [(OVERWRITTEN, True, False), (OVERWRITTEN, False, True), (NodeHistory(), True, True)],
+    ("history", "copies", "is_kept"),
+    [(OVERWRITTEN, 2, False), (OVERWRITTEN, 1, True), (NodeHistory(), 2, True)],
 )
 def test_a_database_does_not_displace_an_unresolved_one(
-    tmp_path, restart, history, has_copy, is_kept
+    tmp_path, restart, history, copies, is_kept
 ):
     with restart(paid, Book) as found:
         found.checked_replay.verdict_file.write(history)
-        if has_copy:
-            (tmp_path / "A" / EARLIER_DATABASE).touch()
+        for directory in [tmp_path / "A", tmp_path / "A" / OLDER_COPY][:copies]:
+            directory.mkdir(exist_ok=True)
+            (directory / EARLIER_DATABASE).touch()
         found.checked_replay.keep_overwritten(OVERWRITTEN, is_needed=False)
     assert bool(files_to_keep(tmp_path / "A" / STORAGE_DIR)) == is_kept
 

@@ -454,7 +454,7 @@ def test_a_reader_is_refused_while_a_file_is_missing(node):
 def test_a_long_query_sees_the_rows_of_a_deleted_wal(node):
     numbers = "with recursive n(i) as (select 1 union all select i + 1 from n where i < 300)"
     path = delete(node, "-wal")
-    assert node.rows(f"{numbers} select count(date(i)) from n, t") == [(300,)]  # noqa: S608 - fixed
+    assert node.rows(f"{numbers} select count(date(i)) from n, t") == [(300,)]  # noqa: S608 - no input
     assert not path.exists()
 
 

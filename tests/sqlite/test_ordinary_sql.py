@@ -405,9 +405,10 @@ EXHAUSTING = [
 COUNTED = "create table t(x); create table a(id integer primary key autoincrement, x unique)"
 
 
+@pytest.mark.parametrize("keyword", ["autoincrement", "AUTOINCREMENT"])
 @pytest.mark.parametrize("script", EXHAUSTING)
-def test_running_out_of_ids_fails_only_its_command_or_migration(script):
-    solo = Solo(COUNTED, script)
+def test_running_out_of_ids_fails_only_its_command_or_migration(script, keyword):
+    solo = Solo(COUNTED.replace("autoincrement", keyword), script)
     solo.run("insert into a(x) values ('taken')")
     with pytest.raises(CommandError, match="run out of IDs"):
         solo.call(App.hide.call(script))
