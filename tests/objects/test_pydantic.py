@@ -7,7 +7,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import cached_property
 from ipaddress import IPv4Address
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from traceback import format_exception
 from typing import Annotated, Any, Generic, Literal, TypeVar
 from uuid import UUID, uuid4
@@ -28,6 +28,7 @@ from pydantic import (
     field_serializer,
 )
 
+from objects.samples import SAMPLES
 from paxos.blocking import DecodeError, MisuseError
 from paxos.objects._values.serializers import Coder
 from paxos.objects._values.unknown_fields import UnknownFields
@@ -120,6 +121,15 @@ def test_equal_models_are_one_key() -> None:
     coder = Coder(Point)
     first, second = (coder.encode(Point(x=x), is_key=True) for x in (0.0, -0.0))
     assert coder.canonical(first) == coder.canonical(second)
+
+
+ONLY_IN_MODELS = (deque, PurePosixPath, IPv4Address, HttpUrl)
+
+
+@pytest.mark.parametrize("declared", [kind for kind in SAMPLES if kind not in ONLY_IN_MODELS])
+def test_none_is_a_key_of_any_optional_type(declared: Any) -> None:
+    coder = Coder(declared | None)
+    assert coder.decode(coder.encode(None, is_key=True)) is None
 
 
 def test_a_value_that_cannot_be_encoded_is_refused_with_the_reason() -> None:

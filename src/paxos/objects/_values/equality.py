@@ -79,7 +79,8 @@ def are_equal(one: object, other: object) -> bool:
 def has_equality(one: object, other: object) -> bool:
     """Whether `==` compares the contents of two instances of a class, and gives a single answer."""
     if type(one).__eq__ is object.__eq__:
-        return isinstance(one, Enum | type) or isroutine(one)  # their identity is their value
+        # The identity of these is their value.
+        return one is None or isinstance(one, Enum | type) or isroutine(one)
     try:
         bool(one == other)
     except Exception:  # noqa: BLE001 - each library raises its own
