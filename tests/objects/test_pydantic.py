@@ -123,7 +123,7 @@ def test_equal_models_are_one_key() -> None:
     assert coder.canonical(first) == coder.canonical(second)
 
 
-ONLY_IN_MODELS = (deque, PurePosixPath, IPv4Address, HttpUrl)
+ONLY_IN_MODELS = (deque[int], PurePosixPath, IPv4Address, HttpUrl)
 
 
 @pytest.mark.parametrize("declared", [kind for kind in SAMPLES if kind not in ONLY_IN_MODELS])
