@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from operations.swarm.features import switches_of
 from operations.swarm.run import run_seed
 from operations.swarm.sqlite_syncs import CAN_OBSERVE
 from variants import first_quick
@@ -15,3 +16,11 @@ FIRST_SEED = int(os.environ.get("PAXOS_SEED", "0"))
 @pytest.mark.parametrize("seed", first_quick(range(FIRST_SEED, FIRST_SEED + 180), quick=5))
 def test_a_random_mix_violates_nothing(seed):
     run_seed(seed)
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not CAN_OBSERVE, reason="this Python hides the symbols of SQLite")
+@pytest.mark.parametrize("seed", [468275377, 468275436])
+def test_a_seed_that_holds_back_the_objects_upgrades_from_a_release_with_that_version(seed):
+    assert {"earlier_objects", "older_peers", "previous_release"} <= switches_of(seed)
+    assert run_seed(seed)["upgrade_library"] == 1

@@ -67,6 +67,7 @@ FEATURES = {
 
 CONFLICTS = {
     "earlier_objects": {"idioms"},
+    "previous_release": {"earlier_objects"},  # that upgrade would lower the version of the objects
     "tries_replays": {"sqlite"},  # a database runs only its uncommitted commands again
     "small_ticks": {"older_peers"},
     "search": {"idioms", "older_peers"},
