@@ -119,7 +119,14 @@ def skips_commands():
 
 @mutant("sqlite tables one_node back_up_cluster", "cannot be restored")
 def copies_wrong_counters():
-    return patch.object(_rows, "_CLEAR_COUNTERS", "select 1")
+    real_insert = _rows._insert
+
+    def insert(connection, table, rows):
+        if table.name == "sqlite_sequence":  # as if those of the load's own inserts had remained
+            real_insert(connection, table, rows)
+        real_insert(connection, table, rows)
+
+    return patch.object(_rows, "_insert", insert)
 
 
 @mutant("sqlite one_node power_cuts run_report", "older copy")
