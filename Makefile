@@ -81,7 +81,7 @@ test: $(DEV) ## run the linters, and a fixed set of tests that touches every pac
 	@echo "running the linters and the tests, which takes a minute or two on two cores ..."
 	$(call WITH_TIME,$(PARALLEL) test-fixed $(QUICK_LINTERS))
 
-test-all: $(COMPILED) ## run every check and every test, as a release needs (an hour); .ci/run runs a part
+test-all: $(COMPILED) ## run every check and every test, as a release needs (90 minutes); .ci/run runs a part
 	@$(MAKE) --no-print-directory --keep-going WITH=docs $(QUICK_LINTERS) slow-checks pytest long
 
 lint: $(DEV) ## check style, types, imports and size limits
