@@ -77,11 +77,11 @@ while sleep 15 > /dev/null 2>&1 && kill -0 $$$$ 2> /dev/null; do echo "... $$(($
 $(1); status=$$?; kill $$clock; exit $$status
 endef
 
-test: $(DEV) ## run the linters, and a fixed set of tests that touches every package (a minute or two)
-	@echo "running the linters and the tests, which takes a minute or two on two cores ..."
+test: $(DEV) ## run the linters, and a fixed set of tests that touches every package (a few minutes)
+	@echo "running the linters and the tests, which takes a few minutes on two cores ..."
 	$(call WITH_TIME,$(PARALLEL) test-fixed $(QUICK_LINTERS))
 
-test-all: $(COMPILED) ## run every check and every test, as a release needs (90 minutes); .ci/run runs a part
+test-all: $(COMPILED) ## run every check and every test, as a release needs (under two hours); .ci/run runs a part
 	@$(MAKE) --no-print-directory --keep-going WITH=docs $(QUICK_LINTERS) slow-checks pytest long
 
 lint: $(DEV) ## check style, types, imports and size limits
