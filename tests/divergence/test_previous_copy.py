@@ -10,7 +10,7 @@ from divergence.banks import deployment
 from divergence.shops import renew, take_snapshots
 from paxos.durable.disk import Directory, real_disk
 from paxos.runtime._data_dir.earlier_state import keep_earlier_state
-from paxos.runtime._data_dir.older_copy import make_room
+from paxos.runtime._data_dir.previous_copy import make_room
 from runtime.event_loop import in_event_loop
 
 DATABASE_FILES = ["earlier-database.sqlite", "earlier-database.sqlite-wal"]
