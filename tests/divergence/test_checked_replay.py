@@ -28,7 +28,7 @@ from paxos.durable import write_ahead_log
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.errors import StorageError
 from paxos.durable.state_file import Owner
-from paxos.engine._divergence.findings import EARLIER_STATE, OLDER_COPY, Difference, Overwritten
+from paxos.engine._divergence.findings import EARLIER_STATE, PREVIOUS_COPY, Difference, Overwritten
 from paxos.engine._divergence.rewrites import ChangedReplayError
 from paxos.engine._divergence.verdict import NodeHistory, Run
 from paxos.errors import FaultError
@@ -232,7 +232,7 @@ def test_only_the_copy_of_a_resolved_difference_is_deleted(tmp_path, restart, un
         files.before_task(InstallFetched())
         assert files.verdict_file.read() == OVERWRITTEN
         assert files_of_copy(tmp_path) != before
-        assert files_of_copy(tmp_path, OLDER_COPY) == (before if unresolved else {})
+        assert files_of_copy(tmp_path, PREVIOUS_COPY) == (before if unresolved else {})
 
 
 def test_a_copy_may_be_displaced_as_soon_as_its_difference_is_resolved(tmp_path, restart):
@@ -254,7 +254,7 @@ def test_a_database_gets_no_copy_of_its_log_when_a_replay_differs(tmp_path, rest
 def test_no_snapshot_is_installed_if_two_copies_are_in_the_way_of_answered_calls(tmp_path, restart):
     with restart(with_older_copy, Till, RewordedTill) as found:
         data_dir = tmp_path / "A"
-        shutil.copytree(data_dir / EARLIER_STATE, data_dir / OLDER_COPY / EARLIER_STATE)
+        shutil.copytree(data_dir / EARLIER_STATE, data_dir / PREVIOUS_COPY / EARLIER_STATE)
         found.checked_replay.keep_overwritten(OVERWRITTEN, is_needed=True)
         assert found.checked_replay.verdict_file.read().overwritten is None
         with pytest.raises(FaultError, match="in the way"):
@@ -276,7 +276,7 @@ def test_a_database_does_not_displace_an_unresolved_one(
 ):
     with restart(paid, Book) as found:
         found.checked_replay.verdict_file.write(history)
-        for directory in [tmp_path / "A", tmp_path / "A" / OLDER_COPY][:copies]:
+        for directory in [tmp_path / "A", tmp_path / "A" / PREVIOUS_COPY][:copies]:
             directory.mkdir(exist_ok=True)
             (directory / EARLIER_DATABASE).touch()
         found.checked_replay.keep_overwritten(OVERWRITTEN, is_needed=False)

@@ -57,7 +57,7 @@ async def test_an_interrupted_move_can_be_resumed(tmp_path, shop, syncs):
     with patch.object(Directory, "sync", side_effect=steps), suppress(InterruptedError):
         make_room(real_disk(), data_dir, has_database=True)
     assert make_room(real_disk(), data_dir, has_database=True)
-    assert copy_in(data_dir / "older-copy") == kept
+    assert copy_in(data_dir / "previous-copy") == kept
 
 
 @in_event_loop
@@ -65,4 +65,4 @@ async def test_a_copy_moves_on_a_custom_disk(tmp_path, shop):
     data_dir = await directory_with_a_copy(tmp_path, shop())
     kept = copy_in(data_dir)
     assert make_room(MountedDisk(tmp_path), Path("/A"), has_database=False)
-    assert copy_in(data_dir / "older-copy") == kept
+    assert copy_in(data_dir / "previous-copy") == kept

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos.durable.disk import Directory, Disk
-from paxos.engine._divergence.findings import EARLIER_STATE, OLDER_COPY
+from paxos.engine._divergence.findings import EARLIER_STATE, PREVIOUS_COPY
 from paxos.runtime._data_dir.earlier_database import EARLIER_DATABASE, has_earlier_database
 from paxos.runtime._data_dir.earlier_state import (
     copy_log,
@@ -23,43 +23,43 @@ def make_room(disk: Disk, data_dir: Path, *, has_database: bool) -> bool:
 
     Raises `OSError` or `StorageError`.
     """
-    older = data_dir / OLDER_COPY
+    previous = data_dir / PREVIOUS_COPY
     if has_database:
         must_move = has_earlier_database(data_dir)
-        is_taken = (older / EARLIER_DATABASE).exists()
+        is_taken = (previous / EARLIER_DATABASE).exists()
     else:
         must_move = has_older_earlier_state(disk, data_dir)
-        is_taken = has_earlier_state(disk, older)
+        is_taken = has_earlier_state(disk, previous)
     if not must_move:
         return True
     if is_taken:
         return False
-    _move_copy(disk, data_dir, older)
+    _move_copy(disk, data_dir, previous)
     return True
 
 
-def _move_copy(disk: Disk, data_dir: Path, older: Path) -> None:
-    Directory.make(disk, older)
+def _move_copy(disk: Disk, data_dir: Path, previous: Path) -> None:
+    Directory.make(disk, previous)
     if has_earlier_state(disk, data_dir):  # a `Disk` need not be able to rename a directory
-        copy_log(disk, data_dir / EARLIER_STATE, older / EARLIER_STATE)
+        copy_log(disk, data_dir / EARLIER_STATE, previous / EARLIER_STATE)
         discard_earlier_state(disk, data_dir)
-    with Directory(disk, data_dir) as source, Directory(disk, older) as target:
+    with Directory(disk, data_dir) as source, Directory(disk, previous) as target:
         for name in _DATABASE_FILES:
             if (data_dir / name).exists():
-                (data_dir / name).replace(older / name)
+                (data_dir / name).replace(previous / name)
                 target.sync()
                 source.sync()
 
 
-def discard_older_copy(disk: Disk, data_dir: Path) -> None:
+def discard_previous_copy(disk: Disk, data_dir: Path) -> None:
     """Delete the copy that was moved aside, if any. Raises `OSError` or `StorageError`."""
-    older = data_dir / OLDER_COPY
-    discard_earlier_state(disk, older)
+    previous = data_dir / PREVIOUS_COPY
+    discard_earlier_state(disk, previous)
     for name in _DATABASE_FILES:
-        if (older / name).exists():
-            (older / name).unlink()
-            with Directory(disk, older) as directory:
+        if (previous / name).exists():
+            (previous / name).unlink()
+            with Directory(disk, previous) as directory:
                 directory.sync()
-    for path in older / EARLIER_STATE, older:
+    for path in previous / EARLIER_STATE, previous:
         with suppress(OSError):  # the operator may have put other files there
             path.rmdir()
