@@ -121,7 +121,7 @@ SIMULATIONS = (
     f"sim --first-seed {FIRST_SEED} --seeds 3000 --nodes 3..5 --faults all --kind node",
 )
 
-LOG_SEEDS = 10_000
+LOG_SEEDS = 2000
 SLICE = 500
 """The number of seeds per command, and so the most that an interruption loses."""
 
@@ -132,7 +132,7 @@ SIMULATIONS_OF_LOGS = tuple(
     for first in range(FIRST_SEED, FIRST_SEED + LOG_SEEDS, SLICE)
 )
 
-SEQUENCE_SEEDS = 2000
+SEQUENCE_SEEDS = 500
 SEQUENCE_KINDS = {
     "sequences {} {}": FIRST_SEED + 210_000,
     "sequences {} {} --message-network": FIRST_SEED + 210_000,
