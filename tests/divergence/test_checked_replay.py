@@ -245,6 +245,15 @@ def test_a_copy_may_be_displaced_as_soon_as_its_difference_is_resolved(tmp_path,
         assert files_of_copy(tmp_path) != before
 
 
+def test_the_copy_of_a_replaced_state_does_not_prevent_the_copy_before_a_replay(tmp_path, restart):
+    with restart(with_resolved_copy, Till, RewordedTill) as found:
+        before = files_of_copy(tmp_path)
+        found.checked_replay.verdict_file.write(OVERWRITTEN)
+        found.checked_replay.keep_earlier_state()
+    assert files_of_copy(tmp_path, PREVIOUS_COPY) == before
+    assert has_earlier_state(real_disk(), tmp_path / "A")
+
+
 def test_a_database_gets_no_copy_of_its_log_when_a_replay_differs(tmp_path, restart):
     with restart(paid, Book) as found:
         found.checked_replay.keep_earlier_state()
@@ -281,6 +290,24 @@ def test_a_database_does_not_displace_an_unresolved_one(
             (directory / EARLIER_DATABASE).touch()
         found.checked_replay.keep_overwritten(OVERWRITTEN, is_needed=False)
     assert bool(files_to_keep(tmp_path / "A" / STORAGE_DIR)) == is_kept
+
+
+@pytest.mark.parametrize("is_needed", [False, True])
+def test_a_replaced_database_is_not_displaced_before_it_has_moved(tmp_path, restart, is_needed):
+    storage = tmp_path / "A" / STORAGE_DIR
+    with restart(paid, Book) as found:
+        found.checked_replay.keep_overwritten(OVERWRITTEN, is_needed=True)
+        requested = files_to_keep(storage)
+        (storage / "state-9.sqlite").touch()
+        found.checked_replay.keep_overwritten(OVERWRITTEN, is_needed=is_needed)
+        assert files_to_keep(storage) == requested
+
+
+def test_an_error_that_prevents_keeping_a_database_is_logged(tmp_path, restart, caplog):
+    with restart(paid, Book) as found:
+        (tmp_path / "A" / STORAGE_DIR / "keep.new").mkdir()
+        assert not found.checked_replay.keep_database()
+    assert "keep.new" in caplog.text
 
 
 # The copy of the snapshot and the log.

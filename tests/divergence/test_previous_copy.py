@@ -8,10 +8,13 @@ import pytest
 
 from divergence.banks import deployment
 from divergence.shops import renew, take_snapshots
+from divergence.test_verdicts import leave_behind
+from divergence.tills import PAY, SkimmingTill, Till, stored_verdict, two_against_one
 from paxos.durable.disk import Directory, real_disk
+from paxos.runtime._backup.repair import repair
 from paxos.runtime._data_dir.earlier_state import keep_earlier_state
 from paxos.runtime._data_dir.previous_copy import make_room
-from runtime.event_loop import in_event_loop
+from runtime.event_loop import in_event_loop, until
 
 DATABASE_FILES = ["earlier-database.sqlite", "earlier-database.sqlite-wal"]
 
@@ -65,4 +68,26 @@ async def test_a_copy_moves_on_a_custom_disk(tmp_path, shop):
     data_dir = await directory_with_a_copy(tmp_path, shop())
     kept = copy_in(data_dir)
     assert make_room(MountedDisk(tmp_path), Path("/A"), has_database=False)
+    assert copy_in(data_dir / "previous-copy") == kept
+
+
+@in_event_loop
+async def test_a_repair_does_not_resolve_the_copy_of_a_replaced_state(tmp_path):
+    data_dir = tmp_path / "C"
+    async with two_against_one(tmp_path, Till, SkimmingTill, snapshot_entries=4) as nodes:
+        await nodes.call(PAY)
+        await until(lambda: stored_verdict(nodes, "C"))
+        await leave_behind(nodes, "C")
+        await nodes.start("C", SkimmingTill)
+        await until(lambda: any("has replaced the state" in line for line in nodes.errors))
+        kept = copy_in(data_dir)
+        for _ in range(2):
+            await nodes.stop("C")
+            await repair(nodes.log.cluster, data_dir, "A", timeout=30)
+            await nodes.start("C", Till)
+            await nodes.settle()
+        assert nodes.alarms() == "C"
+        await nodes.acknowledge()
+        await nodes.settle()
+        assert nodes.alarms() == ""
     assert copy_in(data_dir / "previous-copy") == kept

@@ -6,7 +6,11 @@ from typing import Final
 
 from paxos.durable.disk import Directory, Disk
 from paxos.engine._divergence.findings import EARLIER_STATE, PREVIOUS_COPY
-from paxos.runtime._data_dir.earlier_database import EARLIER_DATABASE, has_earlier_database
+from paxos.runtime._data_dir.earlier_database import (
+    EARLIER_DATABASE,
+    has_earlier_database,
+    has_unmoved_database,
+)
 from paxos.runtime._data_dir.earlier_state import (
     copy_log,
     discard_earlier_state,
@@ -25,6 +29,8 @@ def make_room(disk: Disk, data_dir: Path, *, has_database: bool) -> bool:
     """
     previous = data_dir / PREVIOUS_COPY
     if has_database:
+        if has_unmoved_database(data_dir):  # a new request would let the sync delete it
+            return False
         must_move = has_earlier_database(data_dir)
         is_taken = (previous / EARLIER_DATABASE).exists()
     else:
