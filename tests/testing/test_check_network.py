@@ -12,6 +12,30 @@ import pytest
 
 from paxos.runtime import MessageNetwork
 from paxos.testing import ContractError, _network_check, check_network
+from runtime.event_loop import SharedClockLoop, VirtualWatchingLoop
+from runtime.virtual_disk import virtual_disks
+
+
+class Clock:
+    """Gives the check the time of its loop. For other threads, only the test moves it."""
+
+    outside_the_loop = 0.0
+
+    def monotonic(self):
+        try:
+            return asyncio.get_running_loop().time()
+        except RuntimeError:
+            return self.outside_the_loop
+
+
+@pytest.fixture
+def virtual_time(monkeypatch):
+    """A stall of the host must not look like a lost message, or like a `send` that blocks."""
+    clock = Clock()
+    monkeypatch.setattr(_network_check, "time", clock)
+    monkeypatch.setattr(asyncio.events, "new_event_loop", VirtualWatchingLoop)
+    with virtual_disks():
+        yield clock
 
 
 class Sound:
@@ -144,8 +168,10 @@ class ForgettingClients(Sound):
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("virtual_time")
 @pytest.mark.parametrize("network", [Sound, Lossy, Queued])
-def test_a_network_that_meets_the_contract_passes(network):
+def test_a_network_that_meets_the_contract_passes(network, monkeypatch):
+    monkeypatch.setattr(asyncio.events, "new_event_loop", SharedClockLoop)  # it waits for threads
     check_network(network().open)
 
 
@@ -153,6 +179,7 @@ def slow(*values):
     return pytest.param(*values, marks=pytest.mark.long)
 
 
+@pytest.mark.usefixtures("virtual_time")
 @pytest.mark.parametrize(
     ("network", "clause"),
     [
@@ -163,10 +190,6 @@ def slow(*values):
         slow(OnlyToNodes, "Delivery"),
         slow(OnlySmall, "Size"),
         slow(Shuffling, "Order"),
-        slow(Blocking, "No blocking"),
-        slow(BlockingBriefly, "No blocking"),
-        slow(BlockingOnce, "No blocking"),
-        slow(BlockingWhenFull, "No blocking"),
         slow(NeverReconnecting, "Reconnection"),
         slow(ForgettingClients, "Reconnection"),
     ],
@@ -177,6 +200,14 @@ def test_the_broken_clause_is_named(network, clause):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("network", [Blocking, BlockingBriefly, BlockingOnce, BlockingWhenFull])
+def test_a_send_that_blocks_in_real_time_is_found(network):
+    with pytest.raises(ContractError, match=r"^No blocking: "):
+        check_network(network().open, timeout=60)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("virtual_time")
 @pytest.mark.parametrize("route", [*permutations(["operator", "A", "C"], 2)], ids="-".join)
 def test_a_fault_of_one_direction_is_found(route):
     class OneNarrowRoute(Sound):
@@ -190,17 +221,21 @@ def test_a_fault_of_one_direction_is_found(route):
 
 @pytest.mark.long
 @pytest.mark.parametrize("hangs_in", ["opened", "closed"])
-def test_the_check_ends_although_the_network_hangs(hangs_in, monkeypatch):
+def test_the_check_ends_although_the_network_hangs(hangs_in, virtual_time, monkeypatch):
     released = threading.Event()
     network = Sound()
+
+    def hang():
+        virtual_time.outside_the_loop = 5.1
+        released.wait()
 
     @asynccontextmanager
     async def open_network(name):
         if hangs_in == "opened":
-            released.wait()
+            hang()
         async with network.open(name) as opened:
             yield opened
-        released.wait()
+        hang()
 
     monkeypatch.setattr(_network_check, "BASE_SECONDS", 0)
     monkeypatch.setattr(_network_check, "FLOOD_MESSAGES", 1)

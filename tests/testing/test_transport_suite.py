@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import re
 import warnings
@@ -15,6 +16,7 @@ from paxos import Identity
 from paxos.runtime import Address
 from paxos.testing import ContractError, Endpoint, TransportSuite
 from paxos.testing.transport import Hear
+from runtime.event_loop import VirtualWatchingLoop
 from runtime.loopback import free_addresses
 from testing.broken_transports import BROKEN
 from testing.plain_transport import PlainTransport
@@ -47,8 +49,10 @@ class TestPlainTransport(OfPlainTransport):
     ("kind", "test", "says"), [pytest.param(*each, id=each[0].__name__) for each in BROKEN]
 )
 def test_each_broken_transport_fails_its_conformance_test(
-    kind: type[PlainTransport], test: str, says: str
+    kind: type[PlainTransport], test: str, says: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # The clock stops while the loop works, so a busy host cannot make an earlier step time out.
+    monkeypatch.setattr(asyncio.events, "new_event_loop", VirtualWatchingLoop)
     # Use a short timeout only where the test is expected to time out.
     timeout = 1.0 if says.endswith(("never received it", "did not finish", "a log")) else 30.0
     suite = type(f"Of{kind.__name__}", (OfPlainTransport,), {"kind": kind, "time_limit": timeout})()
