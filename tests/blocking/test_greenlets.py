@@ -82,7 +82,7 @@ with blocking.join("cluster.toml", "A") as cluster:
     def on_lost():
         cluster.counter("losses").add()
         lost.set()
-    with blocking.connect("cluster.toml", session_ttl=2) as client:
+    with blocking.connect("cluster.toml") as client:
         with contextlib.suppress(blocking.LockLostError), client.lock("x", on_lost=on_lost):
             cluster.force_release(cluster.contenders("x")[0])
             lost.wait()

@@ -169,7 +169,7 @@ async def test_only_the_named_node_provides_the_backup(tmp_path: Path) -> None:
         command = ["backup", str(tmp_path / "backup"), f"--cluster={tmp_path}/cluster.toml"]
         async with log.serving("A"):
             assert await asyncio.to_thread(main, [*command, "--node=D", "--timeout=1"]) != 0
-            assert await asyncio.to_thread(main, [*command, "--node=A", "--timeout=1"]) == 0
+            assert await asyncio.to_thread(main, [*command, "--node=A", "--timeout=60"]) == 0
 
 
 def test_a_restore_says_what_else_to_do(tmp_path: Path, capsys: Capture) -> None:

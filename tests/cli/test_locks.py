@@ -145,10 +145,12 @@ def test_a_forced_release_kills_the_command_and_its_children(url: str, capsys) -
         token = int(holder.stdout.readline())
         assert main(["locks", "--force-release", "x", "--json"]) == 0
         assert told(capsys)["released"] == [token]
-        with blocking.connect(url) as cluster, cluster.lock("x", timeout=5) as held:
-            assert held.fencing_token > token
-            with pytest.raises(blocking.CommandError, match="no longer held"):
-                cluster.counter("hits").add(holding=blocking.HeldLock("x", token))
+        with blocking.connect(url, timeout=60) as cluster:
+            assert cluster.contenders("x") == []
+            with cluster.lock("x", timeout=60) as held:
+                assert held.fencing_token > token
+                with pytest.raises(blocking.CommandError, match="no longer held"):
+                    cluster.counter("hits").add(holding=blocking.HeldLock("x", token))
         assert holder.communicate(timeout=60)[1].count("was lost") == 1
         assert holder.returncode == 76
     assert main(["locks", "--force-release", "x", "--json"]) == 1

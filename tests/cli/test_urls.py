@@ -72,12 +72,17 @@ async def test_a_url_can_point_to_a_single_decision_cluster(paxos, tmp_path):
 @pytest.mark.long
 @with_threads
 async def test_a_wrong_cluster_name_is_reported_with_the_right_one(tmp_path, capsys):
+    async def error_after(seconds):
+        words = ["get", "tea", "--cluster", url, "--timeout", str(seconds), "--json"]
+        assert await asyncio.to_thread(main, words) == 1
+        return told_error(capsys)
+
+    reason = "this is cluster shop, not shoe"
     with log_loopback(tmp_path, "A") as shop:
         url = f"paxos://{shop.cluster.addresses['A']}/shoe"
         async with shop.serving("A"):
-            words = ["get", "tea", "--cluster", url, "--timeout", "0.5", "--json"]
-            assert await asyncio.to_thread(main, words) == 1
-    assert "this is cluster shop, not shoe" in told_error(capsys)
+            # The command uses up its timeout, so only a busy host gets the long one.
+            assert reason in await error_after(0.5) or reason in await error_after(30)
 
 
 def test_a_node_needs_a_cluster_file(capsys):

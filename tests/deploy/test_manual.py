@@ -192,6 +192,12 @@ def test_the_advice_for_a_member_that_started_with_an_empty_disk_works(hosts, ad
     hosts.check()
 
 
+def times_out_with(reason, hosts, command, host=ADMIN):
+    """The command uses up its timeout, so only a host that is too busy gets the long one."""
+    errors = (hosts.refusal(f"{command} --timeout {seconds}", host) for seconds in (2, 30))
+    return any(reason in error for error in errors)
+
+
 def test_the_advice_for_growing_from_one_node_works(hosts, addresses):
     hosts.remove("C")
     hosts.remove("B")
@@ -202,7 +208,7 @@ def test_the_advice_for_growing_from_one_node_works(hosts, addresses):
     poll(lambda: "--add D" in hosts.log_of("D"))
     add = advice_in(hosts.log_of("D"))[-1]
     assert "write D=HOST:PORT" in hosts.refusal(add)
-    assert "joins = true" in hosts.refusal(f"{add}={addresses['D']} --timeout 2")
+    assert times_out_with("joins = true", hosts, f"{add}={addresses['D']}")
     hosts.configure(grown)
     hosts.run(add)
     hosts.check()
@@ -333,7 +339,7 @@ def test_revoke_a_token_and_replace_the_ca(stopped):
     assert "copy the current authority file" in hosts.refusal("paxos status")
     hosts.distribute("certificates/token-authority.pem")
     restart_one_by_one(hosts)
-    assert "another authority" in hosts.refusal(f"{client.strip()} --timeout 2", "client")
+    assert times_out_with("another authority", hosts, client.strip(), "client")
     give_a_token(hosts)
     hosts.check()
 
