@@ -96,6 +96,18 @@ def test_a_directory_that_cannot_be_read_needs_salvage(tmp_path, monkeypatch):
     assert rescued(tmp_path, "A", salvage=True)[1] == prefix(2)
 
 
+@pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT])
+def test_a_lack_of_room_for_the_copy_has_a_remedy(tmp_path, monkeypatch, number):
+    def fail(*_):
+        raise OSError(number, "no room")
+
+    run_log(tmp_path, 2, "A")
+    monkeypatch.setattr(create, "_copy_backward", fail)
+    with pytest.raises(OSError, match=r"cannot copy .* to .*: no room. Free space there") as raised:
+        rescued(tmp_path, "A")
+    assert raised.value.errno == number
+
+
 def test_an_empty_list_of_directories_is_refused():
     with pytest.raises(MisuseError, match="at least one data directory"):
         create_backup_from_dir([], io.BytesIO(), Ledger)

@@ -565,6 +565,9 @@ def _copied(
                 reason = reason.replace(CorruptError.advice, SALVAGE_ADVICE)
                 raise BackupError(f"no backup was written, because {reason}") from error
             except OSError as error:
+                if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                    cause = f"cannot copy {data_dir} to {parent}: {error.strerror}"
+                    raise OSError(error.errno, f"{cause}. Free space there") from error
                 if error.errno != errno.EIO:
                     raise
                 raise BackupError(
