@@ -19,6 +19,7 @@ from paxos.state_machine.snapshots import STATE_DIGESTS
 from paxos.testing import LocalCluster
 from sqlite.solo import App, Solo, app
 from state_machine.replicas import run
+from variants import first_quick
 
 SOURCE = "create table source(id integer primary key, title, body);"
 TRIGGERS = """
@@ -114,7 +115,7 @@ def test_a_failed_command_leaves_nothing_in_the_index(script):
     assert solo.look(answers) == before
 
 
-@each_kind
+@pytest.mark.parametrize("script", first_quick(KINDS.values(), 2), ids=KINDS)
 def test_commits_and_restarts_change_no_result(script, tmp_path):
     steady = filled(script)
     restarted = Solo(script, directory=tmp_path)
@@ -333,7 +334,7 @@ def test_a_sort_by_rank_has_the_rows_of_plain_sqlite(select):
 
 
 @pytest.mark.parametrize("mistake", MISTAKES.values(), ids=MISTAKES)
-@pytest.mark.parametrize("select", RANKED)
+@pytest.mark.parametrize("select", first_quick(RANKED, 6))
 @pytest.mark.parametrize("method", [Solo.do, Solo.look])
 def test_a_stale_index_fails_only_the_call_until_it_is_rebuilt(mistake, select, method):
     solo = filled(EXTERNAL + VIEW)
