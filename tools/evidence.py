@@ -133,6 +133,7 @@ SIMULATIONS_OF_LOGS = tuple(
 )
 
 SEQUENCE_SEEDS = 500
+SEQUENCE_SLICE = 125
 SEQUENCE_KINDS = {
     "sequences {} {}": FIRST_SEED + 210_000,
     "sequences {} {} --message-network": FIRST_SEED + 210_000,
@@ -144,9 +145,9 @@ After a fix, use new seeds for the commands that it affects.
 """
 
 SEQUENCES = {
-    kind.format(first, first + SLICE): kind
+    kind.format(first, first + SEQUENCE_SLICE): kind
     for kind, start in SEQUENCE_KINDS.items()
-    for first in range(start, start + SEQUENCE_SEEDS, SLICE)
+    for first in range(start, start + SEQUENCE_SEEDS, SEQUENCE_SLICE)
 }
 
 SWEEP_SEEDS = 150
