@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 SAMPLE_INTERVAL = 8
-"""A sample has the first variant of each test function, and then one in so many."""
+"""A sample has every nth variant of each test function, starting with the first."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
