@@ -24,3 +24,17 @@ def test_a_random_mix_violates_nothing(seed):
 def test_a_seed_that_holds_back_the_objects_upgrades_from_a_release_with_that_version(seed):
     assert {"earlier_objects", "older_peers", "previous_release"} <= switches_of(seed)
     assert run_seed(seed)["upgrade_library"] == 1
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not CAN_OBSERVE, reason="this Python hides the symbols of SQLite")
+def test_a_former_leader_with_a_large_database_leaves_its_repair_to_the_operator():
+    performed = run_seed(21500207)
+    assert performed["edit_one_follower"] == performed["repairs"] == 1
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not CAN_OBSERVE, reason="this Python hides the symbols of SQLite")
+def test_a_database_that_stays_large_after_a_delete_is_writable_once_its_hosts_have_inodes():
+    assert {"search", "sqlite"} <= switches_of(21501339)
+    assert run_seed(21501339)["fill_class"] == 1

@@ -183,6 +183,9 @@ async def edit_one_follower(operator):
                 and (operator.has_large_state or way != "stops" or has_due_timer)
                 and not node.has_logged("have diverged")
             )
+            # Large states are seldom compared, so this one may have differed while the node led.
+            if "sqlite" in operator.release and operator.has_large_state and node.has_led:
+                is_uncompared = True
             await _go_back(operator, [node])
             if "faults_in_procedures" in operator.switches:
                 await crash_soon(operator, node, syncs=50, timeout=5)
@@ -245,7 +248,7 @@ def _differs_only_in_state(node):
 async def _recover(operator, node, source, *, may_need_repair=True, is_uncompared=False):
     """Wait until a node that runs the right code again has recovered, or else repair it.
 
-    `is_uncompared` means that its database may have run further entries before any comparison.
+    `is_uncompared` means that no comparison shows since when its database has differed.
     """
 
     def is_well():

@@ -47,6 +47,8 @@ URGENT_SECONDS = 1
 
 RESUME_SECONDS = 70
 
+FEW_INODES = 4
+
 FILLABLE = "stock !message_network !small_chunks"
 """Lost packets would delay the reports, and small chunks would only be slow."""
 
@@ -189,8 +191,15 @@ def _limit_hosts(operator, size, short):
     for node in operator.members:
         node.resources = _resources_for(operator, size.low if node in short else size.high)
         if node in short and operator.chance(0.15):
-            node.resources = Resources(free_inodes=4)
+            node.resources = Resources(free_inodes=FEW_INODES)
         operator.note(f"  {node} is short: {node in short}, with {node.resources}")
+
+
+def _add_inodes(operator, size):
+    """A delete frees no inodes, and only a small state may grow without them."""
+    for node in operator.members:
+        if node.resources.free_inodes == FEW_INODES:
+            node.resources = _resources_for(operator, size.low)
 
 
 async def _check_growth(operator, stock, short):
@@ -219,6 +228,8 @@ async def _run_out_of_headroom(operator, stock):
         for node in operator.members:
             assert node.has_logged("running out of room"), f"missed alarm: {node} is short"
         await stock.clear()
+        if _database_bytes(operator) + OTHER_BYTES > SMALL_STATE:
+            _add_inodes(operator, size)
         await _until_writable(operator, stock)
         await _end_limits(operator)
 

@@ -59,6 +59,9 @@ class ShopNode(Node):
     messages: list = field(default_factory=list)
     """What its latest process has logged."""
 
+    has_led: bool = False
+    """Whether any of its processes has been the leader."""
+
     may_refuse: bool = False
     """Whether the operator has done something for which it may refuse to run."""
 
@@ -189,6 +192,7 @@ class ShopSite(Site):
         self.note(f"      [{current_host().name}] {record.levelname} {text}")
         if node := self.current_node():
             node.messages.append(text)
+            node.has_led |= "leads with ballot" in text
         is_expected = any(re.search(pattern, text) for pattern in self.expected_errors)
         if record.levelno >= logging.ERROR and not is_expected:
             self.report(AssertionError(f"false alarm: {text}"))
