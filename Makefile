@@ -5,6 +5,7 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
+LOCKED := --no-deps --require-hashes --only-binary :all:
 
 # The lock files are complete, so pip installs them with --no-deps. Otherwise it would pick the newest
 # release of any package that is required with extras, and fail the hash check.
@@ -213,13 +214,14 @@ lock: $(DEV) ## regenerate the lock files from pyproject.toml; UPGRADE=1 upgrade
 	    --output-file requirements/runtime.txt
 	@$(LOCK) --group build --extra http --constraints requirements/dev.txt --no-annotate $(if $(UPGRADE),--upgrade) \
 	    --output-file requirements/http.txt
-	@$(LOCK_PEERS) $(if $(UPGRADE),--upgrade) --output-file requirements/peers.txt
+	@$(LOCK_GROUP) peers $(if $(UPGRADE),--upgrade) --output-file requirements/peers.txt
+	@$(LOCK_GROUP) lock $(if $(UPGRADE),--upgrade) --output-file requirements/uv.txt
 
 # Each lock file covers all platforms, and Python 3.11 to 3.14.
 LOCK_OPTIONS = --quiet --no-config --universal --python-version 3.11 --generate-hashes \
     --custom-compile-command 'make lock'
 LOCK = $(BIN)/uv pip compile pyproject.toml $(LOCK_OPTIONS)
-LOCK_PEERS = $(BIN)/uv pip compile --group peers --constraints requirements/dev.txt --no-annotate $(LOCK_OPTIONS)
+LOCK_GROUP = $(BIN)/uv pip compile --constraints requirements/dev.txt --no-annotate $(LOCK_OPTIONS) --group
 
 .PHONY: clean
 clean: ## remove all generated files, including the virtual environment
@@ -245,13 +247,19 @@ $(RUNTIME): requirements/runtime.txt pyproject.toml
 	@echo "setting up $(VENV) ..."
 	@test -x $(BIN)/python -a -x $(BIN)/pip || '$(PYTHON)' -m venv $(VENV) || { \
 	    echo "Python could not create $(VENV). On Debian and Ubuntu, install the package python3-venv."; exit 1; }
-	@$(PIP) install --no-deps --require-hashes --only-binary :all: -r requirements/runtime.txt
+	@$(PIP) install $(LOCKED) -r requirements/runtime.txt
 	@$(PIP) install --no-deps --no-build-isolation --editable .
 	@touch $@
 
-$(DEV): requirements/dev.txt $(RUNTIME)
+# uv is several times faster than pip, but ignores its settings. So pip takes over if it is
+# configured for a mirror, or if uv fails.
+USES_MIRROR = $(BIN)/python -m pip config list | grep -Eq '[.](index-url|no-index)='
+
+$(DEV): requirements/dev.txt requirements/uv.txt $(RUNTIME)
 	@echo "installing the development tools ..."
-	@$(PIP) install --no-deps --require-hashes --only-binary :all: --no-compile -r requirements/dev.txt
+	@$(PIP) install $(LOCKED) -r requirements/uv.txt
+	@{ ! $(USES_MIRROR) && $(BIN)/uv pip install --quiet --python $(VENV) $(LOCKED) -r requirements/dev.txt; } || \
+	    $(PIP) install $(LOCKED) --no-compile -r requirements/dev.txt
 	@$(PIP) install --no-deps --no-build-isolation --editable apps/etcd
 	@touch $@
 
