@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-MIN_BATCH_SECONDS = 20
-"""A process needs about two seconds to start, so shorter batches would waste too much."""
+MIN_BATCH_SECONDS = 30
+"""A process needs a few seconds to start, so shorter batches would waste too much."""
 
 BATCHES_PER_STAGE = 24
 """A large stage has about this many. All workers then finish at nearly the same time."""
@@ -23,12 +23,10 @@ class Kind(StrEnum):
 
     QUICK = "quick"
     LONG = "long"
-    SAMPLE = "sample"
-    """Some variants of each long test."""
 
 
 class Stage(StrEnum):
-    """Together, the stages run each test once, apart from the samples."""
+    """Together, the stages run each test once."""
 
     FIXED = "fixed"
     QUICK = "quick"
@@ -55,7 +53,6 @@ class Rules(Struct, frozen=True, forbid_unknown_fields=True):
     """The contents of `tests/levels.toml`, which explains them."""
 
     fixed: list[str]
-    sampled: list[str]
     risky: list[str]
     seeds: list[str]
     only_in_all: list[str]
@@ -142,11 +139,9 @@ def plan(rules: Rules, times: Times, changes: Sequence[Sequence[str]], seed: int
     """Divide the files in `times` among the stages. `changes` begins with the newest."""
     quick = sorted(times[Kind.QUICK])
     fixed = [file for file in quick if matches(file, rules.fixed)]
-    sampled = [file for file in quick if matches(file, rules.sampled)]
     others = [file for file in quick if file not in fixed]
     batches = [
         *split(Stage.FIXED, Kind.QUICK, fixed, times),
-        *split(Stage.FIXED, Kind.SAMPLE, sampled, times),
         *split(Stage.QUICK, Kind.QUICK, others, times),
     ]
     for stage, files in _divide_long(rules, times[Kind.LONG], changes, seed).items():

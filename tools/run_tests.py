@@ -38,7 +38,7 @@ TEST_DIRECTORIES = ("tests", "apps/etcd/tests", "benchmarks", "docs")
 TEST_NAMES = ("test_*.py", "*_test.py", "README.md")
 PAGES = ("README.md", "docs/*/*.md")
 
-DEFAULT_SECONDS = {Kind.QUICK: 0.5, Kind.SAMPLE: 3.0, Kind.LONG: 15.0}
+DEFAULT_SECONDS = {Kind.QUICK: 0.5, Kind.LONG: 15.0}
 """The estimate for a file without a recorded time."""
 
 MARKS_LONG = re.compile(r"mark\.long|first_quick")
@@ -84,7 +84,8 @@ def read_times(path: Path) -> dict[Kind, dict[str, float]]:
     """Return the times in a file, which need not exist."""
     if not path.exists():
         return {kind: {} for kind in Kind}
-    return msgspec.json.decode(path.read_bytes(), type=dict[Kind, dict[str, float]])
+    stored = msgspec.json.decode(path.read_bytes(), type=dict[str, dict[str, float]])
+    return {kind: stored.get(kind, {}) for kind in Kind}
 
 
 def update_times(path: Path, new: Times) -> None:
@@ -173,8 +174,6 @@ def pytest_arguments(batch: Batch) -> list[str]:
 def run_batch(batch: Batch, seed: int, deadline: float | None) -> Result:
     """Run one pytest process."""
     options = ["-q", "-p", "support.batches"]
-    if batch.kind is Kind.SAMPLE:
-        options.append("--sample")
     if deadline is not None and batch.stage.is_optional:
         if time.time() > deadline:
             return Result(batch, True, "not started", Report(unfinished=batch.files))

@@ -50,7 +50,7 @@ def test_the_fixed_set_touches_each_package(package):
 
 def test_each_pattern_of_tests_matches_a_file():
     """Otherwise, a renamed file would silently leave its stage."""
-    patterns = [*RULES.fixed, *RULES.sampled, *RULES.risky, *RULES.seeds, *RULES.only_in_all]
+    patterns = [*RULES.fixed, *RULES.risky, *RULES.seeds, *RULES.only_in_all]
     patterns += [pattern for area in RULES.areas for pattern in area.tests]
     files = run_tests.find_test_files()
     assert [each for each in patterns if not any(matches(file, [each]) for file in files)] == []
@@ -64,7 +64,7 @@ def test_the_newest_change_is_tested_first():
 
 def test_the_rotation_comes_to_each_file_that_is_not_reserved():
     left = {file for file, seconds in TIMES[Kind.LONG].items() if seconds}
-    rules = msgspec.structs.replace(RULES, fixed=[], sampled=[])
+    rules = msgspec.structs.replace(RULES, fixed=[])
     times = {**TIMES, Kind.QUICK: {}, Kind.LONG: dict.fromkeys(left, 20)}
     for seed in range(100):
         batches = plan(rules, times, [], seed)

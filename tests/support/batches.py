@@ -1,4 +1,4 @@
-"""The pytest plugin of `tools/run_tests.py`. It samples, times and ends a batch of tests."""
+"""The pytest plugin of `tools/run_tests.py`. It times and ends a batch of tests."""
 
 import json
 import resource
@@ -10,32 +10,14 @@ from pathlib import Path
 
 import pytest
 
-SAMPLE_INTERVAL = 8
-"""A sample has every nth variant of each test function, starting with the first."""
-
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--batch-report", type=Path, help="write the CPU time of each file here")
     parser.addoption("--skip-after", type=float, help="skip the tests after this Unix time")
-    parser.addoption("--sample", action="store_true", help="run only some variants of each test")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(Batch(config.option.batch_report, config.option.skip_after))
-
-
-@pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if not config.option.sample:
-        return
-    variants = Counter[str]()
-    sample = []
-    for item in items:
-        function = item.nodeid.partition("[")[0]
-        if variants[function] % SAMPLE_INTERVAL == 0:
-            sample.append(item)
-        variants[function] += 1
-    items[:] = sample
 
 
 def cpu_seconds() -> float:
