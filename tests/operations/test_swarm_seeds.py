@@ -38,3 +38,11 @@ def test_a_former_leader_with_a_large_database_leaves_its_repair_to_the_operator
 def test_a_database_that_stays_large_after_a_delete_is_writable_once_its_hosts_have_inodes():
     assert {"search", "sqlite"} <= switches_of(21501339)
     assert run_seed(21501339)["fill_class"] == 1
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not CAN_OBSERVE, reason="this Python hides the symbols of SQLite")
+def test_a_saved_acknowledgment_survives_a_power_cut_of_all_nodes():
+    performed = run_seed(21501815)
+    assert performed["reword_result"] == performed["reach_quota"] == 1
+    assert performed["power_cuts"] >= 3

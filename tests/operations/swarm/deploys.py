@@ -42,7 +42,12 @@ async def reword_result(operator):
 
 
 async def acknowledge(operator):
-    await operator.insist(lambda: _acknowledge(operator.settings(), 10))
+    """Write two entries, because only the next vote saves that the first is chosen.
+
+    Otherwise, a power cut of all nodes would bring the alarm back until they elect a leader.
+    """
+    for _ in range(2):
+        await operator.insist(lambda: _acknowledge(operator.settings(), 10))
 
 
 @action("!v2")
