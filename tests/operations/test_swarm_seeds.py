@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from operations.swarm import deploys
 from operations.swarm.features import switches_of
 from operations.swarm.run import run_seed
 from operations.swarm.sqlite_syncs import CAN_OBSERVE
@@ -42,7 +43,16 @@ def test_a_database_that_stays_large_after_a_delete_is_writable_once_its_hosts_h
 
 @pytest.mark.long
 @pytest.mark.skipif(not CAN_OBSERVE, reason="this Python hides the symbols of SQLite")
-def test_a_saved_acknowledgment_survives_a_power_cut_of_all_nodes():
-    performed = run_seed(21501815)
-    assert performed["reword_result"] == performed["reach_quota"] == 1
-    assert performed["power_cuts"] >= 3
+def test_an_alarm_that_a_power_cut_brings_back_ends_by_itself(monkeypatch):
+    members = []
+
+    async def acknowledge_without_saving(operator):
+        members.extend(operator.members)
+        operator.site.expected_errors.append("have diverged")
+        await deploys._acknowledge(operator.settings(), 10)
+
+    monkeypatch.setattr(deploys, "acknowledge", acknowledge_without_saving)
+    assert run_seed(21501815)["reach_quota"] == 1
+    alarmed = [node for node in members if node.has_logged("have diverged")]  # since its restart
+    assert alarmed
+    assert all(node.has_logged("no longer differs") for node in alarmed)
