@@ -251,7 +251,7 @@ $(RUNTIME): requirements/runtime.txt pyproject.toml
 	@$(PIP) install --no-deps --no-build-isolation --editable .
 	@touch $@
 
-# uv is several times faster than pip, but ignores its settings. So pip takes over if it is
+# uv is faster than pip, but ignores its settings. So pip takes over if it is
 # configured for a mirror, or if uv fails.
 USES_MIRROR = $(BIN)/python -m pip config list | grep -Eq '[.](index-url|no-index)='
 
@@ -259,7 +259,7 @@ $(DEV): requirements/dev.txt requirements/uv.txt $(RUNTIME)
 	@echo "installing the development tools ..."
 	@$(PIP) install $(LOCKED) -r requirements/uv.txt
 	@{ ! $(USES_MIRROR) && $(BIN)/uv pip install --quiet --python $(VENV) $(LOCKED) -r requirements/dev.txt; } || \
-	    $(PIP) install $(LOCKED) --no-compile -r requirements/dev.txt
+	    { echo "installing them with pip instead of uv ..."; $(PIP) install $(LOCKED) --no-compile -r requirements/dev.txt; }
 	@$(PIP) install --no-deps --no-build-isolation --editable apps/etcd
 	@touch $@
 
