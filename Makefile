@@ -5,11 +5,11 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
+
+# The lock files are complete, so install them with --no-deps. Otherwise pip would pick the newest
+# release of any package that is required with extras, and fail the hash check.
 LOCKED := --no-deps --require-hashes --only-binary :all:
 
-# The lock files are complete, so pip installs them with --no-deps. Otherwise it would pick the newest
-# release of any package that is required with extras, and fail the hash check.
-#
 # Stamp files record what is installed, so that later runs skip the setup. `make demo` needs only the
 # first, so it does not wait for the development tools to download. `make test` imports few of them, so
 # it does not wait for their bytecode.
@@ -251,8 +251,7 @@ $(RUNTIME): requirements/runtime.txt pyproject.toml
 	@$(PIP) install --no-deps --no-build-isolation --editable .
 	@touch $@
 
-# uv is faster than pip, but ignores its settings. So pip takes over if it is
-# configured for a mirror, or if uv fails.
+# uv is faster, but ignores pip's settings. So use pip if a mirror is configured, or if uv fails.
 USES_MIRROR = $(BIN)/python -m pip config list | grep -Eq '[.](index-url|no-index)='
 
 $(DEV): requirements/dev.txt requirements/uv.txt $(RUNTIME)

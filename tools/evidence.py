@@ -332,7 +332,8 @@ INTRODUCTION = f"""\
 # Evidence
 
 This page records the proofs, model checking and simulations of Plain Paxos. Each section names the
-commit that it ran on, which may be an earlier release. `make verify` regenerates the page.
+commit that it ran on. If that is an earlier release, the code under test has since changed at most
+in form. `make verify` regenerates the page.
 [Model checking](model-checking.md) explains how to read the results. The seconds are only a guide,
 because the host may have run other work at the same time.
 
@@ -586,7 +587,7 @@ def _swarm(slices: Results) -> str:
     return f"""\
 Each run combines [random features and mistakes](simulation.md#the-swarm-test) on real servers, with
 a class in memory or in SQLite. Run this command in `tests`. `tests/operations/test_swarm.py` checks
-that it catches planted bugs, such as a database that is never synced.
+that it catches known bugs, such as a database that is never synced.
 
 {_table(_SWEEP_HEADERS, [_sweep_row(command, list(slices.values()))])}"""
 

@@ -10,17 +10,17 @@ from operations.swarm.run import run_seed
 from operations.swarm.sqlite_syncs import CAN_OBSERVE
 from variants import first_quick
 
+pytestmark = pytest.mark.skipif(not CAN_OBSERVE, reason="this Python hides the symbols of SQLite")
+
 FIRST_SEED = int(os.environ.get("PAXOS_SEED", "0"))
 
 
-@pytest.mark.skipif(not CAN_OBSERVE, reason="this Python hides the symbols of SQLite")
 @pytest.mark.parametrize("seed", first_quick(range(FIRST_SEED, FIRST_SEED + 180), quick=5))
 def test_a_random_mix_violates_nothing(seed):
     run_seed(seed)
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not CAN_OBSERVE, reason="this Python hides the symbols of SQLite")
 @pytest.mark.parametrize("seed", [468275377, 468275436])
 def test_a_seed_that_holds_back_the_objects_upgrades_from_a_release_with_that_version(seed):
     assert {"earlier_objects", "older_peers", "previous_release"} <= switches_of(seed)
@@ -28,21 +28,18 @@ def test_a_seed_that_holds_back_the_objects_upgrades_from_a_release_with_that_ve
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not CAN_OBSERVE, reason="this Python hides the symbols of SQLite")
 def test_a_former_leader_with_a_large_database_leaves_its_repair_to_the_operator():
     performed = run_seed(21500207)
     assert performed["edit_one_follower"] == performed["repairs"] == 1
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not CAN_OBSERVE, reason="this Python hides the symbols of SQLite")
 def test_a_database_that_stays_large_after_a_delete_is_writable_once_its_hosts_have_inodes():
     assert {"search", "sqlite"} <= switches_of(21501339)
     assert run_seed(21501339)["fill_class"] == 1
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not CAN_OBSERVE, reason="this Python hides the symbols of SQLite")
 def test_an_alarm_that_a_power_cut_brings_back_ends_by_itself(monkeypatch):
     members = []
 

@@ -178,14 +178,11 @@ async def edit_one_follower(operator):
             # The same goes for a timer that fires just after the restart.
             last_orders = list(operator.clients.orders.values())[-2:]
             has_due_timer = any(0 < (it.delay or 0) < COMPARISON_SECONDS for it in last_orders)
-            is_uncompared = (
-                "sqlite" in operator.release
-                and (operator.has_large_state or way != "stops" or has_due_timer)
-                and not node.has_logged("have diverged")
-            )
+            may_be_missed = operator.has_large_state or way != "stops" or has_due_timer
+            is_missed = may_be_missed and not node.has_logged("have diverged")
             # Large states are seldom compared, so this one may have differed while the node led.
-            if "sqlite" in operator.release and operator.has_large_state and node.has_led:
-                is_uncompared = True
+            may_have_answered = operator.has_large_state and node.has_led
+            is_uncompared = "sqlite" in operator.release and (is_missed or may_have_answered)
             await _go_back(operator, [node])
             if "faults_in_procedures" in operator.switches:
                 await crash_soon(operator, node, syncs=50, timeout=5)
@@ -248,7 +245,7 @@ def _differs_only_in_state(node):
 async def _recover(operator, node, source, *, may_need_repair=True, is_uncompared=False):
     """Wait until a node that runs the right code again has recovered, or else repair it.
 
-    `is_uncompared` means that no comparison shows since when its database has differed.
+    `is_uncompared` means that no comparison shows when its database began to differ.
     """
 
     def is_well():

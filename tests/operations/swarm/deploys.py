@@ -42,7 +42,7 @@ async def reword_result(operator):
 
 
 async def acknowledge(operator):
-    """Write two entries, because only the next vote saves that the first is chosen.
+    """Acknowledge twice, because a node records that an entry is chosen only with its next vote.
 
     Otherwise, a power cut of all nodes would bring the alarm back until they elect a leader.
     """
