@@ -42,6 +42,7 @@ from paxos.runtime._data_dir.earlier_database import (
     keep_database,
 )
 from paxos.runtime._data_dir.earlier_state import (
+    copy_log,
     has_earlier_state,
     has_older_earlier_state,
     keep_earlier_state,
@@ -263,7 +264,8 @@ def test_a_database_gets_no_copy_of_its_log_when_a_replay_differs(tmp_path, rest
 def test_no_snapshot_is_installed_if_two_copies_are_in_the_way_of_answered_calls(tmp_path, restart):
     with restart(with_older_copy, Till, RewordedTill) as found:
         data_dir = tmp_path / "A"
-        shutil.copytree(data_dir / EARLIER_STATE, data_dir / PREVIOUS_COPY / EARLIER_STATE)
+        (data_dir / PREVIOUS_COPY).mkdir()
+        copy_log(real_disk(), data_dir, data_dir / PREVIOUS_COPY / EARLIER_STATE)
         found.checked_replay.keep_overwritten(OVERWRITTEN, is_needed=True)
         assert found.checked_replay.verdict_file.read().overwritten is None
         with pytest.raises(FaultError, match="in the way"):

@@ -101,8 +101,8 @@ def repair_node(options: argparse.Namespace, out: Output) -> Answer:
     )
     if was_copied:
         out.print(f"Its own snapshot and log are in {data_dir / EARLIER_STATE}")
-        if (data_dir / STORAGE_DIR / KEEP_FILE).exists():
-            out.print(f"Its next start moves its own database to {data_dir / EARLIER_DATABASE}")
     else:
-        out.print(f"Its own state was not copied: {data_dir / EARLIER_STATE} keeps an older one")
+        out.print(f"No new copy was made: {data_dir / EARLIER_STATE} already has an unresolved one")
+    if (data_dir / STORAGE_DIR / KEEP_FILE).exists():
+        out.print(f"Its next start moves its own database to {data_dir / EARLIER_DATABASE}")
     return OK, {"node": node_id, "source": source, "chosen_below": below}

@@ -16,6 +16,7 @@ from paxos.runtime._data_dir.earlier_state import (
     discard_earlier_state,
     has_earlier_state,
     has_older_earlier_state,
+    is_older_copy,
 )
 
 _DATABASE_FILES: Final = (f"{EARLIER_DATABASE}-wal", EARLIER_DATABASE)
@@ -35,13 +36,21 @@ def make_room(disk: Disk, data_dir: Path, *, has_database: bool) -> bool:
         is_taken = (previous / EARLIER_DATABASE).exists()
     else:
         must_move = has_older_earlier_state(disk, data_dir)
-        is_taken = has_earlier_state(disk, previous)
+        is_taken = must_move and _has_another_log(disk, data_dir)
     if not must_move:
         return True
     if is_taken:
         return False
     _move_copy(disk, data_dir, previous)
     return True
+
+
+def _has_another_log(disk: Disk, data_dir: Path) -> bool:
+    """Whether the second place is taken. After an interrupted move, both have the same copy."""
+    previous = data_dir / PREVIOUS_COPY
+    if not has_earlier_state(disk, previous):
+        return False
+    return is_older_copy(disk, previous / EARLIER_STATE, data_dir / EARLIER_STATE)
 
 
 def _move_copy(disk: Disk, data_dir: Path, previous: Path) -> None:

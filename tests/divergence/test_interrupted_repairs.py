@@ -1,0 +1,127 @@
+"""A repair keeps the state that it replaces, whatever has happened to the directory before."""
+
+import sqlite3
+from contextlib import closing, contextmanager, suppress
+from itertools import count
+from unittest.mock import patch
+
+import pytest
+
+from divergence.banks import deployment
+from divergence.shops import REWRITES, SQLITE, renew
+from divergence.test_answers import (
+    STORAGES,
+    answer_and_lag,
+    kept_rows,
+    short_logs,  # noqa: F401 - a fixture
+)
+from paxos.durable.disk import Directory
+from paxos.runtime._backup.repair import repair
+from runtime.event_loop import in_event_loop
+from variants import first_quick
+
+MAX_SYNCS = 26
+
+
+class Crash(BaseException):
+    pass
+
+
+@contextmanager
+def crash_after(syncs, data_dir):
+    """Crash at a sync of this directory, or of one below it."""
+    real_sync = Directory.sync
+    earlier_syncs = count()
+
+    def sync(directory):
+        if directory.path.is_relative_to(data_dir) and next(earlier_syncs) == syncs:
+            raise Crash
+        real_sync(directory)
+
+    with patch.object(Directory, "sync", sync), suppress(Crash):
+        yield
+    assert next(earlier_syncs) <= MAX_SYNCS, "raise MAX_SYNCS to cover every step"
+
+
+async def repair_a(nodes):
+    return await repair(nodes.log.cluster, nodes.log.data_dir("A"), "B", timeout=30)
+
+
+@pytest.mark.long
+@STORAGES
+@pytest.mark.parametrize("syncs", range(MAX_SYNCS + 1))
+@in_event_loop
+async def test_a_repair_that_is_repeated_after_a_crash_keeps_both_copies(
+    tmp_path, shop, storage, syncs
+):
+    old = shop(*storage)
+    new = shop(*storage, REWRITES["state"])
+    async with deployment(tmp_path, "ABC", snapshot_entries=10) as nodes:
+        await nodes.start("A", old)
+        await nodes.start("BC", new)
+        await answer_and_lag(nodes, old, new, is_compared=True)
+        await nodes.elect("A")
+        await renew(nodes, old)
+        await nodes.settle()
+        await nodes.stop("A")
+        with crash_after(syncs, tmp_path / "A"):
+            await repair_a(nodes)
+        await repair_a(nodes)
+        await nodes.start("A", new)
+        await nodes.settle()
+    assert kept_rows(tmp_path / "A", old, ["1200", "900"]) == ["1200", "900"]
+    assert kept_rows(tmp_path / "A" / "previous-copy", old) == ["900"]
+
+
+async def repair_without_a_record(nodes, machine, row):
+    """Give only A's database a row, and repair A."""
+    await nodes.stop("A")
+    data_dir = nodes.log.data_dir("A")
+    [path] = (data_dir / "database").glob("state-*.sqlite")
+    with closing(sqlite3.connect(path)) as database, database:
+        database.execute("insert into rows values (?)", [row])
+    (data_dir / "results").unlink()
+    await repair_a(nodes)
+    await nodes.start("A", machine)
+    await nodes.settle()
+
+
+@in_event_loop
+async def test_a_repair_keeps_a_database_after_an_earlier_one_was_deleted(tmp_path, shop):
+    machine = shop(SQLITE)
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("ABC", machine)
+        await renew(nodes, machine)
+        await nodes.settle()
+        await repair_without_a_record(nodes, machine, "first")
+        for path in (tmp_path / "A").glob("earlier-database*"):
+            path.unlink()
+        await repair_without_a_record(nodes, machine, "second")
+    assert kept_rows(tmp_path / "A", machine) == ["900", "second"]
+
+
+@pytest.mark.parametrize("repairs", first_quick([2, 3]))
+@in_event_loop
+async def test_repairs_without_a_record_keep_the_last_two_databases(tmp_path, shop, repairs):
+    machine = shop(SQLITE)
+    rows = [f"row {number}" for number in range(repairs)]
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("ABC", machine)
+        await renew(nodes, machine)
+        await nodes.settle()
+        for row in rows:
+            await repair_without_a_record(nodes, machine, row)
+    assert kept_rows(tmp_path / "A", machine) == ["900", rows[-1]]
+    assert kept_rows(tmp_path / "A" / "previous-copy", machine) == ["900", rows[-2]]
+
+
+@in_event_loop
+async def test_a_repair_keeps_a_database_on_a_disk_with_little_room(tmp_path, shop):
+    machine = shop(SQLITE)
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("ABC", machine)
+        await renew(nodes, machine)
+        await nodes.settle()
+        with patch("paxos.runtime._data_dir.earlier_database.SEGMENT_BYTES", 1 << 60):
+            await repair_without_a_record(nodes, machine, "only here")
+    assert kept_rows(tmp_path / "A", machine) == ["900", "only here"]
