@@ -139,7 +139,7 @@ def test_a_repair_gives_all_nodes_the_state_of_the_chosen_one(hosts):
         repair = REPAIR.replace("shop-C", f"shop-{name}")
         assert "Its own snapshot and log are in" in hosts.run(repair, name)
         kept = hosts.run("cksum shop-?/earlier-state/*", name)
-        assert "No new copy was made" in hosts.run(repair, name)
+        assert "already holds an earlier copy" in hosts.run(repair, name)
         assert hosts.run("cksum shop-?/earlier-state/*", name) == kept
         assert "must be running" in hosts.refusal(ACKNOWLEDGE)
         deploy(hosts, name, NONDETERMINISTIC)

@@ -28,13 +28,13 @@ class Crash(BaseException):
 
 
 @contextmanager
-def crash_after(syncs, data_dir):
-    """Crash at a sync of this directory, or of one below it."""
+def crash_at_sync(index, data_dir):
+    """Crash instead of the sync with this index, in `data_dir` or below it."""
     real_sync = Directory.sync
     earlier_syncs = count()
 
     def sync(directory):
-        if directory.path.is_relative_to(data_dir) and next(earlier_syncs) == syncs:
+        if directory.path.is_relative_to(data_dir) and next(earlier_syncs) == index:
             raise Crash
         real_sync(directory)
 
@@ -49,10 +49,10 @@ async def repair_a(nodes):
 
 @pytest.mark.long
 @STORAGES
-@pytest.mark.parametrize("syncs", range(MAX_SYNCS + 1))
+@pytest.mark.parametrize("index", range(MAX_SYNCS + 1))
 @in_event_loop
 async def test_a_repair_that_is_repeated_after_a_crash_keeps_both_copies(
-    tmp_path, shop, storage, syncs
+    tmp_path, shop, storage, index
 ):
     old = shop(*storage)
     new = shop(*storage, REWRITES["state"])
@@ -64,7 +64,7 @@ async def test_a_repair_that_is_repeated_after_a_crash_keeps_both_copies(
         await renew(nodes, old)
         await nodes.settle()
         await nodes.stop("A")
-        with crash_after(syncs, tmp_path / "A"):
+        with crash_at_sync(index, tmp_path / "A"):
             await repair_a(nodes)
         await repair_a(nodes)
         await nodes.start("A", new)
@@ -116,7 +116,7 @@ async def test_repairs_without_a_record_keep_the_last_two_databases(tmp_path, sh
 
 
 @in_event_loop
-async def test_a_repair_keeps_a_database_on_a_disk_with_little_room(tmp_path, shop):
+async def test_a_repair_keeps_a_database_when_disk_space_is_low(tmp_path, shop):
     machine = shop(SQLITE)
     async with deployment(tmp_path, "ABC") as nodes:
         await nodes.start("ABC", machine)
@@ -124,4 +124,30 @@ async def test_a_repair_keeps_a_database_on_a_disk_with_little_room(tmp_path, sh
         await nodes.settle()
         with patch("paxos.runtime._data_dir.earlier_database.SEGMENT_BYTES", 1 << 60):
             await repair_without_a_record(nodes, machine, "only here")
+    assert kept_rows(tmp_path / "A", machine) == ["900", "only here"]
+
+
+@in_event_loop
+async def test_a_repeated_repair_of_a_deleted_database_keeps_the_first_copy(tmp_path, shop):
+    machine = shop(SQLITE)
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("ABC", machine)
+        await renew(nodes, machine)
+        await nodes.settle()
+        await nodes.stop("A")
+        for path in (tmp_path / "A" / "database").glob("state-*"):
+            path.unlink()
+        repairs = [await repair_a(nodes) for _ in range(2)]
+    assert [repaired.was_copied for repaired in repairs] == [True, False]
+
+
+@in_event_loop
+async def test_a_repair_replaces_a_damaged_request_to_keep_the_database(tmp_path, shop):
+    machine = shop(SQLITE)
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("ABC", machine)
+        await renew(nodes, machine)
+        await nodes.settle()
+        (tmp_path / "A" / "database" / "keep").write_text("damaged")
+        await repair_without_a_record(nodes, machine, "only here")
     assert kept_rows(tmp_path / "A", machine) == ["900", "only here"]

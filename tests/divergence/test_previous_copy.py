@@ -11,6 +11,7 @@ from divergence.shops import renew, take_snapshots
 from divergence.test_verdicts import leave_behind
 from divergence.tills import PAY, SkimmingTill, Till, stored_verdict, two_against_one
 from paxos.durable.disk import Directory, real_disk
+from paxos.durable.store import STATE_FILE
 from paxos.runtime._backup.repair import repair
 from paxos.runtime._data_dir.earlier_state import keep_earlier_state
 from paxos.runtime._data_dir.previous_copy import make_room
@@ -61,6 +62,15 @@ async def test_an_interrupted_move_can_be_resumed(tmp_path, shop, syncs):
         make_room(real_disk(), data_dir, has_database=True)
     assert make_room(real_disk(), data_dir, has_database=True)
     assert copy_in(data_dir / "previous-copy") == kept
+
+
+@in_event_loop
+async def test_a_damaged_previous_copy_is_not_replaced(tmp_path, shop):
+    data_dir = await directory_with_a_copy(tmp_path, shop())
+    damaged = data_dir / "previous-copy" / "earlier-state" / STATE_FILE
+    damaged.parent.mkdir(parents=True)
+    damaged.write_text("damaged")
+    assert not make_room(real_disk(), data_dir, has_database=False)
 
 
 @in_event_loop

@@ -102,7 +102,7 @@ def repair_node(options: argparse.Namespace, out: Output) -> Answer:
     if was_copied:
         out.print(f"Its own snapshot and log are in {data_dir / EARLIER_STATE}")
     else:
-        out.print(f"No new copy was made: {data_dir / EARLIER_STATE} already has an unresolved one")
+        out.print(f"Its snapshot and log were not copied: {data_dir} already holds an earlier copy")
     if (data_dir / STORAGE_DIR / KEEP_FILE).exists():
         out.print(f"Its next start moves its own database to {data_dir / EARLIER_DATABASE}")
     return OK, {"node": node_id, "source": source, "chosen_below": below}

@@ -5,7 +5,9 @@ from pathlib import Path
 from typing import Final
 
 from paxos.durable.disk import Directory, Disk
+from paxos.durable.errors import StorageError
 from paxos.engine._divergence.findings import EARLIER_STATE, PREVIOUS_COPY
+from paxos.runtime._backup.format import BackupError
 from paxos.runtime._data_dir.earlier_database import (
     EARLIER_DATABASE,
     has_earlier_database,
@@ -36,7 +38,7 @@ def make_room(disk: Disk, data_dir: Path, *, has_database: bool) -> bool:
         is_taken = (previous / EARLIER_DATABASE).exists()
     else:
         must_move = has_older_earlier_state(disk, data_dir)
-        is_taken = must_move and _has_another_log(disk, data_dir)
+        is_taken = must_move and _is_previous_log_different(disk, data_dir)
     if not must_move:
         return True
     if is_taken:
@@ -45,12 +47,14 @@ def make_room(disk: Disk, data_dir: Path, *, has_database: bool) -> bool:
     return True
 
 
-def _has_another_log(disk: Disk, data_dir: Path) -> bool:
-    """Whether the second place is taken. After an interrupted move, both have the same copy."""
+def _is_previous_log_different(disk: Disk, data_dir: Path) -> bool:
+    """Whether `previous-copy` holds another log. After an interrupted move, it holds the same."""
     previous = data_dir / PREVIOUS_COPY
     if not has_earlier_state(disk, previous):
         return False
-    return is_older_copy(disk, previous / EARLIER_STATE, data_dir / EARLIER_STATE)
+    with suppress(BackupError, StorageError):  # an unreadable copy still takes the place
+        return is_older_copy(disk, previous / EARLIER_STATE, data_dir / EARLIER_STATE)
+    return True
 
 
 def _move_copy(disk: Disk, data_dir: Path, previous: Path) -> None:
