@@ -18,7 +18,7 @@ from paxos.runtime._data_dir.earlier_state import (
     discard_earlier_state,
     has_earlier_state,
     has_older_earlier_state,
-    is_older_copy,
+    has_other_log,
 )
 
 _DATABASE_FILES: Final = (f"{EARLIER_DATABASE}-wal", EARLIER_DATABASE)
@@ -53,7 +53,7 @@ def _is_previous_log_different(disk: Disk, data_dir: Path) -> bool:
     if not has_earlier_state(disk, previous):
         return False
     with suppress(BackupError, StorageError):  # an unreadable copy still takes the place
-        return is_older_copy(disk, previous / EARLIER_STATE, data_dir / EARLIER_STATE)
+        return has_other_log(disk, previous / EARLIER_STATE, data_dir / EARLIER_STATE)
     return True
 
 
