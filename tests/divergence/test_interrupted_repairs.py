@@ -16,7 +16,10 @@ from divergence.test_answers import (
     short_logs,  # noqa: F401 - a fixture
 )
 from paxos.durable.disk import Directory
+from paxos.durable.errors import DiskError
+from paxos.errors import FaultError
 from paxos.runtime._backup.repair import repair
+from paxos.runtime._data_dir.verdict import VERDICT_FILE, VerdictFile
 from runtime.event_loop import in_event_loop
 from variants import first_quick
 
@@ -113,6 +116,59 @@ async def test_repairs_without_a_record_keep_the_last_two_databases(tmp_path, sh
             await repair_without_a_record(nodes, machine, row)
     assert kept_rows(tmp_path / "A", machine) == ["900", rows[-1]]
     assert kept_rows(tmp_path / "A" / "previous-copy", machine) == ["900", rows[-2]]
+
+
+@contextmanager
+def damaged_verdict(data_dir):
+    for path in data_dir.glob(f"{VERDICT_FILE}*"):
+        path.unlink()
+    (data_dir / VERDICT_FILE).write_text("damaged")
+    yield
+
+
+def failing_verdict(data_dir):
+    error = DiskError(data_dir / VERDICT_FILE, "read failed")
+    return patch.object(VerdictFile, "read", side_effect=error)
+
+
+@pytest.mark.parametrize("fault", first_quick([damaged_verdict, failing_verdict]))
+@in_event_loop
+async def test_a_repair_without_a_readable_verdict_deletes_no_copy(tmp_path, shop, fault):
+    machine = shop(SQLITE)
+    data_dir = tmp_path / "A"
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("ABC", machine)
+        await renew(nodes, machine)
+        await nodes.settle()
+        for row in "first", "second":
+            await repair_without_a_record(nodes, machine, row)
+        await nodes.stop("A")
+        (data_dir / "results").unlink()
+        with fault(data_dir):
+            with pytest.raises(FaultError, match="move that directory elsewhere"):
+                await repair_a(nodes)
+            (data_dir / "previous-copy").rename(tmp_path / "elsewhere")
+            await repair_a(nodes)
+        await nodes.start("A", machine)
+        await nodes.settle()
+    assert kept_rows(tmp_path / "elsewhere", machine) == ["900", "first"]
+    assert kept_rows(data_dir / "previous-copy", machine) == ["900", "second"]
+    assert kept_rows(data_dir, machine) == ["900"]
+
+
+@STORAGES
+@in_event_loop
+async def test_a_repair_moves_a_copy_aside_whose_report_is_damaged(tmp_path, shop, storage):
+    old = shop(*storage)
+    new = shop(*storage, REWRITES["state"])
+    async with deployment(tmp_path, "ABC", snapshot_entries=10) as nodes:
+        await nodes.start("A", old)
+        await nodes.start("BC", new)
+        await answer_and_lag(nodes, old, new, is_compared=True)
+        await nodes.stop("A")
+        with damaged_verdict(tmp_path / "A"):
+            await repair_a(nodes)
+    assert kept_rows(tmp_path / "A" / "previous-copy", old) == ["900"]
 
 
 @in_event_loop

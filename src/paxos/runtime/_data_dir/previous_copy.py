@@ -70,6 +70,12 @@ def _move_copy(disk: Disk, data_dir: Path, previous: Path) -> None:
                 source.sync()
 
 
+def has_previous_copy(disk: Disk, data_dir: Path) -> bool:
+    """Whether a log or a database has been moved aside."""
+    previous = data_dir / PREVIOUS_COPY
+    return has_earlier_state(disk, previous) or (previous / EARLIER_DATABASE).exists()
+
+
 def discard_previous_copy(disk: Disk, data_dir: Path) -> None:
     """Delete the copy that was moved aside, if any. Raises `OSError` or `StorageError`."""
     previous = data_dir / PREVIOUS_COPY

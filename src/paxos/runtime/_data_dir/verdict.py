@@ -83,6 +83,14 @@ class VerdictFile:
         return bool(self.at_start.runs) and not self._has_own_run and self._ended_at is None
 
 
+def is_verdict_file_damaged(data_dir: Path) -> bool:
+    """Whether the file exists, but is damaged or of another version. Raises `StorageError`."""
+    disk = real_disk()
+    with Directory(disk, data_dir) as directory:
+        name = _names_in(directory)[0]
+        return directory.holds(name) and not read_small_file(disk, data_dir / name, VERSION)
+
+
 def remove_verdict_file(data_dir: Path) -> None:
     """Forget the history, even if it is unreadable."""
     with Directory(real_disk(), data_dir) as directory:
