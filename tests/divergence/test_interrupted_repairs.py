@@ -1,7 +1,7 @@
 """A repair keeps the state that it replaces, whatever has happened to the directory before."""
 
 import sqlite3
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from itertools import count
 from unittest.mock import patch
 
@@ -46,6 +46,19 @@ def crash_at_sync(index, data_dir):
     assert next(earlier_syncs) <= MAX_SYNCS, "raise MAX_SYNCS to cover every step"
 
 
+@contextmanager
+def damaged_verdict(data_dir):
+    for path in data_dir.glob(f"{VERDICT_FILE}*"):
+        path.unlink()
+    (data_dir / VERDICT_FILE).write_text("damaged")
+    yield
+
+
+def verdict_read_error(data_dir):
+    error = DiskError(data_dir / VERDICT_FILE, "read failed")
+    return patch.object(VerdictFile, "read", side_effect=error)
+
+
 async def repair_a(nodes):
     return await repair(nodes.log.cluster, nodes.log.data_dir("A"), "B", timeout=30)
 
@@ -53,9 +66,10 @@ async def repair_a(nodes):
 @pytest.mark.long
 @STORAGES
 @pytest.mark.parametrize("index", range(MAX_SYNCS + 1))
+@pytest.mark.parametrize("verdict", [nullcontext, damaged_verdict])
 @in_event_loop
 async def test_a_repair_that_is_repeated_after_a_crash_keeps_both_copies(
-    tmp_path, shop, storage, index
+    tmp_path, shop, storage, index, verdict
 ):
     old = shop(*storage)
     new = shop(*storage, REWRITES["state"])
@@ -67,7 +81,7 @@ async def test_a_repair_that_is_repeated_after_a_crash_keeps_both_copies(
         await renew(nodes, old)
         await nodes.settle()
         await nodes.stop("A")
-        with crash_at_sync(index, tmp_path / "A"):
+        with verdict(tmp_path / "A"), crash_at_sync(index, tmp_path / "A"):
             await repair_a(nodes)
         await repair_a(nodes)
         await nodes.start("A", new)
@@ -118,20 +132,7 @@ async def test_repairs_without_a_record_keep_the_last_two_databases(tmp_path, sh
     assert kept_rows(tmp_path / "A" / "previous-copy", machine) == ["900", rows[-2]]
 
 
-@contextmanager
-def damaged_verdict(data_dir):
-    for path in data_dir.glob(f"{VERDICT_FILE}*"):
-        path.unlink()
-    (data_dir / VERDICT_FILE).write_text("damaged")
-    yield
-
-
-def failing_verdict(data_dir):
-    error = DiskError(data_dir / VERDICT_FILE, "read failed")
-    return patch.object(VerdictFile, "read", side_effect=error)
-
-
-@pytest.mark.parametrize("fault", first_quick([damaged_verdict, failing_verdict]))
+@pytest.mark.parametrize("fault", first_quick([damaged_verdict, verdict_read_error]))
 @in_event_loop
 async def test_a_repair_without_a_readable_verdict_deletes_no_copy(tmp_path, shop, fault):
     machine = shop(SQLITE)
@@ -158,7 +159,7 @@ async def test_a_repair_without_a_readable_verdict_deletes_no_copy(tmp_path, sho
 
 @STORAGES
 @in_event_loop
-async def test_a_repair_moves_a_copy_aside_whose_report_is_damaged(tmp_path, shop, storage):
+async def test_a_repair_with_a_damaged_verdict_moves_the_copy_aside(tmp_path, shop, storage):
     old = shop(*storage)
     new = shop(*storage, REWRITES["state"])
     async with deployment(tmp_path, "ABC", snapshot_entries=10) as nodes:
@@ -169,6 +170,24 @@ async def test_a_repair_moves_a_copy_aside_whose_report_is_damaged(tmp_path, sho
         with damaged_verdict(tmp_path / "A"):
             await repair_a(nodes)
     assert kept_rows(tmp_path / "A" / "previous-copy", old) == ["900"]
+
+
+@in_event_loop
+async def test_a_repair_names_the_remedy_for_a_damaged_copy(tmp_path, shop):
+    old = shop()
+    new = shop(REWRITES["state"])
+    copy = tmp_path / "A" / "earlier-state"
+    async with deployment(tmp_path, "ABC", snapshot_entries=10) as nodes:
+        await nodes.start("A", old)
+        await nodes.start("BC", new)
+        await answer_and_lag(nodes, old, new, is_compared=True)
+        await nodes.stop("A")
+        for path in copy.iterdir():
+            path.write_text("damaged")
+        with pytest.raises(FaultError, match="earlier-state aside: move that directory elsewhere"):
+            await repair_a(nodes)
+        copy.rename(tmp_path / "elsewhere")
+        assert (await repair_a(nodes)).was_copied
 
 
 @in_event_loop

@@ -16,9 +16,9 @@ from paxos.runtime._data_dir.earlier_database import (
 from paxos.runtime._data_dir.earlier_state import (
     copy_log,
     discard_earlier_state,
+    has_different_log,
     has_earlier_state,
     has_older_earlier_state,
-    has_other_log,
 )
 
 _DATABASE_FILES: Final = (f"{EARLIER_DATABASE}-wal", EARLIER_DATABASE)
@@ -53,7 +53,7 @@ def _is_previous_log_different(disk: Disk, data_dir: Path) -> bool:
     if not has_earlier_state(disk, previous):
         return False
     with suppress(BackupError, StorageError):  # an unreadable copy still takes the place
-        return has_other_log(disk, previous / EARLIER_STATE, data_dir / EARLIER_STATE)
+        return has_different_log(disk, previous / EARLIER_STATE, data_dir / EARLIER_STATE)
     return True
 
 
@@ -68,12 +68,6 @@ def _move_copy(disk: Disk, data_dir: Path, previous: Path) -> None:
                 (data_dir / name).replace(previous / name)
                 target.sync()
                 source.sync()
-
-
-def has_previous_copy(disk: Disk, data_dir: Path) -> bool:
-    """Whether a log or a database has been moved aside."""
-    previous = data_dir / PREVIOUS_COPY
-    return has_earlier_state(disk, previous) or (previous / EARLIER_DATABASE).exists()
 
 
 def discard_previous_copy(disk: Disk, data_dir: Path) -> None:

@@ -35,6 +35,11 @@ class VerdictFile:
 
     def read(self) -> NodeHistory:
         """Return the history. It is empty if the file is missing, damaged, or of another node."""
+        history = self.try_read()
+        return NodeHistory() if history is None else history
+
+    def try_read(self) -> NodeHistory | None:
+        """Like `read`, but return None instead of an empty history in those cases."""
         with Directory(self._disk, self.data_dir) as directory:
             name = _names_in(directory)[0]
         data = read_small_file(self._disk, self.data_dir / name, VERSION)
@@ -42,7 +47,7 @@ class VerdictFile:
             incarnation, history = _contents.decode(data)
             if incarnation == self._incarnation:
                 return _ended(history, _end_of(name))
-        return NodeHistory()
+        return None
 
     def write(self, history: NodeHistory) -> None:
         """Save the history atomically, in a directory that the caller has locked."""
@@ -83,12 +88,10 @@ class VerdictFile:
         return bool(self.at_start.runs) and not self._has_own_run and self._ended_at is None
 
 
-def is_verdict_file_damaged(data_dir: Path) -> bool:
-    """Whether the file exists, but is damaged or of another version. Raises `StorageError`."""
-    disk = real_disk()
-    with Directory(disk, data_dir) as directory:
-        name = _names_in(directory)[0]
-        return directory.holds(name) and not read_small_file(disk, data_dir / name, VERSION)
+def has_verdict_file(data_dir: Path) -> bool:
+    """Whether the file exists, even if it is unreadable."""
+    with Directory(real_disk(), data_dir) as directory:
+        return any(map(_NAME.fullmatch, directory.names()))
 
 
 def remove_verdict_file(data_dir: Path) -> None:
