@@ -53,6 +53,11 @@ BUGS = {
         " and all(value != old for _, old in self.log):\n            self.log.append(",
     ),
     "raft forgets its vote": (RAFT, 'setdefault("voted", None)', "voted = None"),
+    "raft forgets its commit index, and appends no no-op": (
+        RAFT,
+        'setdefault("committed", 0)',
+        "committed = 0",
+    ),
     "raft counts a vote twice": (RAFT, " and sender not in self.votes", ""),
     "raft counts old votes": (
         RAFT,

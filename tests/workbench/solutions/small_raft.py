@@ -10,8 +10,9 @@ class Raft(Process):
         self.disk.setdefault("term", 0)
         self.disk.setdefault("voted", None)
         self.log = self.disk.setdefault("log", [(0, NO_OP)])
+        # A new leader appends no NO_OP, so only this tells the others about its old entries.
+        self.disk.setdefault("committed", 0)
         self.role = "follower"
-        self.committed = 0
         self.reset_timer()
 
     def reset_timer(self):
@@ -43,7 +44,8 @@ class Raft(Process):
 
     def replicate(self, node):
         start = self.next[node]
-        self.post(node, "append", start, self.log[start - 1][0], self.log[start:], self.committed)
+        previous_term = self.log[start - 1][0]
+        self.post(node, "append", start, previous_term, self.log[start:], self.disk.committed)
 
     def on_message(self, sender, message):
         kind, term, *fields = message
@@ -92,6 +94,6 @@ class Raft(Process):
                 self.commit(end)
 
     def commit(self, end):
-        for slot in range(self.committed, end):
+        for slot in range(self.disk.committed, end):
             self.decide(self.log[slot][1], slot)
-            self.committed = slot + 1
+            self.disk.committed = slot + 1
