@@ -92,7 +92,7 @@ class Money(BaseModel):
         return f"${self.cents / 100}"
 
 
-Letter = create_model("Letter", due=Annotated[date, PlainSerializer("{:%d.%m.%Y}".format)])
+Letter = create_model("Letter", due=Annotated[date, PlainSerializer(lambda day: f"{day:%d.%m.%Y}")])
 Tags = create_model("Tags", tags=Annotated[list[str], PlainSerializer(",".join)])
 Payload = create_model("Payload", body=Json[list[int]])
 Login = create_model("Login", pin=SecretStr)

@@ -12,6 +12,7 @@ from traceback import format_exception
 from typing import Annotated, Any, Generic, Literal, TypeVar
 from uuid import UUID, uuid4
 
+import msgspec
 import pydantic
 import pytest
 from msgspec import Meta
@@ -128,6 +129,8 @@ ONLY_IN_MODELS = (deque[int], PurePosixPath, IPv4Address, HttpUrl)
 
 @pytest.mark.parametrize("declared", [kind for kind in SAMPLES if kind not in ONLY_IN_MODELS])
 def test_none_is_a_key_of_any_optional_type(declared: Any) -> None:
+    if declared == Literal["on", 3] and msgspec.__version__.startswith("0.21."):
+        pytest.skip("this version of msgspec cannot inspect a Literal of mixed types")
     coder = Coder(declared | None)
     assert coder.decode(coder.encode(None, is_key=True)) is None
 
