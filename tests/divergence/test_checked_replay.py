@@ -216,6 +216,48 @@ def test_no_snapshot_is_installed_if_the_state_cannot_be_kept(tmp_path, restart)
             found.checked_replay.before_task(InstallFetched())
 
 
+def test_no_snapshot_is_installed_if_an_unresolved_copy_is_damaged(tmp_path, restart):
+    with restart(with_older_copy, Till, RewordedTill) as found:
+        damage_copy(tmp_path)
+        found.checked_replay.keep_overwritten(OVERWRITTEN, is_needed=False)
+        with pytest.raises(FaultError, match="cannot keep a copy"):
+            found.checked_replay.before_task(InstallFetched())
+
+
+def test_a_damaged_copy_that_prevents_the_copy_before_a_replay_is_logged(tmp_path, restart, caplog):
+    with restart(with_resolved_copy, Till, RewordedTill) as found:
+        found.checked_replay.verdict_file.write(OVERWRITTEN)
+        damage_copy(tmp_path)
+        found.checked_replay.keep_earlier_state()
+    assert "cannot keep its earlier state" in caplog.text
+
+
+@pytest.mark.parametrize("place", [".", PREVIOUS_COPY])
+@pytest.mark.parametrize("name", [EARLIER_STATE, EARLIER_DATABASE])
+def test_a_damaged_verdict_prevents_a_start_until_the_copies_are_moved(
+    tmp_path, stopped_node, place, name
+):
+    log = stopped_node(paid, Till)
+    data_dir = shutil.copytree(log.data_dir("A"), tmp_path / "A")
+    copy = data_dir / place / name
+    copy.parent.mkdir(exist_ok=True)
+    if name == EARLIER_STATE:
+        copy_log(real_disk(), data_dir, copy)
+    else:
+        copy.touch()
+    (data_dir / "verdict").write_text("damaged")
+    with pytest.raises(FaultError, match="verdict file is unreadable"):
+        recover(data_dir, log.cluster, Till, DEFAULT_LIMITS)
+    copy.rename(tmp_path / "elsewhere")
+    with closing(recover(data_dir, log.cluster, Till, DEFAULT_LIMITS)) as found:
+        assert found.checked_replay.verdict_file.at_start == NodeHistory()
+
+
+def damage_copy(root):
+    for path in (root / "A" / EARLIER_STATE).iterdir():
+        path.write_text("damaged")
+
+
 def files_of_copy(root, *parents):
     paths = root.joinpath("A", *parents, EARLIER_STATE).glob("*")
     return {path.name: path.read_bytes() for path in paths}

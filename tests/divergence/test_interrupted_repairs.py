@@ -1,7 +1,7 @@
 """A repair keeps the state that it replaces, whatever has happened to the directory before."""
 
 import sqlite3
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, suppress
 from itertools import count
 from unittest.mock import patch
 
@@ -56,7 +56,13 @@ def damaged_verdict(data_dir):
 
 def verdict_read_error(data_dir):
     error = DiskError(data_dir / VERDICT_FILE, "read failed")
-    return patch.object(VerdictFile, "read", side_effect=error)
+    return patch.object(VerdictFile, "_try_read", side_effect=error)
+
+
+def move_copies(data_dir, target):
+    target.mkdir()
+    for path in [*data_dir.glob("earlier-*"), *data_dir.glob("previous-copy")]:
+        path.rename(target / path.name)
 
 
 async def repair_a(nodes):
@@ -66,10 +72,9 @@ async def repair_a(nodes):
 @pytest.mark.long
 @STORAGES
 @pytest.mark.parametrize("index", range(MAX_SYNCS + 1))
-@pytest.mark.parametrize("verdict", [nullcontext, damaged_verdict])
 @in_event_loop
 async def test_a_repair_that_is_repeated_after_a_crash_keeps_both_copies(
-    tmp_path, shop, storage, index, verdict
+    tmp_path, shop, storage, index
 ):
     old = shop(*storage)
     new = shop(*storage, REWRITES["state"])
@@ -81,7 +86,7 @@ async def test_a_repair_that_is_repeated_after_a_crash_keeps_both_copies(
         await renew(nodes, old)
         await nodes.settle()
         await nodes.stop("A")
-        with verdict(tmp_path / "A"), crash_at_sync(index, tmp_path / "A"):
+        with crash_at_sync(index, tmp_path / "A"):
             await repair_a(nodes)
         await repair_a(nodes)
         await nodes.start("A", new)
@@ -134,7 +139,9 @@ async def test_repairs_without_a_record_keep_the_last_two_databases(tmp_path, sh
 
 @pytest.mark.parametrize("fault", first_quick([damaged_verdict, verdict_read_error]))
 @in_event_loop
-async def test_a_repair_without_a_readable_verdict_deletes_no_copy(tmp_path, shop, fault):
+async def test_a_repair_without_a_readable_verdict_waits_until_the_copies_are_moved(
+    tmp_path, shop, fault
+):
     machine = shop(SQLITE)
     data_dir = tmp_path / "A"
     async with deployment(tmp_path, "ABC") as nodes:
@@ -144,32 +151,47 @@ async def test_a_repair_without_a_readable_verdict_deletes_no_copy(tmp_path, sho
         for row in "first", "second":
             await repair_without_a_record(nodes, machine, row)
         await nodes.stop("A")
-        (data_dir / "results").unlink()
         with fault(data_dir):
-            with pytest.raises(FaultError, match="move that directory elsewhere"):
+            with pytest.raises(FaultError, match="verdict file is unreadable"):
                 await repair_a(nodes)
-            (data_dir / "previous-copy").rename(tmp_path / "elsewhere")
+            move_copies(data_dir, tmp_path / "elsewhere")
             await repair_a(nodes)
         await nodes.start("A", machine)
         await nodes.settle()
-    assert kept_rows(tmp_path / "elsewhere", machine) == ["900", "first"]
-    assert kept_rows(data_dir / "previous-copy", machine) == ["900", "second"]
+    assert kept_rows(tmp_path / "elsewhere" / "previous-copy", machine) == ["900", "first"]
+    assert kept_rows(tmp_path / "elsewhere", machine) == ["900", "second"]
     assert kept_rows(data_dir, machine) == ["900"]
 
 
+@pytest.mark.long
 @STORAGES
+@pytest.mark.parametrize("index", range(MAX_SYNCS + 1))
 @in_event_loop
-async def test_a_repair_with_a_damaged_verdict_moves_the_copy_aside(tmp_path, shop, storage):
+async def test_a_repair_with_a_damaged_verdict_keeps_the_state_despite_a_crash(
+    tmp_path, shop, storage, index
+):
     old = shop(*storage)
     new = shop(*storage, REWRITES["state"])
-    async with deployment(tmp_path, "ABC", snapshot_entries=10) as nodes:
+    data_dir = tmp_path / "A"
+    elsewhere = tmp_path / "elsewhere"
+    async with deployment(tmp_path, "ABC") as nodes:
         await nodes.start("A", old)
         await nodes.start("BC", new)
-        await answer_and_lag(nodes, old, new, is_compared=True)
+        await nodes.elect("A")
+        await renew(nodes, old)
+        await nodes.settle()
         await nodes.stop("A")
-        with damaged_verdict(tmp_path / "A"):
+        with damaged_verdict(data_dir), crash_at_sync(index, data_dir):
             await repair_a(nodes)
-    assert kept_rows(tmp_path / "A" / "previous-copy", old) == ["900"]
+        try:
+            await repair_a(nodes)
+        except FaultError:  # its own copy is now in the way
+            move_copies(data_dir, elsewhere)
+            await repair_a(nodes)
+        await nodes.start("A", new)
+        await nodes.settle()
+    has_moved_state = elsewhere.exists() and SQLITE not in storage
+    assert kept_rows(elsewhere if has_moved_state else data_dir, old) == ["900"]
 
 
 @in_event_loop
@@ -184,7 +206,7 @@ async def test_a_repair_names_the_remedy_for_a_damaged_copy(tmp_path, shop):
         await nodes.stop("A")
         for path in copy.iterdir():
             path.write_text("damaged")
-        with pytest.raises(FaultError, match="earlier-state aside: move that directory elsewhere"):
+        with pytest.raises(FaultError, match="make room for its copy: move earlier-state"):
             await repair_a(nodes)
         copy.rename(tmp_path / "elsewhere")
         assert (await repair_a(nodes)).was_copied

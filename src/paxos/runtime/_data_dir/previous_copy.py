@@ -7,6 +7,7 @@ from typing import Final
 from paxos.durable.disk import Directory, Disk
 from paxos.durable.errors import StorageError
 from paxos.engine._divergence.findings import EARLIER_STATE, PREVIOUS_COPY
+from paxos.errors import FaultError
 from paxos.runtime._backup.format import BackupError
 from paxos.runtime._data_dir.earlier_database import (
     EARLIER_DATABASE,
@@ -21,14 +22,29 @@ from paxos.runtime._data_dir.earlier_state import (
     has_older_earlier_state,
 )
 
+ALL_COPIES: Final = f"{EARLIER_STATE}, {EARLIER_DATABASE}* and {PREVIOUS_COPY}"
+
 _DATABASE_FILES: Final = (f"{EARLIER_DATABASE}-wal", EARLIER_DATABASE)
 """The database comes last, so that an interrupted move or deletion is repeated."""
+
+
+def require_no_copies(disk: Disk, data_dir: Path) -> None:
+    """Raise `FaultError` if a copy exists. Call this if the verdict file is unreadable.
+
+    Without that file, every copy would count as acknowledged, and a later one would replace it.
+    """
+    for place in data_dir, data_dir / PREVIOUS_COPY:
+        if has_earlier_state(disk, place) or (place / EARLIER_DATABASE).exists():
+            raise FaultError(
+                "the verdict file is unreadable, so it is unknown whether the copies of earlier "
+                f"states are still needed: move {ALL_COPIES} out of {data_dir}, and try again"
+            )
 
 
 def make_room(disk: Disk, data_dir: Path, *, has_database: bool) -> bool:
     """Move the copy aside if a new one would destroy it. Return False if that place is taken.
 
-    Raises `OSError` or `StorageError`.
+    Raises `BackupError`, `OSError` or `StorageError`.
     """
     previous = data_dir / PREVIOUS_COPY
     if has_database:

@@ -29,24 +29,28 @@ class VerdictFile:
         self._incarnation = incarnation
         self._disk = disk or real_disk()
         self._lock = RLock()  # a database commits on the event loop, not on the disk thread
-        self.at_start = self.read()
+        history = self._try_read()
+        self.was_damaged = history is None
+        self.at_start = history or NodeHistory()
         self._has_own_run = False
         self._ended_at: int | None = None
 
     def read(self) -> NodeHistory:
         """Return the history. It is empty if the file is missing, damaged, or of another node."""
-        history = self.try_read()
-        return NodeHistory() if history is None else history
+        return self._try_read() or NodeHistory()
 
-    def try_read(self) -> NodeHistory | None:
-        """Like `read`, but return None instead of an empty history in those cases."""
+    def _try_read(self) -> NodeHistory | None:
+        """Like `read`, but return None if the file is damaged."""
         with Directory(self._disk, self.data_dir) as directory:
             name = _names_in(directory)[0]
+            if not directory.holds(name):
+                return NodeHistory()
         data = read_small_file(self._disk, self.data_dir / name, VERSION)
         with suppress(*UNREADABLE):
             incarnation, history = _contents.decode(data)
-            if incarnation == self._incarnation:
-                return _ended(history, _end_of(name))
+            if incarnation != self._incarnation:
+                return NodeHistory()
+            return _ended(history, _end_of(name))
         return None
 
     def write(self, history: NodeHistory) -> None:
@@ -86,12 +90,6 @@ class VerdictFile:
     @property
     def _credits_earlier_runs(self) -> bool:
         return bool(self.at_start.runs) and not self._has_own_run and self._ended_at is None
-
-
-def has_verdict_file(data_dir: Path) -> bool:
-    """Whether the file exists, even if it is unreadable."""
-    with Directory(real_disk(), data_dir) as directory:
-        return any(map(_NAME.fullmatch, directory.names()))
 
 
 def remove_verdict_file(data_dir: Path) -> None:
