@@ -10,7 +10,7 @@ class Raft(Process):
         self.disk.setdefault("term", 0)
         self.disk.setdefault("voted", None)
         self.log = self.disk.setdefault("log", [(0, NO_OP)])
-        # A new leader appends no NO_OP, so only this tells the others about its old entries.
+        # A new leader appends no NO_OP, so it needs the saved index to announce earlier commits.
         self.disk.setdefault("committed", 0)
         self.role = "follower"
         self.reset_timer()
