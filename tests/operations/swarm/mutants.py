@@ -207,7 +207,8 @@ def applies_new_rules_early():
 # Bad calls.
 
 
-@mutant("ask_slow_query", "one query has blocked")
+# If the query blocks a quorum for long, the concurrent write fails first.
+@mutant("ask_slow_query", "one query has blocked|unavailable")
 def ignores_slow_queries():
     return _without(SlowQueries, "check")
 
