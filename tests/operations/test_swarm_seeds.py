@@ -34,6 +34,12 @@ def test_a_former_leader_with_a_large_database_leaves_its_repair_to_the_operator
 
 
 @pytest.mark.long
+def test_a_database_that_reruns_compared_calls_leaves_its_repair_to_the_operator():
+    performed = run_seed(21520860)
+    assert performed["edit_one_follower"] == performed["repairs"] == 1
+
+
+@pytest.mark.long
 def test_a_database_that_stays_large_after_a_delete_is_writable_once_its_hosts_have_inodes():
     assert {"search", "sqlite"} <= switches_of(21501339)
     assert run_seed(21501339)["fill_class"] == 1

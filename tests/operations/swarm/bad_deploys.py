@@ -259,6 +259,8 @@ async def _recover(operator, node, source, *, may_need_repair=True, is_uncompare
     if is_well():
         node.may_refuse = False
         return
+    if "sqlite" in operator.release and node.has_logged("could not check its replay"):
+        is_uncompared = True  # a crash has undone compared calls, and this code has rerun them
     if is_uncompared and _differs_only_in_state(node):
         may_need_repair = True
     if node.refusal:
