@@ -224,12 +224,15 @@ def test_no_snapshot_is_installed_if_an_unresolved_copy_is_damaged(tmp_path, res
             found.checked_replay.before_task(InstallFetched())
 
 
-def test_a_damaged_copy_that_prevents_the_copy_before_a_replay_is_logged(tmp_path, restart, caplog):
+def test_a_damaged_copy_stops_a_replay_that_needs_a_copy_until_it_is_moved(tmp_path, restart):
     with restart(with_resolved_copy, Till, RewordedTill) as found:
         found.checked_replay.verdict_file.write(OVERWRITTEN)
         damage_copy(tmp_path)
+        with pytest.raises(FaultError, match="a copy is damaged"):
+            found.checked_replay.keep_earlier_state()
+        (tmp_path / "A" / EARLIER_STATE).rename(tmp_path / "elsewhere")
         found.checked_replay.keep_earlier_state()
-    assert "cannot keep its earlier state" in caplog.text
+    assert has_earlier_state(real_disk(), tmp_path / "A")
 
 
 @pytest.mark.parametrize("place", [".", PREVIOUS_COPY])
