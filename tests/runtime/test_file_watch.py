@@ -5,13 +5,23 @@ import errno
 import os
 import shutil
 import sqlite3
-from contextlib import closing
+from contextlib import asynccontextmanager, closing
+from itertools import groupby
 from pathlib import Path
 
 import pytest
 
+from paxos.durable.write_ahead_log import SEGMENT_BYTES
 from paxos.engine.events import SnapshotWanted
-from paxos.runtime import create_backup
+from paxos.log.entries import NO_OP
+from paxos.objects import with_objects
+from paxos.runtime import (
+    UnknownOutcomeError,
+    UnreachableError,
+    create_backup,
+    create_backup_from_dir,
+)
+from paxos.runtime._backup.repair import repair
 from paxos.runtime._monitors.file_watch import CHECK_INTERVAL, LAST_CHECK_TIMEOUT, FileWatch
 from paxos.sqlite import export_backup
 from paxos.state_machine import query
@@ -19,6 +29,8 @@ from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop, until
 from sqlite.shop import Orders, open_shop
 from variants import first_quick
+
+LARGE = "x" * 250_000
 
 
 @pytest.mark.parametrize("end", first_quick(["stop", "crash"]))
@@ -89,20 +101,82 @@ async def test_a_database_is_backed_up_after_its_data_directory_is_deleted(tmp_p
     assert orders_in(tmp_path / "shop.backup") == 10
 
 
+@asynccontextmanager
+async def lagging_behind(deleted, root, snapshot_entries=8):
+    """C starts with one of eleven orders, after these nodes have lost their directories."""
+    async with open_shop(root, snapshot_entries=snapshot_entries) as shop:
+        await shop.place("a")
+        await shop.until_all_are_listed()
+        await shop.stop("C")
+        await shop.place(*"bcdefghijk")
+        assert leader_of(shop) == "A"
+        for name in deleted:
+            shutil.rmtree(root / name)
+        await shop.start("C")
+        await asyncio.sleep(CHECK_INTERVAL)
+        yield shop
+
+
+def leader_of(shop):
+    return shop.nodes["A"].server.status().leader
+
+
 @pytest.mark.parametrize("snapshot_entries", first_quick([8, 1000]))
 @in_event_loop
 async def test_a_lagging_peer_stops_no_node_without_a_data_directory(tmp_path, snapshot_entries):
-    async with open_shop(tmp_path, snapshot_entries=snapshot_entries) as shop:
-        await shop.place("a")
-        await shop.stop("C")
-        await shop.place(*"bcdefghijk")
-        for name in "AB":
-            shutil.rmtree(tmp_path / name)
-        await shop.start("C")
-        await asyncio.sleep(CHECK_INTERVAL)
+    async with lagging_behind("AB", tmp_path, snapshot_entries) as shop:
         await create_backup(shop.cluster, tmp_path / "shop.backup")
         await shop.stop("C")  # it cannot catch up
     assert orders_in(tmp_path / "shop.backup") == 11
+
+
+@in_event_loop
+async def test_a_leader_without_a_data_directory_strands_no_peer(tmp_path):
+    async with lagging_behind("A", tmp_path) as shop:
+        assert len(await shop.items("C")) == 11
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_two_nodes_without_data_directories_rarely_swap_the_leadership(tmp_path, caplog):
+    async with lagging_behind("AB", tmp_path) as shop:
+        leaders = []
+        for second in range(120):
+            await shop.place(str(second))
+            await asyncio.sleep(1)
+            leaders.append(leader_of(shop))
+        await shop.stop("C")
+    assert len(list(groupby(leaders))) <= 10
+    assert caplog.text.count("needs files that were deleted") < 120  # not with each heartbeat
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_the_last_copy_is_saved_as_a_failed_backup_advises(tmp_path):
+    async with lagging_behind("AB", tmp_path) as shop:
+        for _ in range(shop.cluster.log_limits.reach):  # until C is too far behind to vote
+            await shop.nodes["A"].counter("filler").add()
+        await shop.stop("B")
+        with pytest.raises(UnknownOutcomeError):
+            await shop.place("in doubt")
+        with pytest.raises(UnreachableError, match="first run `paxos repair DIR --from NODE`"):
+            await create_backup(shop.cluster, tmp_path / "shop.backup")
+        await shop.stop("C")
+        await repair(shop.cluster, tmp_path / "C", "A", timeout=60)
+        await shop.stop("A")
+    create_backup_from_dir(tmp_path / "C", tmp_path / "shop.backup", with_objects(Orders))
+    assert orders_in(tmp_path / "shop.backup") == 11
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_report_of_a_difference_needs_no_deleted_entry(tmp_path):
+    async with open_shop(tmp_path, "A", snapshot_entries=1000) as shop:
+        for _ in range(2 + SEGMENT_BYTES // len(LARGE)):
+            await shop.place(LARGE)
+        server = shop.nodes["A"].server
+        shutil.rmtree(tmp_path / "A")
+        assert server._monitor_driver._stored_entry(0) == NO_OP
 
 
 def delete(shop, name, pattern="*"):

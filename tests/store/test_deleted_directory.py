@@ -94,8 +94,9 @@ def test_a_read_for_a_peer_fails_alone(archive, data_dir, file):
         archive.store.save_snapshot(60, INITIAL, [STREAM])
         archive.store.trim(0)
     shutil.rmtree(data_dir)
-    with pytest.raises(TaskRefusedError, match=f"this {file} .*is missing"):
+    with pytest.raises(TaskRefusedError, match="needs files that were deleted") as refused:
         archive.perform(ReadEntries("C", 0, 0.0))
+    assert f"this {file} " in str(refused.value.__cause__)
 
 
 def test_an_earlier_backup_does_not_keep_its_snapshot_in_memory(archive, data_dir):

@@ -1,4 +1,4 @@
-"""Detects that the operating system gives this process no more files or sockets."""
+"""Detects why this process cannot open files or sockets."""
 
 import asyncio
 import errno
@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Final, Never
 
+from paxos.durable.errors import LostError
 from paxos.state_machine.errors import causes_of
 
 REMEDIES: Final[dict[int | None, str]] = {
@@ -26,6 +27,11 @@ def shortage_in(error: BaseException) -> str:
         if isinstance(cause, OSError) and cause.errno in REMEDIES:
             return f"{cause.strerror}. {REMEDIES[cause.errno]}"
     return ""
+
+
+def is_from_deletion(error: BaseException) -> bool:
+    """Whether a deleted file has caused an error."""
+    return any(isinstance(cause, LostError) for cause in causes_of(error))
 
 
 def lacks_descriptors(count: int) -> bool:

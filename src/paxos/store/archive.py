@@ -250,7 +250,10 @@ def _refusing_if_deleted() -> Generator[None]:
         yield
     except CorruptError as error:
         if isinstance(error.__cause__, LostError):
-            raise TaskRefusedError(str(error)) from error
+            raise TaskRefusedError(
+                "a lagging peer needs files that were deleted. Keep this node running. If no other "
+                "member has them, stop that peer, and run `paxos repair` for it, from this node"
+            ) from error
         raise
 
 

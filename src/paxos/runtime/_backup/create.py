@@ -142,7 +142,8 @@ async def create_backup(
         except UnreachableError as error:
             raise UnreachableError(
                 f"{error}. Start the missing nodes. If too many disks are lost, run `paxos backup "
-                "--data-dir DIR FILE`, with one --data-dir for each remaining data directory"
+                "--data-dir DIR FILE`, with one --data-dir for each remaining data directory. If a "
+                "node still runs without its directory, first run `paxos repair DIR --from NODE`"
             ) from error
         if node_id is None:
             return await _fetch(client, cluster, file, applied_below, timeout)
