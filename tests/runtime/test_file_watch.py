@@ -102,8 +102,8 @@ async def test_a_database_is_backed_up_after_its_data_directory_is_deleted(tmp_p
 
 
 @asynccontextmanager
-async def lagging_behind(deleted, root, snapshot_entries=8):
-    """C starts with one of eleven orders, after these nodes have lost their directories."""
+async def shop_with_lagging_peer(deleted, root, snapshot_entries=8):
+    """Restart C ten orders behind, after the nodes in `deleted` lose their directories."""
     async with open_shop(root, snapshot_entries=snapshot_entries) as shop:
         await shop.place("a")
         await shop.until_all_are_listed()
@@ -124,7 +124,7 @@ def leader_of(shop):
 @pytest.mark.parametrize("snapshot_entries", first_quick([8, 1000]))
 @in_event_loop
 async def test_a_lagging_peer_stops_no_node_without_a_data_directory(tmp_path, snapshot_entries):
-    async with lagging_behind("AB", tmp_path, snapshot_entries) as shop:
+    async with shop_with_lagging_peer("AB", tmp_path, snapshot_entries) as shop:
         await create_backup(shop.cluster, tmp_path / "shop.backup")
         await shop.stop("C")  # it cannot catch up
     assert orders_in(tmp_path / "shop.backup") == 11
@@ -132,14 +132,14 @@ async def test_a_lagging_peer_stops_no_node_without_a_data_directory(tmp_path, s
 
 @in_event_loop
 async def test_a_leader_without_a_data_directory_strands_no_peer(tmp_path):
-    async with lagging_behind("A", tmp_path) as shop:
+    async with shop_with_lagging_peer("A", tmp_path) as shop:
         assert len(await shop.items("C")) == 11
 
 
 @pytest.mark.long
 @in_event_loop
-async def test_two_nodes_without_data_directories_rarely_swap_the_leadership(tmp_path, caplog):
-    async with lagging_behind("AB", tmp_path) as shop:
+async def test_two_nodes_without_data_directories_rarely_swap_leadership(tmp_path, caplog):
+    async with shop_with_lagging_peer("AB", tmp_path) as shop:
         leaders = []
         for second in range(120):
             await shop.place(str(second))
@@ -152,8 +152,8 @@ async def test_two_nodes_without_data_directories_rarely_swap_the_leadership(tmp
 
 @pytest.mark.long
 @in_event_loop
-async def test_the_last_copy_is_saved_as_a_failed_backup_advises(tmp_path):
-    async with lagging_behind("AB", tmp_path) as shop:
+async def test_the_advice_from_a_failed_backup_saves_the_last_copy(tmp_path):
+    async with shop_with_lagging_peer("AB", tmp_path) as shop:
         for _ in range(shop.cluster.log_limits.reach):  # until C is too far behind to vote
             await shop.nodes["A"].counter("filler").add()
         await shop.stop("B")

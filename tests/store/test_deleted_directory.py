@@ -94,7 +94,7 @@ def test_a_read_for_a_peer_fails_alone(archive, data_dir, file):
         archive.store.save_snapshot(60, INITIAL, [STREAM])
         archive.store.trim(0)
     shutil.rmtree(data_dir)
-    with pytest.raises(TaskRefusedError, match="needs files that were deleted") as refused:
+    with pytest.raises(TaskRefusedError, match="`paxos backup FILE` before any node") as refused:
         archive.perform(ReadEntries("C", 0, 0.0))
     assert f"this {file} " in str(refused.value.__cause__)
 

@@ -30,7 +30,7 @@ def shortage_in(error: BaseException) -> str:
 
 
 def is_from_deletion(error: BaseException) -> bool:
-    """Whether a deleted file has caused an error."""
+    """Whether the error was caused by a deleted file."""
     return any(isinstance(cause, LostError) for cause in causes_of(error))
 
 

@@ -251,8 +251,8 @@ def _refusing_if_deleted() -> Generator[None]:
     except CorruptError as error:
         if isinstance(error.__cause__, LostError):
             raise TaskRefusedError(
-                "a lagging peer needs files that were deleted. Keep this node running. If no other "
-                "member has them, stop that peer, and run `paxos repair` for it, from this node"
+                "a lagging peer needs files that were deleted. Run `paxos backup FILE` before any "
+                "node stops, and see docs/internals/gray-failures.md#deleted-files"
             ) from error
         raise
 

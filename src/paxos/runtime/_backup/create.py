@@ -143,7 +143,8 @@ async def create_backup(
             raise UnreachableError(
                 f"{error}. Start the missing nodes. If too many disks are lost, run `paxos backup "
                 "--data-dir DIR FILE`, with one --data-dir for each remaining data directory. If a "
-                "node still runs without its directory, first run `paxos repair DIR --from NODE`"
+                "node is still running without its directory, first run "
+                "`paxos repair DIR --from NODE` on a stopped node's directory"
             ) from error
         if node_id is None:
             return await _fetch(client, cluster, file, applied_below, timeout)
