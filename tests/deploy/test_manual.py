@@ -250,7 +250,8 @@ def test_back_up_and_restore(hosts):
 def test_recover_from_a_data_directory_as_a_failed_backup_advises(hosts):
     hosts.lose("B")
     hosts.lose("C")
-    (advice,) = advice_in(hosts.refusal("paxos backup shop.backup --timeout 1"))
+    advice, if_still_running = advice_in(hosts.refusal("paxos backup shop.backup --timeout 1"))
+    assert if_still_running == "paxos repair DIR --from NODE"
     assert [advice.replace("DIR FILE", "./shop-A survivor.backup")] == commands_in(RECOVER)
     hosts.run(RECOVER, "A")
     shutil.copy(hosts.path("A", "survivor.backup"), hosts.path(ADMIN))
