@@ -45,6 +45,15 @@ def test_a_known_trap_violates_nothing(name):
     run_plan(plan_named(name))
 
 
+def test_a_lost_database_is_not_repaired_from_the_wrong_side_without_a_warning():
+    """The repaired node gives its source a quorum, so the last intact node then follows it."""
+    name = (
+        "fixes-sqlite-together-snapshotA-kill-calm-back-deploy1wait-after2wait-"
+        "large-heavy-lost-unresolved-careful"
+    )
+    run_plan(plan_named(name), seed=23_000_000)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("plan", Space().share(SHARE, Random(SEED)), ids=str)
 def test_a_random_deploy_violates_nothing(plan):

@@ -23,6 +23,10 @@ def offers_repair(text):
     return "paxos repair" in text or links_to_other_remedies(text)
 
 
+def refers_to_status(refusal):
+    return "check `paxos status` first" in refusal
+
+
 def offers_acknowledgment(text):
     return "paxos acknowledge" in text
 
@@ -92,6 +96,9 @@ class Divergence(NamedTuple):
     @property
     def has_warning(self):
         return bool(re.search(r"may have answered calls|gives up calls", self.text))
+
+    def side_of(self, name):
+        return next((side for side in self.sides if name in side), [name])
 
     def opposite(self, name):
         """Return the nodes that are said to differ from this one."""

@@ -6,7 +6,7 @@ Following a message may lose an acknowledged call only if that message has warne
 import asyncio
 
 from operations.deploys import messages
-from operations.deploys.checks import compare
+from operations.deploys.checks import compare, read_status
 from operations.deploys.rollout import restart
 from operations.deploys.site import DeployError
 from operations.swarm.operator import COMPARISON_SECONDS
@@ -93,12 +93,30 @@ class Reader:
         sources = [other for other in site.nodes if other.is_ready]
         if sources and messages.offers_repair(node.refusal):
             self._clients.excuse_replayed()
-            await site.repair(node, self._choose(sources))
+            await site.repair(node, await self._source_for(node.refusal, sources))
         elif messages.links_to_other_remedies(node.refusal):
             await site.end(node)
             site.launch(node, node.release, accept_changed_replay=True)
         else:
             raise DeployError("no message offers a remedy", node.refusal)
+
+    async def _source_for(self, refusal, ready):
+        """Choose any of these nodes, unless the refusal leads to a status that names some."""
+        if not messages.refers_to_status(refusal):
+            return self._choose(ready)
+        report = await read_status(self._site, self._clients)
+        divergences = messages.divergences_in(report.error)
+        if not divergences:
+            return self._choose(ready)
+        divergence = divergences[0]
+        offered = []
+        for name in divergence.sources or divergence.names:
+            side = [node for node in self._site.named(divergence.side_of(name)) if node in ready]
+            offered += side[:1]
+        source = self._choose(offered or ready)
+        if divergence.has_warning:  # the source then has a quorum, which the others may follow
+            self._clients.give_up(self._clients.missing_on(source))
+        return source
 
     async def _follow_status(self, error):
         site = self._site

@@ -24,8 +24,8 @@ is `["local", rest]`.
 """
 
 REMEDY: Final = (
-    "Stop this node, and run `paxos repair` to copy the state of another member. If no member has "
-    "an intact state, stop all nodes and restore a backup"
+    "Stop this node, and run `paxos repair` to copy another member's state. If members differ, "
+    "check `paxos status` first. If none is intact, stop all nodes and restore a backup"
 )
 
 
