@@ -55,6 +55,15 @@ def test_a_lost_database_is_not_repaired_from_the_wrong_side_without_a_warning()
 
 
 @pytest.mark.long
+def test_a_leader_keeps_its_last_answers_although_its_peers_have_rolled_back():
+    name = (
+        "reprices-memory-BCA-snapshotC-stop-hasty-back-deploy2done-after1done-"
+        "real-heavy-edit-resolved-heedless"
+    )
+    run_plan(plan_named(name), seed=23_000_000)
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("plan", Space().share(SHARE, Random(SEED)), ids=str)
 def test_a_random_deploy_violates_nothing(plan):
     run_plan(plan, SEED)

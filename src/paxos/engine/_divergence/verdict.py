@@ -102,6 +102,9 @@ class NodeHistory(Struct, frozen=True, omit_defaults=True):
     wants_marker: bool = False
     """Whether the node has started with edited commands, and has not been compared since."""
 
+    uncompared: Span | None = None
+    """The slots that it may have answered while a peer had other code, until all are compared."""
+
     def with_run(self, run: Run) -> "NodeHistory":
         """Add or update the present run. Runs that have left no entry are dropped."""
         earlier = [each for each in self.runs if each.start < run.start]
