@@ -24,7 +24,7 @@ def offers_repair(text):
 
 
 def refers_to_status(refusal):
-    return "check `paxos status` first" in refusal
+    return "check `paxos status`" in refusal
 
 
 def offers_acknowledgment(text):

@@ -4,6 +4,7 @@ Following a message may lose an acknowledged call only if that message has warne
 """
 
 import asyncio
+import sys
 
 from operations.deploys import messages
 from operations.deploys.checks import compare, read_status
@@ -114,8 +115,11 @@ class Reader:
             side = [node for node in self._site.named(divergence.side_of(name)) if node in ready]
             offered += side[:1]
         source = self._choose(offered or ready)
-        if divergence.has_warning:  # the source then has a quorum, which the others may follow
-            self._clients.give_up(self._clients.missing_on(source))
+        if offered and divergence.has_warning:
+            # The repair gives the source a quorum, which the other side may follow.
+            clients = self._clients
+            at_stake = clients.sales_in(range(divergence.slots.start, sys.maxsize)) - clients.lost()
+            clients.give_up(clients.missing_on(source) & at_stake)
         return source
 
     async def _follow_status(self, error):

@@ -662,6 +662,12 @@ class Comparison:
         ]
         return min(slots, default=MAX_NUMBER)
 
+    def other_code_since(self, code: int) -> int | None:
+        """Return since which slot a peer has run other code than this, if any does."""
+        runs = [peer.report.first_run for peer in self._peers.values()]
+        slots = [run.code_since for run in runs if run is not None and run.code != code]
+        return min((slot for slot in slots if slot is not None), default=None)
+
     def uncompared_edit(self, code: int, slot: int, all_parts: Collection[str]) -> int | None:
         """Return since when a peer had other code in this slot, unless its state has been equal."""
         slots: list[int] = []

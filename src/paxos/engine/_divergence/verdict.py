@@ -103,7 +103,10 @@ class NodeHistory(Struct, frozen=True, omit_defaults=True):
     """Whether the node has started with edited commands, and has not been compared since."""
 
     uncompared: Span | None = None
-    """The slots that it may have answered while a peer had other code, until all are compared."""
+    """The slots that it may have answered while a peer had other code.
+
+    A comparison with all members clears them. While the node leads, the span has no end.
+    """
 
     def with_run(self, run: Run) -> "NodeHistory":
         """Add or update the present run. Runs that have left no entry are dropped."""

@@ -24,8 +24,8 @@ is `["local", rest]`.
 """
 
 REMEDY: Final = (
-    "Stop this node, and run `paxos repair` to copy another member's state. If members differ, "
-    "check `paxos status` first. If none is intact, stop all nodes and restore a backup"
+    "Stop this node, check `paxos status`, and run `paxos repair` to copy another member's state. "
+    "If no member is intact, stop all nodes and restore a backup"
 )
 
 
