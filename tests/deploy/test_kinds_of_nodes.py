@@ -85,26 +85,39 @@ def test_add_replace_and_restore(hosts, new_kind):
     hosts.check()
 
 
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("is_added_later", [False, True])
-def test_a_node_without_the_class_of_the_cluster_is_refused(tmp_path, kind, is_added_later):
+@pytest.fixture(params=[False, True], ids=["class from the start", "class added later"])
+def inventory(request, tmp_path):
+    """One node with a class, and a cluster file that lets D join it."""
     with MixedHosts.of_kind(tmp_path, "join", nodes="A") as hosts:
-        if is_added_later:
+        if request.param:
             hosts.start_all()
             hosts.check()
             hosts.stop("A")
-        hosts.kinds |= {"A": "node", "D": kind}
+        hosts.kinds |= dict.fromkeys("AD", "node")
         for host in (ADMIN, "A"):
             hosts.path(host, "shop.py").write_text(INVENTORY)
         hosts.start("A", "paxos node --node A --with shop.py:Inventory")
         hosts.wait_until_healthy()
         hosts.run("paxos call --with shop.py:Inventory add")
-
         hosts.configure(hosts.settings.with_joiner("D", hosts.spare["D"]))
-        hosts.start("D")
-        reasons = "Run the same program", "this node supports only", "install newer code"
-        poll(lambda: any(reason in hosts.log_of("D") for reason in reasons))
-        assert hosts.attempt("paxos members --add D --timeout 2").returncode != 0
-        hosts.stop("D")
-        assert hosts.run("paxos members").split()[::2] == ["A"]
-        assert hosts.run("paxos call --with shop.py:Inventory add") == "2\n"
+        yield hosts
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_node_without_the_class_of_the_cluster_is_refused(inventory, kind):
+    inventory.kinds["D"] = kind
+    inventory.start("D")
+    reasons = "Run the same program", "this node supports only", "install newer code"
+    poll(lambda: any(reason in inventory.log_of("D") for reason in reasons))
+    assert inventory.attempt("paxos members --add D --timeout 2").returncode != 0
+    inventory.stop("D")
+    assert inventory.run("paxos members").split()[::2] == ["A"]
+    assert inventory.run("paxos call --with shop.py:Inventory add") == "2\n"
+
+
+def test_a_node_with_the_class_of_the_cluster_is_added(inventory):
+    inventory.path("D", "shop.py").write_text(INVENTORY)
+    inventory.start("D", "paxos node --node D --with shop.py:Inventory")
+    members = inventory.run(f"paxos members --add D --timeout {TIMEOUT / 2}")
+    assert members.split()[::2] == ["A", "D"]
+    assert inventory.run("paxos call --with shop.py:Inventory add") == "2\n"

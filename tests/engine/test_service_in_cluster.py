@@ -38,6 +38,7 @@ from paxos.engine.rpc import (
 )
 from paxos.log.messages import AcceptedIn, TakeOver
 from paxos.messages import NO_PROPOSAL, HeartbeatAnswer
+from paxos.state_machine._typed.versions import lacks, version_of
 from paxos.state_machine.sessions import REQUEST_OVERHEAD, ActivateVersion, encode_request
 from support.ledger import Ledger, replace_number
 
@@ -353,6 +354,42 @@ def test_a_change_that_the_log_refuses_is_declined_with_its_reason():
     reply = cluster.call("A", ForceMembers(0, members("AD")))
     assert isinstance(reply, Declined)
     assert "has not caught up" in reply.reason
+
+
+@pytest.mark.parametrize(
+    ("call", "version", "reason"),
+    [
+        (AskForMembers, 1, "the code of D does not support the cluster's active version"),
+        (AskForMembers, 2, "D has not caught up"),
+        (AskForMembers, 3, "D has not caught up"),
+        (ForceMembers, 1, "D has not caught up"),
+    ],
+)
+def test_a_new_member_must_support_the_active_version_unless_it_is_forced(call, version, reason):
+    cluster = Cluster("A", Ledger2).elect()
+    cluster.call("A", AskToActivate(0, 2))
+    cluster.give("A", PeerConnected("D", version))
+    assert cluster.call("A", call(0, members("AD"))).reason.startswith(reason)
+
+
+@pytest.mark.parametrize(
+    ("announced", "active", "has_storage", "is_outdated"),
+    [
+        ((0, 0), (0, 1), False, False),
+        ((8, 0), (8, 1), False, False),
+        ((8, 2), (0, 2), False, False),
+        ((8, 2), (7, 2), False, False),
+        ((7, 2), (8, 2), False, True),
+        ((7, 2), (8, 2), True, True),
+        ((8, 1), (8, 2), False, True),
+        ((0, 2), (8, 2), False, True),
+        ((0, 2), (8, 2), True, False),
+        ((0, 1), (8, 2), True, True),
+    ],
+)
+def test_a_node_is_outdated_only_if_it_would_stop(announced, active, has_storage, is_outdated):
+    versions = version_of(*announced), version_of(*active)
+    assert lacks(*versions, has_storage=has_storage) == is_outdated
 
 
 # Leadership transfer.

@@ -102,16 +102,22 @@ class MemberChanges:
         self._answered_rounds[node_id] = sent_at
 
     def begin_next(
-        self, present: Configuration, connected: Container[str], heartbeats: Heartbeats, now: float
+        self,
+        present: Configuration,
+        connected: Container[str],
+        heartbeats: Heartbeats,
+        now: float,
+        outdated: Container[str] = (),
     ) -> None:
         """Start the next change once `present` is in effect. No-op changes succeed immediately.
 
-        Call this after each input for as long as requests are waiting.
+        Call this after each input for as long as requests are waiting. `outdated` contains the
+        connected nodes whose code does not support the log's active version.
         """
         while self.waiting and self._pending is None:
             client, call = self.waiting[0]
             self._checking_since = min(self._checking_since, now)
-            outcome = _validate(call, present, connected)
+            outcome = _validate(call, present, connected, outdated)
             if isinstance(outcome, Configuration):
                 outcome = self._with_incarnations(call.number, present, outcome)
             if isinstance(outcome, Configuration) and not isinstance(call, ForceMembers):
@@ -199,7 +205,7 @@ def _check_duration(heartbeats: Heartbeats) -> float:
 
 
 def _validate(
-    call: AskForMembers, present: Configuration, connected: Container[str]
+    call: AskForMembers, present: Configuration, connected: Container[str], outdated: Container[str]
 ) -> Configuration | Done | Declined:
     """Return the requested configuration, or the reply if the request is redundant or invalid."""
     members = [Member(*member) for member in call.members]
@@ -213,11 +219,20 @@ def _validate(
     if expected_present and not present.names_same_as(expected_present):
         reason = "the members were changed concurrently: check them, and try again"
         return Declined(call.number, reason)
+    new_members = _new_members(present, wanted)
     # A new member may have stopped since it caught up.
-    absent = [name for name in _new_members(present, wanted) if name not in connected]
+    absent = [name for name in new_members if name not in connected]
     if absent:
         details = ", ".join(f"{name} is not connected" for name in absent)
         return Declined(call.number, f"start the new members first: {details}"[:_MAX_REASON_LENGTH])
+    # An outdated node can appear caught up just before it stops at the activation.
+    too_old = [name for name in new_members if name in outdated]
+    if too_old and not isinstance(call, ForceMembers):
+        reason = (
+            f"the code of {', '.join(too_old)} does not support the cluster's active version: "
+            "run the same program as the members, and try again"
+        )
+        return Declined(call.number, reason[:_MAX_REASON_LENGTH])
     return wanted
 
 
