@@ -37,6 +37,8 @@ KNOWN_TRAPS = (
     "reprices-sqlite-AB-lagB-kill-hasty-nothing-early-ready-large-heavy-file-nothing-heedless",
     # A node was down, and recovers a call from a vote, which no running node has applied.
     "crashes-sqlite-together-lagC-kill-busy-back-ready-after3done-small-heavy-edit-resolved-careful",
+    # A call is answered while each node's replay differs, so no checksum covers it. All go back.
+    "reprices-memory-BCA-lagC-kill-calm-back-early-deploy3done-small-idle-file-deploys-heedless",
 )
 
 
