@@ -39,7 +39,7 @@ KNOWN_TRAPS = (
     "crashes-sqlite-together-lagC-kill-busy-back-ready-after3done-small-heavy-edit-resolved-careful",
     # A call is answered while each node's replay differs, so no checksum covers it. All go back.
     "reprices-memory-BCA-lagC-kill-calm-back-early-deploy3done-small-idle-file-deploys-heedless",
-    # A node has missed a call, and runs it later with another file, so it is no source.
+    # Status must not name the node that was down as a source: it has a call with another price.
     "reprices-memory-BCA-lagC-kill-calm-next-ready-deploy3done-small-idle-file-deploys-heedless",
 )
 
