@@ -363,7 +363,8 @@ def _add_client_commands(commands: Subparsers) -> None:
     _add_number(
         members, "--phase2", minimum=1, text="votes that form a quorum (default: unchanged)"
     )
-    _add_flag(members, "--force", "make the change even if it leaves no quorum of running members")
+    text = "make the change even if it leaves no quorum of running members, or adds outdated code"
+    _add_flag(members, "--force", text)
 
     text = "transfer the leadership of a log to another member"
     transfer = _command(commands, "transfer", "transfer:transfer", text, example="B")
