@@ -10,7 +10,7 @@ from divergence.banks import deployment
 from divergence.shops import take_snapshots
 from divergence.statuses import status
 from divergence.test_markers import ENLARGE
-from divergence.tills import PAY, Book, SkimmingBook, Till, Unfinished, total
+from divergence.tills import PAY, WORLD, Book, DatedBook, DatedTill, SkimmingBook, Till, total
 from paxos.engine._divergence.comparison import DigestReport
 from paxos.engine._divergence.findings import (
     Advice,
@@ -24,29 +24,7 @@ from paxos.engine._divergence.findings import (
 )
 from paxos.engine._divergence.verdict import NodeHistory
 from paxos.runtime._backup.repair import repair
-from paxos.state_machine import command
 from runtime.event_loop import in_event_loop
-
-WORLD = {"day": 0}
-"""What a command reads, although it must not."""
-
-
-def read_day():
-    return globals()["WORLD"]["day"]
-
-
-class DatedTill(Till):
-    @command
-    def pay(self, cents: int) -> str:
-        self.cents += cents + read_day()
-        return "paid"
-
-
-class DatedBook(Unfinished):
-    @command
-    def pay(self, cents: int) -> str:
-        self.db.execute("insert into payments values (?)", [cents + read_day()])
-        return "paid"
 
 
 @asynccontextmanager
@@ -170,6 +148,21 @@ async def test_a_stopped_node_is_not_offered_for_a_slot_that_it_lacks(tmp_path):
     assert sources == ["A"]
 
 
+def test_equaling_peers_whose_replays_differ_does_not_make_a_late_node_a_source(bench):
+    WORLD["day"] = 0
+    bench.start("ABC", DatedTill)
+    bench.wait()
+    bench["C"].stop()
+    bench.call(PAY)
+    bench.wait()
+    WORLD["day"] = 1
+    late = bench.start("ABC", DatedTill)
+    bench.wait()
+    late.catch_up()
+    bench.wait()
+    assert late.containment.late.span == Span(0, 0)
+
+
 def test_the_snapshot_of_an_earlier_release_counts_as_late(bench):
     node = bench.start("C", Till)
     bench.call(PAY, PAY)
@@ -256,6 +249,7 @@ IN_RESULTS = Difference(1000, 2000, in_results=True, commands=("pay",))
 
 def all_messages():
     groups = ("A",), ("B", "C")
+    yield describe_unchecked("A", Difference(1000, 2000), runs_old_code=True)
     for difference, is_old in product([IN_STATE, IN_RESULTS], [False, True]):
         yield describe_replay("A", difference, runs_old_code=is_old)
         yield describe_unchecked("A", difference, runs_old_code=is_old)

@@ -85,6 +85,28 @@ class SkimmingBook(Book):
         return "paid"
 
 
+WORLD = {"day": 0}
+"""What a command reads, although it must not."""
+
+
+def read_day():
+    return globals()["WORLD"]["day"]
+
+
+class DatedTill(Till):
+    @command
+    def pay(self, cents: int) -> str:
+        self.cents += cents + read_day()
+        return "paid"
+
+
+class DatedBook(Unfinished):
+    @command
+    def pay(self, cents: int) -> str:
+        self.db.execute("insert into payments values (?)", [cents + read_day()])
+        return "paid"
+
+
 class RewordedBook(Book):
     @command
     def pay(self, cents: int) -> str:
