@@ -11,7 +11,9 @@ from divergence.benches import entry_of
 from divergence.test_replay import TYPE_EDITS, Reminding, RemindingBank, Versioned
 from divergence.tills import (
     PAY,
+    WORLD,
     Book,
+    DatedTill,
     FailingBook,
     FailingTill,
     RejectingBook,
@@ -881,3 +883,64 @@ def test_a_leader_does_not_vouch_for_answers_that_it_could_not_check(bench):
     node.start(SkimmingTill)
     bench.wait()
     assert node.reports["B"].first_run.unchecked == Span(1, 2)
+
+
+def diverged_by_date(bench):
+    """Return a node whose replay of slot 0 differs, although its code does not."""
+    WORLD["day"] = 0
+    node = stopped_after(bench, DatedTill, PAY)
+    WORLD["day"] = 1
+    node.start(DatedTill)
+    assert node.replay.difference is not None
+    return node
+
+
+@pytest.mark.parametrize("restarts", [0, 1])
+def test_calls_answered_during_a_difference_are_unchecked_once_it_ends(bench, restarts):
+    node = diverged_by_date(bench)
+    bench.elect("A")
+    bench.call(PAY, PAY)
+    for _ in range(restarts):
+        bench.start("A", DatedTill)
+        assert node.replay.unchecked is None
+    WORLD["day"] = 0
+    bench.start("A", DatedTill)
+    assert (node.replay.difference, node.replay.unchecked) == (None, Difference(1, 2))
+    assert "may have answered while it had diverged" in node.warnings[-1]
+
+
+def test_a_follower_that_goes_back_has_no_unchecked_calls(bench):
+    node = diverged_by_date(bench)
+    bench.call(PAY)
+    WORLD["day"] = 0
+    bench.start("A", DatedTill)
+    assert (node.replay.difference, node.replay.unchecked) == (None, None)
+
+
+def test_calls_answered_with_reworded_results_are_checked_by_a_sample(bench):
+    node = stopped_after(bench, Till, PAY)
+    node.start(RewordedTill)
+    bench.elect("A")
+    bench.call(OTHER)
+    bench.start("A", Till)
+    assert (node.replay.difference, node.replay.unchecked) == (None, None)
+
+
+def test_a_restart_does_not_blame_a_checked_deploy_for_a_later_difference(bench):
+    WORLD["day"] = 0
+    node = stopped_after(bench, Till, PAY)
+    node.start(DatedTill)
+    bench.call(OTHER)
+    WORLD["day"] = 1
+    for _ in range(2):
+        bench.start("A", DatedTill)
+        assert node.replay.difference is not None
+        assert node.replay.runs_old_code
+
+
+def test_a_restart_still_blames_the_deploy_that_has_caused_a_difference(bench):
+    node = stopped_after(bench, Till, PAY)
+    for _ in range(2):
+        bench.start("A", RewordedTill)
+        bench.call(PAY)
+        assert not node.replay.runs_old_code

@@ -17,6 +17,7 @@ from paxos.engine._divergence import sources
 from paxos.engine._divergence.findings import Advice
 from paxos.engine._divergence.markers import Markers
 from paxos.engine._divergence.observer import Observer
+from paxos.engine._divergence.replay import ReplayCheck
 from paxos.engine._divergence.rewrites import Rewrites
 from paxos.engine._divergence.unsaved import UnsavedRecord
 from paxos.testing.virtual_network import current_host
@@ -132,6 +133,14 @@ def test_a_node_that_never_saves_checksums_is_found(monkeypatch):
     monkeypatch.setattr(UnsavedRecord, "add_state", lambda *_: None)
     with pytest.raises(DeployError, match="a call is undone"):
         run_plan(plan_named("reprices-memory-alone-same-kill-calm-nothing-ready-no"))
+
+
+@pytest.mark.long
+def test_a_call_that_changes_without_a_notice_when_a_difference_ends_is_found(monkeypatch):
+    monkeypatch.setattr(ReplayCheck, "expect_answers", lambda *_: None)
+    steps = "alone-same-stop-calm-back-ready-deploy1done"
+    with pytest.raises(DeployError, match="a call is undone"):
+        run_plan(plan_named(f"reprices-memory-{steps}-small-idle-file-nothing-heedless"))
 
 
 @pytest.mark.long

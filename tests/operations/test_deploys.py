@@ -41,6 +41,8 @@ KNOWN_TRAPS = (
     "reprices-memory-BCA-lagC-kill-calm-back-early-deploy3done-small-idle-file-deploys-heedless",
     # Status must not name the node that was down as a source: it has a call with another price.
     "reprices-memory-BCA-lagC-kill-calm-next-ready-deploy3done-small-idle-file-deploys-heedless",
+    # A node restarts twice on the next day. Its last deploy was correct, so it must not go back.
+    "reprices-memory-together-snapshotB-stop-hasty-back-ready-after3done-small-idle-date-deploys-heedless",
 )
 
 

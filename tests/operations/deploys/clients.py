@@ -32,6 +32,9 @@ class Clients:
         self._traced_prices = set()
         """The sales whose success, and whose price, is on the disk of a process that has ended."""
 
+        self._sold_in_doubt = set()
+        """The sales of a process whose replay had already changed an earlier one."""
+
         self._compared = set()
         """The sales from before the nodes' latest comparison of their states."""
 
@@ -150,11 +153,18 @@ class Clients:
         site = self._site
         earlier = set(self.acknowledged)
         self._kept_at_end[node] = self._kept_by(node), node.environment.prices, earlier
+        self._record_doubt(node)
         for number in self._kept_by(node):
             if way == "stop" or has_recorded_price(site.plan, node.environment, number, site.now()):
                 self._traced_prices.add(number)
             if way == "stop" or has_recorded_result(node.environment, number, site.now()):
                 self._traced_sales.add(number)
+
+    def _record_doubt(self, node):
+        environment = node.environment
+        (earlier_sales,) = [sales for it, sales in self._processes if it is environment]
+        if environment.has_changed() and earlier_sales & self.missing_on(node):
+            self._sold_in_doubt |= self._kept_by(node) - earlier_sales
 
     def excuse_untraced(self):
         """Give up the sales that no node can know to have changed: see `traces.py`."""
@@ -165,6 +175,8 @@ class Clients:
         lost = self.lost()
         repriced = {it for it in lost if all(it in node.sales for node in site.running)}
         untraced = (lost - self._traced_sales) | (repriced - self._traced_prices)
+        if site.has_reported_unchecked_replay:
+            untraced |= repriced & self._sold_in_doubt
         self.give_up(untraced | (lost & self._unnoticed))
 
     def excuse_lost_database(self, node):

@@ -137,7 +137,7 @@ class Page(Struct, omit_defaults=True):
     """The slots in `results` in which a command failed with a bug."""
 
     unchecked: Difference | None = None
-    """The edited calls that a replay ran without a sample to compare. Every page repeats them."""
+    """The calls that a replay may have changed unnoticed. Every page repeats them."""
 
     stopped_below: int | None = None
     """How many slots the node had applied, if this is the last page of a clean stop."""
