@@ -21,7 +21,9 @@ from divergence.tills import (
     SkimmingBook,
     SkimmingTill,
     Till,
+    read_day,
 )
+from paxos.engine._divergence.answers import Answers
 from paxos.engine._divergence.findings import Difference, Span
 from paxos.engine._divergence.probation import confirming_member, differs_from_all
 from paxos.engine._divergence.record import Page, RunRecord, Sample
@@ -906,7 +908,31 @@ def test_calls_answered_during_a_difference_are_unchecked_once_it_ends(bench, re
     WORLD["day"] = 0
     bench.start("A", DatedTill)
     assert (node.replay.difference, node.replay.unchecked) == (None, Difference(1, 2))
-    assert "may have answered while it had diverged" in node.warnings[-1]
+    assert "may have answered them while its state differed" in node.warnings[-1]
+
+
+def test_a_call_answered_during_a_difference_is_unchecked_without_its_result(bench):
+    node = diverged_by_date(bench)
+    bench.elect("A")
+    bench.call(PAY)
+    node.kill()
+    node.history = replace(node.history, answers=Answers(ballot=1, below=2))
+    WORLD["day"] = 0
+    node.start(DatedTill)
+    assert node.replay.unchecked == Difference(1, 1)
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+def test_a_restart_amid_the_replay_does_not_forget_the_calls_answered_in_doubt(bench, end):
+    node = diverged_by_date(bench)
+    bench.elect("A")
+    bench.call(PAY)
+    node.stop()
+    WORLD["day"] = 0
+    node.start(DatedTill, known_below=1)
+    getattr(node, end)()
+    node.start(DatedTill)
+    assert (node.replay.difference, node.replay.unchecked) == (None, Difference(1, 1))
 
 
 def test_a_follower_that_goes_back_has_no_unchecked_calls(bench):
@@ -944,3 +970,19 @@ def test_a_restart_still_blames_the_deploy_that_has_caused_a_difference(bench):
         bench.start("A", RewordedTill)
         bench.call(PAY)
         assert not node.replay.runs_old_code
+
+
+def test_a_deploy_stays_to_blame_if_its_own_calls_differ_too(bench):
+    class DatedReceipts(Till):
+        @command
+        def pay(self, cents: int) -> str:
+            self.cents += cents
+            return f"paid on day {read_day()}"
+
+    node = stopped_after(bench, Till, PAY)
+    for day in range(2):
+        WORLD["day"] = day
+        bench.start("A", DatedReceipts)
+        bench.call(PAY)
+    assert node.replay.difference.last == 1
+    assert not node.replay.runs_old_code

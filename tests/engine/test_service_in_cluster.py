@@ -38,7 +38,7 @@ from paxos.engine.rpc import (
 )
 from paxos.log.messages import AcceptedIn, TakeOver
 from paxos.messages import NO_PROPOSAL, HeartbeatAnswer
-from paxos.state_machine._typed.versions import lacks, version_of
+from paxos.state_machine._typed.versions import is_outdated, version_of
 from paxos.state_machine.sessions import REQUEST_OVERHEAD, ActivateVersion, encode_request
 from support.ledger import Ledger, replace_number
 
@@ -373,7 +373,7 @@ def test_a_new_member_must_support_the_active_version_unless_it_is_forced(call, 
 
 
 @pytest.mark.parametrize(
-    ("announced", "active", "has_storage", "is_outdated"),
+    ("announced", "active", "has_storage", "expected"),
     [
         ((0, 0), (0, 1), False, False),
         ((8, 0), (8, 1), False, False),
@@ -387,9 +387,9 @@ def test_a_new_member_must_support_the_active_version_unless_it_is_forced(call, 
         ((0, 1), (8, 2), True, True),
     ],
 )
-def test_a_node_is_outdated_only_if_it_would_stop(announced, active, has_storage, is_outdated):
+def test_a_node_is_outdated_only_if_it_would_stop(announced, active, has_storage, expected):
     versions = version_of(*announced), version_of(*active)
-    assert lacks(*versions, has_storage=has_storage) == is_outdated
+    assert is_outdated(*versions, has_storage=has_storage) == expected
 
 
 # Leadership transfer.

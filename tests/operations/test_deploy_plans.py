@@ -137,7 +137,7 @@ def test_a_node_that_never_saves_checksums_is_found(monkeypatch):
 
 @pytest.mark.long
 def test_a_call_that_changes_without_a_notice_when_a_difference_ends_is_found(monkeypatch):
-    monkeypatch.setattr(ReplayCheck, "expect_answers", lambda *_: None)
+    monkeypatch.setattr(ReplayCheck, "note_earlier_answers", lambda *_: None)
     steps = "alone-same-stop-calm-back-ready-deploy1done"
     with pytest.raises(DeployError, match="a call is undone"):
         run_plan(plan_named(f"reprices-memory-{steps}-small-idle-file-nothing-heedless"))

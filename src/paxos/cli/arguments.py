@@ -363,7 +363,7 @@ def _add_client_commands(commands: Subparsers) -> None:
     _add_number(
         members, "--phase2", minimum=1, text="votes that form a quorum (default: unchanged)"
     )
-    text = "make the change even if it leaves no quorum of running members, or adds outdated code"
+    text = "make the change even if it leaves no running quorum, or adds a node with outdated code"
     _add_flag(members, "--force", text)
 
     text = "transfer the leadership of a log to another member"

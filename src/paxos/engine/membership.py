@@ -225,12 +225,12 @@ def _validate(
     if absent:
         details = ", ".join(f"{name} is not connected" for name in absent)
         return Declined(call.number, f"start the new members first: {details}"[:_MAX_REASON_LENGTH])
-    # An outdated node can appear caught up just before it stops at the activation.
-    too_old = [name for name in new_members if name in outdated]
-    if too_old and not isinstance(call, ForceMembers):
+    # An outdated node can look caught up until it applies the activation, and then it stops.
+    outdated_members = [name for name in new_members if name in outdated]
+    if outdated_members and not isinstance(call, ForceMembers):
         reason = (
-            f"the code of {', '.join(too_old)} does not support the cluster's active version: "
-            "run the same program as the members, and try again"
+            f"the code of {', '.join(outdated_members)} does not support the cluster's active "
+            "version: run the same program as the members, and try again"
         )
         return Declined(call.number, reason[:_MAX_REASON_LENGTH])
     return wanted

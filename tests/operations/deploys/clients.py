@@ -170,13 +170,13 @@ class Clients:
         """Give up the sales that no node can know to have changed: see `traces.py`."""
         site = self._site
         must_report = site.plan.changes_code
-        if not site.running or (must_report and not site.has_reported_unchecked_replay):
+        if not site.running or (must_report and not site.unchecked_ranges):
             return
         lost = self.lost()
         repriced = {it for it in lost if all(it in node.sales for node in site.running)}
         untraced = (lost - self._traced_sales) | (repriced - self._traced_prices)
-        if site.has_reported_unchecked_replay:
-            untraced |= repriced & self._sold_in_doubt
+        reported = set().union(*map(self.sales_in, site.unchecked_ranges))
+        untraced |= repriced & self._sold_in_doubt & reported
         self.give_up(untraced | (lost & self._unnoticed))
 
     def excuse_lost_database(self, node):

@@ -116,11 +116,11 @@ def divergences_in(error):
         if sides is None:
             continue
         groups = tuple(re.findall(r"\b[A-Z]\b", side) for side in re.findall(GROUP, sides[1]))
-        found.append(Divergence(problem, groups, _slots_in(problem), sources_in(problem)))
+        found.append(Divergence(problem, groups, slots_in(problem), sources_in(problem)))
     return found
 
 
-def _slots_in(problem):
+def slots_in(problem):
     found = re.search(r"in slots? (\d+)(?: to (\d+))?", problem)
     if found is None:
         return range(sys.maxsize)

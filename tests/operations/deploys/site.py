@@ -94,7 +94,9 @@ class TillSite(Site):
         self.before_start = lambda node: None
         self.is_next_day = False
         self.has_killed = False
-        self.has_reported_unchecked_replay = False
+        self.unchecked_ranges = set()
+        """The ranges of slots that nodes have reported as unchecked."""
+
         self.has_reported_overwritten_state = False
         self.last_repair = "no node has reported a repair"
         self.disks.before_sync = lambda: None
@@ -127,7 +129,7 @@ class TillSite(Site):
         if words := messages.automatic_repair_in(text):
             self.last_repair = f'"{words}" with the {node.release} code'
         if messages.reports_unchecked_replay(text):
-            self.has_reported_unchecked_replay = True
+            self.unchecked_ranges.add(messages.slots_in(text))
         if messages.reports_overwritten_state(text):
             self.has_reported_overwritten_state = True
         if node.release == "old" and messages.says_to_go_back(text):

@@ -6,7 +6,8 @@ the disks are the same whatever the old code did. So no node can tell an edit th
 from a harmless one, which it must not refuse. It can only report that it could not check it.
 
 The same holds for a call that a node runs after another file has changed its replay. With the
-right file again, any checksum from that time differs, whether or not that call has changed too.
+right file again, a checksum of the sales from that time differs, whether or not that call has
+changed too.
 
 Nor can a node know that a file differs on its peers' hosts. If their snapshot replaces its state
 before any comparison, it has no reason to keep a copy.

@@ -173,11 +173,11 @@ def knows(own: int, version: int) -> bool:
     return known_objects >= objects and known_application >= application
 
 
-def lacks(announced: int, version: int, *, has_storage: bool) -> bool:
-    """Whether a node that has announced one version would stop at the other."""
+def is_outdated(announced: int, version: int, *, has_storage: bool) -> bool:
+    """Whether a node that announces `announced` would stop when the log activates `version`."""
     supported = joined(announced, 1)  # version 1 needs no activation
     if has_storage and supported < WITH_OBJECTS:
-        # A bare machine with a storage gains the objects when the log activates them.
+        # A bare machine with storage gains the objects when the log activates them.
         _, version = parts_of(version)
     return not knows(supported, version)
 
