@@ -511,6 +511,14 @@ def test_a_snapshot_from_a_peer_ends_the_report_of_unchecked_calls(bench):
     assert node.replay.unchecked is None
 
 
+def test_its_own_snapshot_does_not_end_the_report_of_unchecked_calls(bench):
+    node = killed_after(bench, Till, PAY)
+    node.start(SkimmingTill)
+    node.take_snapshot()
+    bench.start("A", SkimmingTill)
+    assert node.replay.unchecked == Difference(0, 0, commands=("pay",))
+
+
 def test_a_call_that_a_database_has_committed_is_not_unchecked(bench):
     node = bench.start("A", Book)
     bench.call(PAY)
@@ -933,6 +941,18 @@ def test_a_restart_amid_the_replay_does_not_forget_the_calls_answered_in_doubt(b
     getattr(node, end)()
     node.start(DatedTill)
     assert (node.replay.difference, node.replay.unchecked) == (None, Difference(1, 1))
+
+
+def test_a_snapshot_amid_the_replay_does_not_bring_back_a_difference(bench):
+    node = diverged_by_date(bench)
+    bench.elect("A")
+    bench.call(PAY)
+    node.stop()
+    WORLD["day"] = 0
+    node.start(DatedTill, known_below=1)
+    node.take_snapshot()
+    bench.start("A", DatedTill)
+    assert node.replay.difference is None
 
 
 def test_a_follower_that_goes_back_has_no_unchecked_calls(bench):

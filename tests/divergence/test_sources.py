@@ -148,6 +148,25 @@ async def test_a_stopped_node_is_not_offered_for_a_slot_that_it_lacks(tmp_path):
     assert sources == ["A"]
 
 
+@pytest.mark.parametrize("has_snapshot", [False, True])
+@in_event_loop
+async def test_status_names_the_calls_that_going_back_may_have_changed(tmp_path, has_snapshot):
+    WORLD["day"] = 0
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", DatedTill)
+        await nodes.call(PAY)
+        if has_snapshot:
+            await take_snapshots(nodes, "A")
+        for day in 1, 0:
+            await nodes.call(PAY)
+            WORLD["day"] = day
+            await nodes.restart("A", DatedTill)
+        await nodes.settle()
+        report = await status(nodes)
+    assert not report.error
+    assert "may have answered them while its state differed" in report.printed
+
+
 def test_equaling_peers_whose_replays_differ_does_not_make_a_late_node_a_source(bench):
     WORLD["day"] = 0
     bench.start("ABC", DatedTill)

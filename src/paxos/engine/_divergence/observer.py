@@ -99,10 +99,10 @@ class Observer(ReplicaObserver):
     def on_install(self, checksummer: Checksummer) -> None:
         applied_below = self._replica.applied_below
         self.first_executed = None
-        if self.after_install is not None:
+        if self.after_install is not None:  # otherwise, the node is loading its own snapshot
             self.after_install()
+            self.replay.forget_unchecked()
         self.replay.skip_to(applied_below)
-        self.replay.forget_unchecked()
         self.comparison.start_over(applied_below, self._replica.digest)
         self.on_snapshot(applied_below, checksummer)
 
