@@ -71,6 +71,14 @@ class DependentTill(Till):
         return os.environ["PAXOS_TEST_RECEIPT"]
 
 
+class PaddedDependentTill(DependentTill):
+    """The edit is in another command than the one that depends on the environment."""
+
+    @command
+    def ignore(self, data: bytes) -> None:
+        del data
+
+
 class QuietTill(Till):
     mail: Outbox[int]
 
@@ -837,6 +845,50 @@ def test_all_other_members_confirm_a_rewrite_that_no_edit_explains(bench, monkey
     monkeypatch.setenv("PAXOS_TEST_RECEIPT", "paid")
     for node_id in "ABC":
         bench.start(node_id, DependentTill).catch_up()
+    assert witness_for(node) == "A"
+
+
+@pytest.mark.parametrize("make", [DependentTill, PaddedDependentTill])
+@pytest.mark.parametrize("restarts", [1, 2])
+def test_a_leader_that_may_have_lost_its_answer_confirms_no_unexplained_rewrite(
+    bench, monkeypatch, make, restarts
+):
+    node = bench.start("AC", DependentTill)
+    bench.elect("A")
+    bench.wait()
+    monkeypatch.setenv("PAXOS_TEST_RECEIPT", "paid")
+    bench.call(PAY)
+    leader = bench["A"]
+    leader.kill()
+    answers = leader.history.answers.after_restart(ballot=1, ran_below=1, led_below=1)
+    leader.history = replace(leader.history, answers=answers)
+    monkeypatch.delenv("PAXOS_TEST_RECEIPT")
+    bench.wait()
+    for _ in range(restarts):
+        bench.start("A", DependentTill)
+    bench.start("B", DependentTill).catch_up()
+    bench.wait()
+    bench.start("C", make)
+    assert node.replay.rewrite is not None
+    assert witness_for(node) is None
+
+
+@pytest.mark.parametrize("is_leader_restarted", [False, True])
+def test_a_leader_that_has_kept_its_answer_confirms_an_unexplained_rewrite(
+    bench, monkeypatch, is_leader_restarted
+):
+    bench.start("CA", DependentTill)
+    bench.elect("A")
+    bench.wait()
+    bench.log.append(entry_of(PAY))
+    node = bench["C"]
+    node.catch_up()
+    monkeypatch.setenv("PAXOS_TEST_RECEIPT", "paid")
+    bench["A"].catch_up()
+    bench["A"].terms.answered_below = 1
+    if is_leader_restarted:
+        bench.start("A", DependentTill)
+    bench.start("C", DependentTill)
     assert witness_for(node) == "A"
 
 

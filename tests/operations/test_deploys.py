@@ -51,6 +51,15 @@ def test_a_known_trap_violates_nothing(name):
     run_plan(plan_named(name))
 
 
+def test_a_killed_leader_does_not_confirm_the_loss_of_its_own_answer():
+    """It has replayed the call with another file, so only one follower has the result."""
+    name = (
+        "fixes-memory-together-same-kill-hasty-back-after1done-after3wait-"
+        "small-idle-file-nothing-heedless"
+    )
+    run_plan(plan_named(name), seed=24_000_000)
+
+
 def test_a_lost_database_is_not_repaired_from_the_wrong_side_without_a_warning():
     """The repaired node gives its source a quorum, so the last intact node then follows it."""
     name = (

@@ -17,6 +17,7 @@ from paxos.engine._divergence.comparison import FirstRun
 from paxos.engine._divergence.findings import Span
 from paxos.engine._divergence.observer import Observer
 from paxos.engine._divergence.rewrites import Rewrite
+from paxos.engine._divergence.sources import may_have_lost_answers
 from paxos.quorum import Quorums
 
 PROBATION_TIME: Final = 10.0
@@ -90,8 +91,16 @@ def confirming_member(
         rules.append(a_voter_agrees)
         rules.append(partial(earlier_code_agrees, replay.rewrites.earlier_code))
     slots = Span(rewrite.difference.first, replay.rewrites.last_suspect_slot)
-    case = Case(slots, _agreeing(observer, rewrite, quorums), own_id, quorums)
-    return first_witness(case, rules)
+    agreeing = _agreeing(observer, rewrite, quorums)
+    if rewrite.is_unexplained:
+        # The same cause may have changed a member's replay, without any sign in its code.
+        reports = observer.comparison.reports(agreeing)
+        agreeing = {
+            node_id: run
+            for node_id, run in agreeing.items()
+            if not may_have_lost_answers(reports[node_id], slots)
+        }
+    return first_witness(Case(slots, agreeing, own_id, quorums), rules)
 
 
 def differs_from_all(observer: Observer, own_id: str, quorums: Quorums) -> bool:
