@@ -71,12 +71,10 @@ class DependentTill(Till):
         return os.environ["PAXOS_TEST_RECEIPT"]
 
 
-class PaddedDependentTill(DependentTill):
-    """The edit is in another command than the one that depends on the environment."""
-
+class RefactoredDependentTill(Till):
     @command
-    def ignore(self, data: bytes) -> None:
-        del data
+    def pay(self, cents: int) -> str:
+        return str(os.environ["PAXOS_TEST_RECEIPT"])
 
 
 class QuietTill(Till):
@@ -848,47 +846,65 @@ def test_all_other_members_confirm_a_rewrite_that_no_edit_explains(bench, monkey
     assert witness_for(node) == "A"
 
 
-@pytest.mark.parametrize("make", [DependentTill, PaddedDependentTill])
-@pytest.mark.parametrize("restarts", [1, 2])
-def test_a_leader_that_may_have_lost_its_answer_confirms_no_unexplained_rewrite(
-    bench, monkeypatch, make, restarts
+def kill_leader(bench):
+    """Kill the leader, and account for its ballot as a recovery does."""
+    node = bench[bench.leader]
+    node.kill()
+    end = len(bench.log)
+    recorded_below = max(node.record.page.results, default=-1) + 1
+    answers = node.history.answers.after_restart(node.durable.ballot, end, end, recorded_below)
+    node.history = replace(node.history, answers=answers)
+
+
+@pytest.mark.parametrize("make", [DependentTill, RefactoredDependentTill])
+@pytest.mark.parametrize("afterward", ["nothing", "restart", "install"])
+def test_a_leader_that_has_lost_its_answer_does_not_confirm_undoing_it(
+    bench, monkeypatch, make, afterward
 ):
     node = bench.start("AC", DependentTill)
     bench.elect("A")
     bench.wait()
     monkeypatch.setenv("PAXOS_TEST_RECEIPT", "paid")
     bench.call(PAY)
-    leader = bench["A"]
-    leader.kill()
-    answers = leader.history.answers.after_restart(ballot=1, ran_below=1, led_below=1)
-    leader.history = replace(leader.history, answers=answers)
+    kill_leader(bench)
     monkeypatch.delenv("PAXOS_TEST_RECEIPT")
     bench.wait()
-    for _ in range(restarts):
+    node.stop()
+    bench.start("AB", DependentTill).catch_up()
+    if afterward == "restart":
         bench.start("A", DependentTill)
-    bench.start("B", DependentTill).catch_up()
+    elif afterward == "install":
+        bench["A"].install_from("B")
     bench.wait()
-    bench.start("C", make)
+    node.start(make)
     assert node.replay.rewrite is not None
     assert witness_for(node) is None
 
 
-@pytest.mark.parametrize("is_leader_restarted", [False, True])
-def test_a_leader_that_has_kept_its_answer_confirms_an_unexplained_rewrite(
-    bench, monkeypatch, is_leader_restarted
+@pytest.mark.parametrize(
+    ("has_succeeded", "is_recorded"), [(True, True), (False, True), (False, False)]
+)
+def test_a_killed_leader_confirms_a_recorded_result_or_a_new_success(
+    bench, monkeypatch, has_succeeded, is_recorded
 ):
-    bench.start("CA", DependentTill)
+    def set_up_host(*, succeeds):
+        if succeeds:
+            monkeypatch.setenv("PAXOS_TEST_RECEIPT", "paid")
+        else:
+            monkeypatch.delenv("PAXOS_TEST_RECEIPT", raising=False)
+
+    node = bench.start("AC", DependentTill)
     bench.elect("A")
     bench.wait()
     bench.log.append(entry_of(PAY))
-    node = bench["C"]
+    set_up_host(succeeds=has_succeeded)
     node.catch_up()
-    monkeypatch.setenv("PAXOS_TEST_RECEIPT", "paid")
+    set_up_host(succeeds=not has_succeeded)
     bench["A"].catch_up()
-    bench["A"].terms.answered_below = 1
-    if is_leader_restarted:
-        bench.start("A", DependentTill)
-    bench.start("C", DependentTill)
+    if is_recorded:
+        bench.wait(0.3)
+    kill_leader(bench)
+    bench.start("AC", DependentTill)
     assert witness_for(node) == "A"
 
 

@@ -52,7 +52,7 @@ def test_a_known_trap_violates_nothing(name):
 
 
 def test_a_killed_leader_does_not_confirm_the_loss_of_its_own_answer():
-    """It has replayed the call with another file, so only one follower has the result."""
+    """It replays the call after a file has changed, so only one follower still has the result."""
     name = (
         "fixes-memory-together-same-kill-hasty-back-after1done-after3wait-"
         "small-idle-file-nothing-heedless"

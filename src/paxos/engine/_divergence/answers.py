@@ -29,10 +29,16 @@ class Answers(Struct, frozen=True, omit_defaults=True):
     led: Annotated[tuple[Span, ...], Meta(max_length=MAX_TERMS)] = ()
     """The slots that were new while it led, as far as they are known."""
 
-    def after_restart(self, ballot: int, ran_below: int, led_below: int) -> "Answers":
+    unrecorded: Annotated[tuple[Span, ...], Meta(max_length=MAX_TERMS)] = ()
+    """The slots that it may have answered just before a kill, without recording their results."""
+
+    def after_restart(
+        self, ballot: int, ran_below: int, led_below: int, recorded_below: int
+    ) -> "Answers":
         """Account for a ballot that has ended with its process.
 
-        That process has run no slot from `ran_below` on. Its term has lasted until `led_below`.
+        That process has run no slot from `ran_below` on. Its term has lasted until `led_below`, and
+        its record of results ends at `recorded_below`.
         """
         if ballot == self.ballot:
             return self
@@ -42,7 +48,10 @@ class Answers(Struct, frozen=True, omit_defaults=True):
                 led.append(Span(first, last))
             elif first < led_below:
                 led.append(Span(first, led_below - 1))
-        return Answers(ballot, max(self.below, ran_below), tuple(led))
+        unrecorded = self.unrecorded
+        if recorded_below < ran_below:
+            unrecorded = (*unrecorded, Span(recorded_below, ran_below - 1))
+        return Answers(ballot, max(self.below, ran_below), tuple(led), unrecorded[-MAX_TERMS:])
 
     def with_terms(self, terms: Terms) -> "Answers":
         """Add the answers and terms of this process."""

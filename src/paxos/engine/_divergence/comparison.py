@@ -80,6 +80,9 @@ class FirstRun(Struct, frozen=True, omit_defaults=True):
     code_since: Number | None = None
     """The slot from which it has run new entries with this code, in any process."""
 
+    unrecorded: Annotated[tuple[Span, ...], Meta(max_length=MAX_TERMS)] = ()
+    """The slots that it may have answered just before a kill, without recording their results."""
+
     def has_led(self, slots: Span) -> bool:
         """Whether it led while all of these slots were new."""
         return is_within(slots, self.led)
@@ -87,6 +90,10 @@ class FirstRun(Struct, frozen=True, omit_defaults=True):
     def has_kept(self, slots: Span) -> bool:
         """Whether it still has the effects of all calls that it has answered in these slots."""
         return self.unchecked is None or not self.unchecked.overlaps(slots)
+
+    def has_recorded(self, slots: Span) -> bool:
+        """Whether it has recorded the results of all calls that it has answered in these slots."""
+        return not any(span.overlaps(slots) for span in self.unrecorded)
 
     def covers(self, replayed: Difference) -> bool:
         """Whether the node ran the entries of this difference when they were new."""

@@ -17,7 +17,6 @@ from paxos.engine._divergence.comparison import FirstRun
 from paxos.engine._divergence.findings import Span
 from paxos.engine._divergence.observer import Observer
 from paxos.engine._divergence.rewrites import Rewrite
-from paxos.engine._divergence.sources import may_have_lost_answers
 from paxos.quorum import Quorums
 
 PROBATION_TIME: Final = 10.0
@@ -92,14 +91,9 @@ def confirming_member(
         rules.append(partial(earlier_code_agrees, replay.rewrites.earlier_code))
     slots = Span(rewrite.difference.first, replay.rewrites.last_suspect_slot)
     agreeing = _agreeing(observer, rewrite, quorums)
-    if rewrite.is_unexplained:
-        # The same cause may have changed a member's replay, without any sign in its code.
-        reports = observer.comparison.reports(agreeing)
-        agreeing = {
-            node_id: run
-            for node_id, run in agreeing.items()
-            if not may_have_lost_answers(reports[node_id], slots)
-        }
+    if replay.rewrites.changes_answers(slots.last + 1):
+        # Without a record, a member cannot tell whether a file or library has changed its replay.
+        agreeing = {node_id: run for node_id, run in agreeing.items() if run.has_recorded(slots)}
     return first_witness(Case(slots, agreeing, own_id, quorums), rules)
 
 

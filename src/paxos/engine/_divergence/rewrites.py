@@ -33,9 +33,6 @@ class Rewrite(NamedTuple):
     is_unrecorded: bool = False
     """Whether the first result is unknown, and so may have been the same."""
 
-    is_unexplained: bool = False
-    """Whether no edit is known to be the cause, which may then be a file, a library or the date."""
-
 
 class ChangedReplayError(FaultError):
     """A replay would change what clients have been told."""
@@ -126,21 +123,14 @@ class Rewrites:
     def judge_outcome(self, slot: int, name: str, *, has_failed: bool) -> None:
         """Judge a command that has changed between success and failure."""
         change = "succeeded, but now fails" if has_failed else "failed, but now succeeds"
-        is_edited = self._is_edited(name, slot)
-        if self._is_tolerated(slot) and not is_edited:
+        if self._is_tolerated(slot) and not self._is_edited(name, slot):
             return
         if has_failed:
             self.record_changed_success(slot)
         is_new = self._is_new(name)
         difference = Difference(slot, slot, in_results=True)
         cause = f"the command {name} in slot {slot} {change}"
-        rewrite = Rewrite(
-            cause,
-            difference,
-            is_new_command=is_new and not has_failed,
-            is_unexplained=not (is_new or is_edited),
-        )
-        self._add(rewrite)
+        self._add(Rewrite(cause, difference, is_new_command=is_new and not has_failed))
 
     def judge_crash(self, slot: int, name: str) -> None:
         """Judge a bug in a command of a database, whose first result was not recorded."""
@@ -174,8 +164,7 @@ class Rewrites:
         if tolerated is not None and set(difference.attributes) <= set(tolerated.attributes):
             return
         if self.refusing is Refusing.ANY_STATE:
-            cause = f"{difference}, and stop_serving is set"
-            self._add(Rewrite(cause, difference, is_unexplained=True))
+            self._add(Rewrite(f"{difference}, and stop_serving is set", difference))
 
     def error(self, rewrite: Rewrite, node_id: str) -> ChangedReplayError:
         """Return the refusal."""

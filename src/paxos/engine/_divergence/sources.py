@@ -115,15 +115,6 @@ def _may_have_answers(report: DigestReport, slots: Span) -> bool:
     return not (report.late and is_within(answered, [report.late]))
 
 
-def may_have_lost_answers(report: DigestReport, slots: Span) -> bool:
-    """Whether it may have answered calls in these slots, and now has only a late run of them."""
-    if not report.late:
-        return False
-    first = max(slots.first, report.late.first)
-    last = min(slots.last, report.late.last, (report.answered_below or 0) - 1)
-    return first <= last
-
-
 def _including(span: Span | None, first: int, below: int) -> Span | None:
     """Return the shortest span that also has the slots from `first` to just before `below`."""
     if first >= below:
