@@ -908,6 +908,19 @@ def test_a_killed_leader_confirms_a_recorded_result_or_a_new_success(
     assert witness_for(node) == "A"
 
 
+def test_a_killed_leader_with_other_code_confirms_a_rollback(bench):
+    bench.start("ABC", Till)
+    bench.start("BC", SkimmingTill)
+    bench.elect("A")
+    bench.wait()
+    bench.call(PAY)
+    bench.wait()
+    bench.call(PAY)
+    kill_leader(bench)
+    bench.start("ABC", Till)
+    assert [witness_for(bench[node_id]) for node_id in "BC"] == ["A", "A"]
+
+
 def test_a_member_must_agree_through_the_last_slot_that_differs(bench):
     node = with_wrong_follower(bench, Bank, RewordedAndFailing, PUT, leader="A")
     bench.log.append(entry_of(CLOSE))

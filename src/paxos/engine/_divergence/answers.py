@@ -41,17 +41,23 @@ class Answers(Struct, frozen=True, omit_defaults=True):
         its record of results ends at `recorded_below`.
         """
         if ballot == self.ballot:
-            return self
+            return self._with_unrecorded(recorded_below)
         led: list[Span] = []
         for first, last in self.led:
             if last < MAX_NUMBER:
                 led.append(Span(first, last))
             elif first < led_below:
                 led.append(Span(first, led_below - 1))
-        unrecorded = self.unrecorded
-        if recorded_below < ran_below:
-            unrecorded = (*unrecorded, Span(recorded_below, ran_below - 1))
-        return Answers(ballot, max(self.below, ran_below), tuple(led), unrecorded[-MAX_TERMS:])
+        answers = replace(self, ballot=ballot, below=max(self.below, ran_below), led=tuple(led))
+        return answers._with_unrecorded(recorded_below)
+
+    def _with_unrecorded(self, recorded_below: int) -> "Answers":
+        if recorded_below >= self.below:
+            return self
+        slots = Span(recorded_below, self.below - 1)
+        if slots in self.unrecorded:
+            return self
+        return replace(self, unrecorded=(*self.unrecorded, slots)[-MAX_TERMS:])
 
     def with_terms(self, terms: Terms) -> "Answers":
         """Add the answers and terms of this process."""

@@ -91,9 +91,14 @@ def confirming_member(
         rules.append(partial(earlier_code_agrees, replay.rewrites.earlier_code))
     slots = Span(rewrite.difference.first, replay.rewrites.last_suspect_slot)
     agreeing = _agreeing(observer, rewrite, quorums)
-    if replay.rewrites.changes_answers(slots.last + 1):
-        # Without a record, a member cannot tell whether a file or library has changed its replay.
-        agreeing = {node_id: run for node_id, run in agreeing.items() if run.has_recorded(slots)}
+    if replay.rewrites.changes_answers(answered_below=slots.last + 1):
+        # A member with the same code may have given the answers that only this node still has.
+        code = replay.code_checksum_at(slots.first)
+        agreeing = {
+            node_id: run
+            for node_id, run in agreeing.items()
+            if not run.may_have_lost_answers(slots, code)
+        }
     return first_witness(Case(slots, agreeing, own_id, quorums), rules)
 
 
