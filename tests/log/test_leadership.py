@@ -26,8 +26,8 @@ from paxos import (
 )
 from paxos.durable.errors import FullError
 from paxos.heartbeat import Stance
-from paxos.log.entries import NO_OP
-from paxos.log.events import Append, ChangeMembers, CommandsRefused, Removed
+from paxos.log.entries import NO_OP, Configurations
+from paxos.log.events import Append, ChangeMembers, CommandsRefused, Installed, Removed
 from paxos.log.messages import (
     AcceptedIn,
     AcceptIn,
@@ -490,14 +490,48 @@ def test_an_accept_from_a_not_yet_followed_leader_gets_a_vote() -> None:
     assert machine.node.log.promised == B1 > A1
 
 
+EARLIER = ProposalID(0, "C")
+
+
+def in_stance(stance):
+    node = ByHand()
+    node.hear("C", PrepareFrom(EARLIER, 0))  # otherwise its decisions would end a pre-vote
+    if stance is Stance.ASKING:
+        node.tick()
+    elif stance is Stance.CHALLENGING:
+        node.candidate()
+    elif stance is Stance.LEADING:
+        node.leader()
+    assert node.machine.node.heartbeats.stance is stance
+    return node
+
+
+def remove_by_entries(node):
+    removal = (Proposal(EARLIER, change(*"BC")), *[Proposal(EARLIER, NO_OP)] * (SMALL.window - 1))
+    node.hear("B", Decisions(0, removal, len(removal)))
+
+
+def remove_by_snapshot(node):
+    node.give(Installed(100, Configurations(((100, configuration(*"BC")),))))
+
+
+@pytest.mark.parametrize("remove", [remove_by_entries, remove_by_snapshot])
+@pytest.mark.parametrize("stance", Stance)
+def test_a_node_that_learns_that_it_was_removed_leaves_the_election(stance, remove) -> None:
+    node = in_stance(stance)
+    remove(node)
+    for member in "BC":
+        node.hear(member, HeartbeatAnswer(NO_PROPOSAL, node.now))
+    assert node.machine.node.heartbeats.stance is Stance.FOLLOWING
+    assert node.machine.node.log.phase is Phase.IDLE
+
+
 def test_a_candidate_that_learns_that_it_was_removed_ends_its_ballot() -> None:
     node = ByHand().candidate()
-    below = ProposalID(0, "C")
-    removal = (Proposal(below, change(*"BC")), *[Proposal(below, NO_OP)] * (SMALL.window - 1))
-    node.hear("B", Decisions(0, removal, len(removal)))
+    remove_by_entries(node)
     assert node.told(Removed) == []
     assert node.machine.node.log.phase is Phase.IDLE
-    node.hear("B", SavedBelow(len(removal)))
+    node.hear("B", SavedBelow(SMALL.window))
     assert node.told(Removed) == [Removed()]
     node.tick()
     assert node.said(PrepareFrom)[-1].id == A1
