@@ -329,7 +329,7 @@ class Heartbeats(Immutable):
         return leading.count(followers)._start_round(now)
 
     def end_ballot(self, reason: str, now: float) -> Reaction:
-        """Abandon the current ballot, and back off for longer than last time."""
+        """Abandon the current ballot or pre-vote, and back off for longer than last time."""
         attempt = self.attempt + 1
         until = now + self.disk_lag + self.timing.delay(self.node_id, attempt)
         follower = self.hold_back(until, followed=NOBODY, attempt=attempt)

@@ -495,7 +495,8 @@ EARLIER = ProposalID(0, "C")
 
 def in_stance(stance):
     node = ByHand()
-    node.hear("C", PrepareFrom(EARLIER, 0))  # otherwise its decisions would end a pre-vote
+    # Promise this ballot first, or learning its decisions would be enough to end a pre-vote.
+    node.hear("C", PrepareFrom(EARLIER, 0))
     if stance is Stance.ASKING:
         node.tick()
     elif stance is Stance.CHALLENGING:

@@ -467,7 +467,7 @@ class LogNode(Immutable, Generic[C]):
         leases = self.leases
         if after.configurations is not self.log.configurations:
             leases = leases.of_members(after.voters)
-            # A pre-vote must end too. Members would follow its winner, but give it no votes.
+            # End a pre-vote too: if this node won, members would follow it but give it no votes.
             if not after.is_member and reaction.heartbeats.stance is not Stance.FOLLOWING:
                 reaction = reaction.heartbeats.end_ballot("it is no longer a member", now)
         return replace(self, log=after, leases=leases)._apply_reaction(reaction)
