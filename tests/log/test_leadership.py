@@ -527,6 +527,14 @@ def test_a_node_that_learns_that_it_was_removed_leaves_the_election(stance, remo
     assert node.machine.node.log.phase is Phase.IDLE
 
 
+@pytest.mark.parametrize("remove", [remove_by_entries, remove_by_snapshot])
+def test_a_follower_that_learns_that_it_was_removed_keeps_its_leader(remove) -> None:
+    node = in_stance(Stance.FOLLOWING)
+    node.hear("B", Heartbeat(B1, node.now))
+    remove(node)
+    assert node.machine.node.heartbeats.follows(node.now) == B1
+
+
 def test_a_candidate_that_learns_that_it_was_removed_ends_its_ballot() -> None:
     node = ByHand().candidate()
     remove_by_entries(node)
