@@ -35,6 +35,11 @@ def test_a_doubt_about_an_earlier_edit_outlasts_the_rollback_of_a_later_one(seed
 
 
 @pytest.mark.long
+def test_a_timer_fires_once_although_a_crash_leaves_its_firing_only_in_the_database():
+    assert run_seed(26560050)["crash_before_sync"] >= 1
+
+
+@pytest.mark.long
 def test_the_end_of_a_deploy_is_no_rollback():
     assert run_seed(22550446)["forget_since"] == 1
 

@@ -15,6 +15,7 @@ from operations.swarm.status import run_status
 from paxos import PaxosError
 from paxos.runtime import LogClient
 from paxos.runtime._backup.repair import repair
+from paxos.state_machine._disk.stored import is_ahead
 
 RECORD_SECONDS = 0.5
 """A node has recorded its results this long after it has applied them, even on a slow disk."""
@@ -280,13 +281,18 @@ class Operator:
         last = max(self.site.logs.slots(self.cluster_name), default=-1)
         return node.server is not None and node.server.replica.applied_below > last
 
+    def _is_comparable(self, node):
+        # A crash in the middle of a commit leaves an entry in the database that no node has
+        # reported as chosen. The timers and jobs lack it until a leader has it chosen again.
+        return self.has_caught_up(node) and not is_ahead(node.server.machine)
+
     def problem_of(self, node):
         return self.clients.ledger.problem_in(node.state)
 
     async def check_replicas(self, nodes=None):
         """Check that these nodes catch up, agree with all answers and each other, and serve."""
         nodes = nodes or self.members
-        await self.until(lambda: all(map(self.has_caught_up, nodes)), "all have caught up")
+        await self.until(lambda: all(map(self._is_comparable, nodes)), "all have caught up")
         states = [node.state for node in nodes]
         for node, state in zip(nodes, states, strict=True):
             problem = self.clients.ledger.problem_in(state)
