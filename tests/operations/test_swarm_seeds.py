@@ -35,7 +35,7 @@ def test_a_doubt_about_an_earlier_edit_outlasts_the_rollback_of_a_later_one(seed
 
 
 @pytest.mark.long
-def test_a_timer_fires_once_although_a_crash_leaves_its_firing_only_in_the_database():
+def test_a_timer_fires_once_even_if_a_crash_leaves_its_firing_only_in_the_database():
     assert run_seed(26560050)["crash_before_sync"] >= 1
 
 

@@ -282,8 +282,8 @@ class Operator:
         return node.server is not None and node.server.replica.applied_below > last
 
     def _is_comparable(self, node):
-        # A crash in the middle of a commit leaves an entry in the database that no node has
-        # reported as chosen. The timers and jobs lack it until a leader has it chosen again.
+        # A crash during a commit can leave the database with an entry that no node has reported
+        # as chosen. The timers and jobs don't reflect it until a leader gets it chosen again.
         return self.has_caught_up(node) and not is_ahead(node.server.machine)
 
     def problem_of(self, node):
