@@ -77,6 +77,12 @@ class RefactoredDependentTill(Till):
         return str(os.environ["PAXOS_TEST_RECEIPT"])
 
 
+class DependentTillWithOtherPadding(DependentTill):
+    @command
+    def pad(self, size: int) -> None:
+        self.padding = b" " * size
+
+
 class QuietTill(Till):
     mail: Outbox[int]
 
@@ -856,12 +862,17 @@ def kill_leader(bench):
     node.history = replace(node.history, answers=answers)
 
 
-@pytest.mark.parametrize("make", [DependentTill, RefactoredDependentTill])
+EQUIVALENT_TILLS = [DependentTill, RefactoredDependentTill, DependentTillWithOtherPadding]
+
+
+@pytest.mark.parametrize("first", EQUIVALENT_TILLS)
+@pytest.mark.parametrize("make", EQUIVALENT_TILLS)
 @pytest.mark.parametrize("afterward", ["nothing", "restart", "install"])
 def test_a_leader_that_has_lost_its_answer_does_not_confirm_undoing_it(
-    bench, monkeypatch, make, afterward
+    bench, monkeypatch, first, make, afterward
 ):
-    node = bench.start("AC", DependentTill)
+    bench.start("A", DependentTill)
+    node = bench.start("C", first)
     bench.elect("A")
     bench.wait()
     monkeypatch.setenv("PAXOS_TEST_RECEIPT", "paid")
@@ -908,9 +919,17 @@ def test_a_killed_leader_confirms_a_recorded_result_or_a_new_success(
     assert witness_for(node) == "A"
 
 
-def test_a_killed_leader_with_other_code_confirms_a_rollback(bench):
+class SkimmingAndRewordedTill(Till):
+    @command
+    def pay(self, cents: int) -> str:
+        self.cents += cents - 1
+        return "thank you"
+
+
+@pytest.mark.parametrize("edit", [SkimmingTill, SkimmingAndRewordedTill])
+def test_a_killed_leader_with_other_code_confirms_a_rollback(bench, edit):
     bench.start("ABC", Till)
-    bench.start("BC", SkimmingTill)
+    bench.start("BC", edit)
     bench.elect("A")
     bench.wait()
     bench.call(PAY)

@@ -91,12 +91,13 @@ class FirstRun(Struct, frozen=True, omit_defaults=True):
         """Whether it still has the effects of all calls that it has answered in these slots."""
         return self.unchecked is None or not self.unchecked.overlaps(slots)
 
-    def may_have_lost_answers(self, slots: Span, code: int | None) -> bool:
-        """Whether it may have answered calls in these slots with this code, without a record."""
-        has_kept_its_code = self.code_since is not None and self.code_since <= slots.first
-        if has_kept_its_code and code is not None and self.code != code:
-            return False
-        return any(span.overlaps(slots) for span in self.unrecorded)
+    def has_recorded(self, slots: Span) -> bool:
+        """Whether it has recorded the results of all calls that it has answered in these slots."""
+        return not any(span.overlaps(slots) for span in self.unrecorded)
+
+    def has_run(self, code: int, *, since: int) -> bool:
+        """Whether it has run this code, and no other, from this slot on."""
+        return self.code == code and self.code_since is not None and self.code_since <= since
 
     def covers(self, replayed: Difference) -> bool:
         """Whether the node ran the entries of this difference when they were new."""

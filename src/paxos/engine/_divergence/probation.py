@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from paxos.engine._divergence.comparison import FirstRun
 from paxos.engine._divergence.findings import Span
 from paxos.engine._divergence.observer import Observer
+from paxos.engine._divergence.replay import ReplayCheck
 from paxos.engine._divergence.rewrites import Rewrite
 from paxos.quorum import Quorums
 
@@ -92,12 +93,10 @@ def confirming_member(
     slots = Span(rewrite.difference.first, replay.rewrites.last_suspect_slot)
     agreeing = _agreeing(observer, rewrite, quorums)
     if replay.rewrites.changes_answers(answered_below=slots.last + 1):
-        # A member with the same code may have given the answers that only this node still has.
-        code = replay.code_checksum_at(slots.first)
         agreeing = {
             node_id: run
             for node_id, run in agreeing.items()
-            if not run.may_have_lost_answers(slots, code)
+            if not _may_have_lost_answers(run, slots, replay)
         }
     return first_witness(Case(slots, agreeing, own_id, quorums), rules)
 
@@ -107,6 +106,15 @@ def differs_from_all(observer: Observer, own_id: str, quorums: Quorums) -> bool:
     divergence = observer.comparison.divergence(own_id, quorums.members)
     differing = () if divergence is None else divergence.other_side
     return set(quorums.members) <= {own_id, *differing}
+
+
+def _may_have_lost_answers(run: FirstRun, slots: Span, replay: ReplayCheck) -> bool:
+    """Whether a member may have given answers that only this node's history still has."""
+    if run.has_recorded(slots):
+        return False
+    # If this node first ran those calls with other code than the member, it never had its answers.
+    has_adopted_its_code = run.has_run(replay.code_checksum, since=slots.first)
+    return not (has_adopted_its_code and replay.rewrites.is_explained_by_edit)
 
 
 def _agreeing(observer: Observer, rewrite: Rewrite, quorums: Quorums) -> dict[str, FirstRun]:

@@ -65,6 +65,8 @@ class Rewrites:
         self._first_edited_success = MAX_NUMBER
         """The first slots of a success that is known to have changed, and of one that may have."""
 
+        self._has_undone_success = False
+
     @property
     def is_possible(self) -> bool:
         """Whether an edit may turn out to have rewritten history, even in an earlier entry."""
@@ -90,6 +92,14 @@ class Rewrites:
         if found is None or self.is_rollback:
             return False
         return not (found.is_new_command or found.is_unrecorded)
+
+    @property
+    def is_explained_by_edit(self) -> bool:
+        """Whether the replay has run an edited command, and no call that had succeeded now fails.
+
+        Such a failure may come from a changed file or library, even in an edited command.
+        """
+        return self._edited_calls is not None and not self._has_undone_success
 
     def changes_answers(self, answered_below: int) -> bool:
         """Whether the rewrite changes a success, in a slot that the node may have answered."""
@@ -126,6 +136,7 @@ class Rewrites:
         if self._is_tolerated(slot) and not self._is_edited(name, slot):
             return
         if has_failed:
+            self._has_undone_success = True
             self.record_changed_success(slot)
         is_new = self._is_new(name)
         difference = Difference(slot, slot, in_results=True)

@@ -76,14 +76,18 @@ class ResultsFile:
                 else:
                     self._append(directory, page, sync=sync or self._must_sync(record))
         except StorageError as error:
-            if not self._has_failed:
-                log.warning("cannot record results, so a replay is not fully checked: %s", error)
-            self._has_failed = True
+            self.report_failure(error)
             if isinstance(error, LostError):
                 self._header = None
         else:
             self._difference = page.difference
             self._has_failed = False
+
+    def report_failure(self, error: StorageError) -> None:
+        """Warn that a page was not saved, unless the previous one was not either."""
+        if not self._has_failed:
+            log.warning("cannot record results, so a replay is not fully checked: %s", error)
+        self._has_failed = True
 
     def _append(self, directory: Directory, page: Page, *, sync: bool) -> None:
         frame = encode_page(page)
