@@ -69,6 +69,15 @@ def test_a_lost_database_is_not_repaired_from_the_wrong_side_without_a_warning()
     run_plan(plan_named(name), seed=23_000_000)
 
 
+def test_a_node_keeps_its_database_if_the_former_leader_has_rebuilt_its_own_with_an_edit():
+    """The rebuilt database joins the wrong side, which becomes a quorum."""
+    name = (
+        "reprices-sqlite-BAC-same-stop-hasty-backtogether-deploy1wait-after1wait-"
+        "real-idle-lost-nothing-heedless"
+    )
+    run_plan(plan_named(name), seed=26_000_000)
+
+
 @pytest.mark.long
 def test_a_leader_keeps_its_last_answers_although_its_peers_have_rolled_back():
     name = (

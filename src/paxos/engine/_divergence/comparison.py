@@ -141,6 +141,18 @@ class DigestReport(Struct, frozen=True):
             return self.first_run.start <= slots.first
         return is_within(slots, self.first_runs)
 
+    def has_rerun_answers(self, slots: Span) -> bool:
+        """Whether its database ran calls again that it had answered in these slots, unchecked."""
+        run = self.first_run
+        if run is None or run.is_state_checked or self.first_runs is UNSET:
+            return False
+        answered = [
+            Span(max(term.first, slots.first), min(term.last, slots.last))
+            for term in run.led
+            if term.overlaps(slots)
+        ]
+        return not all(is_within(span, self.first_runs) for span in answered)
+
     @property
     def applied_below(self) -> int:
         """How many slots the sender has applied."""
