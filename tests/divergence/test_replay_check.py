@@ -1,6 +1,7 @@
 """What a node records about its entries, and what a replay concludes from that."""
 
 import os
+from itertools import product
 from types import SimpleNamespace
 
 import pytest
@@ -863,10 +864,12 @@ def kill_leader(bench):
 
 
 EQUIVALENT_TILLS = [DependentTill, RefactoredDependentTill, DependentTillWithOtherPadding]
+EQUIVALENT_DEPLOYS = list(product(EQUIVALENT_TILLS, repeat=2))
+# No node can tell this one from the rollback of a wrong edit, which the leader must confirm.
+EQUIVALENT_DEPLOYS.remove((RefactoredDependentTill, DependentTill))
 
 
-@pytest.mark.parametrize("first", EQUIVALENT_TILLS)
-@pytest.mark.parametrize("make", EQUIVALENT_TILLS)
+@pytest.mark.parametrize(("first", "make"), EQUIVALENT_DEPLOYS)
 @pytest.mark.parametrize("afterward", ["nothing", "restart", "install"])
 def test_a_leader_that_has_lost_its_answer_does_not_confirm_undoing_it(
     bench, monkeypatch, first, make, afterward
@@ -938,6 +941,68 @@ def test_a_killed_leader_with_other_code_confirms_a_rollback(bench, edit):
     kill_leader(bench)
     bench.start("ABC", Till)
     assert [witness_for(bench[node_id]) for node_id in "BC"] == ["A", "A"]
+
+
+class OneSaleTill(Till):
+    @command
+    def pay(self, cents: int) -> str:
+        if self.cents:
+            raise CommandError("sold out")
+        self.cents += cents
+        return "paid"
+
+
+def test_a_killed_leader_confirms_a_rollback_that_restores_a_rejection(bench):
+    bench.start("ABC", OneSaleTill)
+    bench.start("BC", Till)
+    bench.elect("A")
+    bench.wait()
+    bench.call(PAY)
+    bench.wait()
+    bench.call(PAY)
+    kill_leader(bench)
+    bench.start("ABC", OneSaleTill)
+    assert [witness_for(bench[node_id]) for node_id in "BC"] == ["A", "A"]
+
+
+class RatedTill(Till):
+    @command
+    def pay(self, cents: int) -> str:
+        self.padding += b"x"
+        rate = int(os.environ["PAXOS_TEST_RATE"])
+        if rate and len(self.padding) == 1:
+            raise CommandError("not open yet")
+        self.cents += cents * rate
+        return str(cents * rate)
+
+
+class RefactoredRatedTill(RatedTill):
+    @command
+    def ignore(self, data: bytes) -> None:
+        len(data)
+
+
+def test_a_later_edit_does_not_let_a_killed_leader_confirm_changing_its_answer(bench, monkeypatch):
+    monkeypatch.setenv("PAXOS_TEST_RATE", "1")
+    bench.start("AC", RatedTill)
+    bench.elect("A")
+    bench.wait()
+    bench.call(PAY)
+    bench.call(PAY)
+    kill_leader(bench)
+    bench.wait()
+    node = bench.start("C", RefactoredRatedTill)
+    bench.log.append(entry_of(Till.ignore.call(b"")))
+    node.catch_up()
+    bench.wait()
+    node.stop()
+    monkeypatch.setenv("PAXOS_TEST_RATE", "0")
+    bench.start("AB", RatedTill).catch_up()
+    bench["A"].catch_up()
+    bench.wait()
+    node = bench.start("C", RatedTill)
+    assert node.replay.rewrite is not None
+    assert witness_for(node) is None
 
 
 def test_a_member_must_agree_through_the_last_slot_that_differs(bench):

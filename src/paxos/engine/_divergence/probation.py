@@ -112,9 +112,14 @@ def _may_have_lost_answers(run: FirstRun, slots: Span, replay: ReplayCheck) -> b
     """Whether a member may have given answers that only this node's history still has."""
     if run.has_recorded(slots):
         return False
-    # If this node first ran those calls with other code than the member, it never had its answers.
-    has_adopted_its_code = run.has_run(replay.code_checksum, since=slots.first)
-    return not (has_adopted_its_code and replay.rewrites.is_explained_by_edit)
+    failures = replay.rewrites.unedited_failures
+    if failures is not None and not run.has_recorded(failures):
+        return True  # a changed file may have caused them
+    # A node that first ran those calls with different code never had the member's answers.
+    first_code = replay.code_checksum_at(slots.first)
+    has_changed_code = first_code is not None and first_code != replay.code_checksum
+    has_same_code = run.has_run(replay.code_checksum, since=slots.first)
+    return not (has_changed_code and has_same_code and replay.rewrites.has_run_edit)
 
 
 def _agreeing(observer: Observer, rewrite: Rewrite, quorums: Quorums) -> dict[str, FirstRun]:

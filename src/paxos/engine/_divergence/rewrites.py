@@ -5,7 +5,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from paxos.codec.decision import MAX_NUMBER
-from paxos.engine._divergence.findings import MANUAL, MAX_NAMES, Difference
+from paxos.engine._divergence.findings import MANUAL, MAX_NAMES, Difference, Span
 from paxos.engine._divergence.record import Code
 from paxos.errors import FaultError
 from paxos.state_machine._command_code import ANY_COMMAND, changed_commands, checksum_of
@@ -65,7 +65,8 @@ class Rewrites:
         self._first_edited_success = MAX_NUMBER
         """The first slots of a success that is known to have changed, and of one that may have."""
 
-        self._has_undone_success = False
+        self.unedited_failures: Span | None = None
+        """The slots in which a command had succeeded and now fails, although it was not edited."""
 
     @property
     def is_possible(self) -> bool:
@@ -94,12 +95,9 @@ class Rewrites:
         return not (found.is_new_command or found.is_unrecorded)
 
     @property
-    def is_explained_by_edit(self) -> bool:
-        """Whether the replay has run an edited command, and no call that had succeeded now fails.
-
-        Such a failure may come from a changed file or library, even in an edited command.
-        """
-        return self._edited_calls is not None and not self._has_undone_success
+    def has_run_edit(self) -> bool:
+        """Whether the replay has run a command with different code than in its first run."""
+        return self._edited_calls is not None
 
     def changes_answers(self, answered_below: int) -> bool:
         """Whether the rewrite changes a success, in a slot that the node may have answered."""
@@ -136,8 +134,10 @@ class Rewrites:
         if self._is_tolerated(slot) and not self._is_edited(name, slot):
             return
         if has_failed:
-            self._has_undone_success = True
             self.record_changed_success(slot)
+        if has_failed and not self._is_edited(name, slot):
+            earlier = self.unedited_failures
+            self.unedited_failures = Span(slot if earlier is None else earlier.first, slot)
         is_new = self._is_new(name)
         difference = Difference(slot, slot, in_results=True)
         cause = f"the command {name} in slot {slot} {change}"

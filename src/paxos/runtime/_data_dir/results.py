@@ -84,7 +84,7 @@ class ResultsFile:
             self._has_failed = False
 
     def report_failure(self, error: StorageError) -> None:
-        """Warn that a page was not saved, unless the previous one was not either."""
+        """Warn that a page was not saved, once per series of failures."""
         if not self._has_failed:
             log.warning("cannot record results, so a replay is not fully checked: %s", error)
         self._has_failed = True
