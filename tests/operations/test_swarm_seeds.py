@@ -40,6 +40,13 @@ def test_a_timer_fires_once_even_if_a_crash_leaves_its_firing_only_in_the_databa
 
 
 @pytest.mark.long
+def test_states_are_equal_after_the_removal_of_a_leader():
+    performed = run_seed(27561312)
+    assert performed["replace_member"] >= 1
+    assert performed["compare_equal_states"] >= 1
+
+
+@pytest.mark.long
 def test_the_end_of_a_deploy_is_no_rollback():
     assert run_seed(22550446)["forget_since"] == 1
 

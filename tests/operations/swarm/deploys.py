@@ -50,6 +50,7 @@ async def acknowledge(operator):
 @action(weight=2)
 async def compare_equal_states(operator):
     """Run `paxos status --compare` during writes, and in some seeds while a node restarts."""
+    await operator.leader()  # the last action may have removed it
     async with operator.disturbed(operator.members), operator.clients.ordering():
         error = await operator.compare()
     if error and "faults_in_procedures" in operator.switches:
