@@ -929,20 +929,6 @@ class SkimmingAndRewordedTill(Till):
         return "thank you"
 
 
-@pytest.mark.parametrize("edit", [SkimmingTill, SkimmingAndRewordedTill])
-def test_a_killed_leader_with_other_code_confirms_a_rollback(bench, edit):
-    bench.start("ABC", Till)
-    bench.start("BC", edit)
-    bench.elect("A")
-    bench.wait()
-    bench.call(PAY)
-    bench.wait()
-    bench.call(PAY)
-    kill_leader(bench)
-    bench.start("ABC", Till)
-    assert [witness_for(bench[node_id]) for node_id in "BC"] == ["A", "A"]
-
-
 class OneSaleTill(Till):
     @command
     def pay(self, cents: int) -> str:
@@ -952,16 +938,19 @@ class OneSaleTill(Till):
         return "paid"
 
 
-def test_a_killed_leader_confirms_a_rollback_that_restores_a_rejection(bench):
-    bench.start("ABC", OneSaleTill)
-    bench.start("BC", Till)
+@pytest.mark.parametrize(
+    ("old", "edit"), [(Till, SkimmingTill), (Till, SkimmingAndRewordedTill), (OneSaleTill, Till)]
+)
+def test_a_killed_leader_with_other_code_confirms_a_rollback(bench, old, edit):
+    bench.start("ABC", old)
+    bench.start("BC", edit)
     bench.elect("A")
     bench.wait()
     bench.call(PAY)
     bench.wait()
     bench.call(PAY)
     kill_leader(bench)
-    bench.start("ABC", OneSaleTill)
+    bench.start("ABC", old)
     assert [witness_for(bench[node_id]) for node_id in "BC"] == ["A", "A"]
 
 
