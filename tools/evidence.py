@@ -333,9 +333,9 @@ INTRODUCTION = f"""\
 
 This page records the proofs, model checking and simulations of Plain Paxos. Each section names the
 commit that it ran on. If that is an earlier release, the code under test has since changed at most
-in form. `make verify` regenerates the page.
+in form, except for pre-votes after a removal. `make verify` regenerates the page.
 [Model checking](model-checking.md) explains how to read the results. The seconds are only a guide,
-because the host may have run other work at the same time.
+because the host may have been busy.
 
 {FEATURES}
 
