@@ -1,6 +1,7 @@
 """What a node records about its entries, and what a replay concludes from that."""
 
 import os
+import shutil
 from itertools import product
 from types import SimpleNamespace
 
@@ -14,6 +15,7 @@ from divergence.tills import (
     PAY,
     WORLD,
     Book,
+    DatedBook,
     DatedTill,
     FailingBook,
     FailingTill,
@@ -32,7 +34,7 @@ from paxos.engine._divergence.replay import LostCommandError
 from paxos.engine._divergence.rewrites import Refusing
 from paxos.objects import with_objects
 from paxos.state_machine import CommandError, Outbox, command
-from paxos.state_machine._checksums import checksums_of
+from paxos.state_machine._checksums import DATABASE, checksums_of
 from paxos.state_machine._composite import OBJECTS, OWN
 from paxos.state_machine._trust import Doubt
 
@@ -407,6 +409,47 @@ def test_going_back_ends_a_difference_unless_a_snapshot_covers_it(bench, has_sna
         node.take_snapshot()
     bench.start("A", Till)
     assert (node.replay.difference is not None) == remains
+
+
+def with_changed_rows(bench, monkeypatch):
+    """Return a node that has lost its database, and rebuilt it on a later day."""
+    node = stopped_after(bench, DatedBook, PAY)
+    shutil.rmtree(bench.root / node.node_id)
+    monkeypatch.setitem(WORLD, "day", 1)
+    node.start(DatedBook)
+    return node
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+@pytest.mark.parametrize("later_step", ["nothing", "call", "snapshot"])
+def test_restarts_do_not_end_a_difference_that_a_database_has_kept(
+    bench, monkeypatch, later_step, end
+):
+    node = with_changed_rows(bench, monkeypatch)
+    for _ in range(3):
+        if later_step != "nothing":
+            bench.call(PAY)
+        bench.wait()
+        if later_step == "snapshot":
+            node.take_snapshot()
+        getattr(node, end)()
+        node.start(DatedBook)
+        assert node.replay.difference.attributes == (DATABASE,)
+
+
+@pytest.mark.parametrize("remedy", ["acknowledgment", "correct rebuild"])
+def test_a_difference_that_a_database_has_kept_can_be_resolved(bench, monkeypatch, remedy):
+    node = with_changed_rows(bench, monkeypatch)
+    bench.call(OTHER)
+    bench.start("A", DatedBook)
+    if remedy == "acknowledgment":
+        bench.acknowledge()
+    node.stop()
+    if remedy == "correct rebuild":
+        shutil.rmtree(bench.root / "A")
+        monkeypatch.setitem(WORLD, "day", 0)
+    node.start(DatedBook)
+    assert node.replay.difference is None
 
 
 def test_going_back_forgets_the_samples_of_an_edit_that_has_only_replayed(bench):
