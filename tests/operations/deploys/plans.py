@@ -35,10 +35,11 @@ ROWS = {
     "cause": ("edit", "date", "file", "lost"),
     "before": ("nothing", "deploys", "resolved", "unresolved"),
     "operator": ("heedless", "careful"),
+    "starts": ("once", "twice"),
 }
 
 SHORT_NAME = 9
-"""A name ends after this many values if all others are the first of their rows."""
+"""A name has at least this many values. Those that it omits are the first of their rows."""
 
 
 class Plan(NamedTuple):
@@ -75,6 +76,9 @@ class Plan(NamedTuple):
 
     operator: str = "heedless"
     """A heedless one continues despite alarms. A careful one follows the safe procedure."""
+
+    starts: str = "once"
+    """Or each start is followed by a clean restart, after which a node must know as much."""
 
     def __str__(self):
         has_defaults = self[SHORT_NAME:] == tuple(self._field_defaults.values())
@@ -208,8 +212,8 @@ class Space:
 
 def plan_named(name):
     values = name.split("-")
-    if len(values) == SHORT_NAME:
-        values += Plan._field_defaults.values()
+    if len(values) >= SHORT_NAME:
+        values += list(Plan._field_defaults.values())[len(values) - SHORT_NAME :]
     if len(values) != len(ROWS):
         raise ValueError(f"a name has the form {'-'.join(ROWS).upper()}")
     for (row, known), value in zip(ROWS.items(), values, strict=True):

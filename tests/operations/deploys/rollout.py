@@ -83,7 +83,13 @@ class Rollout:
         self._clients.excuse_lost_database(node)
         await restart(site, self._clients, [node], node.release)
         await site.until_decided([node])
+        await self._start_again([node])
         await self._compare_if_careful()
+
+    async def _start_again(self, nodes):
+        if self._plan.starts == "twice":
+            await self._site.restart(nodes, nodes[0].release)
+            await self._site.until_decided(nodes)
 
     async def _deploy(self, phase, steps, release):
         for number, names in enumerate(steps, start=1):
@@ -97,6 +103,7 @@ class Rollout:
             await asyncio.gather(
                 self._call(f"{phase}{number}wait"), self._site.until_decided(nodes)
             )
+            await self._start_again(nodes)
             await self._compare_if_careful()
             await self._gap(f"{phase}{number}done")
 

@@ -142,9 +142,11 @@ class DigestReport(Struct, frozen=True):
         return is_within(slots, self.first_runs)
 
     def has_rerun_answers(self, slots: Span) -> bool:
-        """Whether its database ran calls again that it had answered in these slots, unchecked."""
+        """Whether its database may have run calls again that it had answered in these slots."""
         run = self.first_run
-        if run is None or run.is_state_checked or self.first_runs is UNSET:
+        if run is None:  # its replay has differed, or is not checked yet
+            return True
+        if self.first_runs is UNSET:
             return False
         answered = [
             Span(max(term.first, slots.first), min(term.last, slots.last))
