@@ -422,9 +422,7 @@ def with_changed_rows(bench, monkeypatch):
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
 @pytest.mark.parametrize("later_step", ["nothing", "call", "snapshot"])
-def test_restarts_do_not_end_a_difference_that_a_database_has_kept(
-    bench, monkeypatch, later_step, end
-):
+def test_changed_rows_are_still_reported_after_restarts(bench, monkeypatch, later_step, end):
     node = with_changed_rows(bench, monkeypatch)
     for _ in range(3):
         if later_step != "nothing":
@@ -437,17 +435,22 @@ def test_restarts_do_not_end_a_difference_that_a_database_has_kept(
         assert node.replay.difference.attributes == (DATABASE,)
 
 
-@pytest.mark.parametrize("remedy", ["acknowledgment", "correct rebuild"])
-def test_a_difference_that_a_database_has_kept_can_be_resolved(bench, monkeypatch, remedy):
+def test_an_acknowledgment_ends_a_report_of_changed_rows(bench, monkeypatch):
     node = with_changed_rows(bench, monkeypatch)
     bench.call(OTHER)
     bench.start("A", DatedBook)
-    if remedy == "acknowledgment":
-        bench.acknowledge()
+    bench.acknowledge()
+    bench.start("A", DatedBook)
+    assert node.replay.difference is None
+
+
+def test_a_correct_rebuild_ends_a_report_of_changed_rows(bench, monkeypatch):
+    node = with_changed_rows(bench, monkeypatch)
+    bench.call(OTHER)
+    bench.start("A", DatedBook)
     node.stop()
-    if remedy == "correct rebuild":
-        shutil.rmtree(bench.root / "A")
-        monkeypatch.setitem(WORLD, "day", 0)
+    shutil.rmtree(bench.root / "A")
+    monkeypatch.setitem(WORLD, "day", 0)
     node.start(DatedBook)
     assert node.replay.difference is None
 

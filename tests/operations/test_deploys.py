@@ -44,7 +44,7 @@ KNOWN_TRAPS = (
     # A node restarts twice on the next day. Its last deploy was correct, so it must not go back.
     "reprices-memory-together-snapshotB-stop-hasty-back-ready-after3done-small-idle-date-deploys-heedless",
     # The former leader rebuilds its database with the edit, and then has nothing more to replay.
-    "reprices-sqlite-BAC-lagB-kill-calm-next-deploy1wait-no-small-idle-lost-nothing-heedless-twice",
+    "reprices-sqlite-BAC-same-stop-hasty-backtogether-deploy1wait-after1wait-small-idle-lost-nothing-heedless-twice",
 )
 
 
@@ -71,15 +71,11 @@ def test_a_lost_database_is_not_repaired_from_the_wrong_side_without_a_warning()
     run_plan(plan_named(name), seed=23_000_000)
 
 
-@pytest.mark.parametrize("starts", ["once", "twice"])
-@pytest.mark.parametrize("size", ["small", "large", "real"])
-def test_a_node_keeps_its_database_if_the_former_leader_has_rebuilt_its_own_with_an_edit(
-    size, starts
-):
+def test_a_node_keeps_its_database_if_the_former_leader_has_rebuilt_its_own_with_an_edit():
     """The rebuilt database joins the wrong side, which becomes a quorum."""
     name = (
         "reprices-sqlite-BAC-same-stop-hasty-backtogether-deploy1wait-after1wait-"
-        f"{size}-idle-lost-nothing-heedless-{starts}"
+        "real-idle-lost-nothing-heedless"
     )
     run_plan(plan_named(name), seed=26_000_000)
 

@@ -39,7 +39,7 @@ ROWS = {
 }
 
 SHORT_NAME = 9
-"""A name has at least this many values. Those that it omits are the first of their rows."""
+"""A name has at least this many values. Omitted ones take their defaults."""
 
 
 class Plan(NamedTuple):
@@ -78,11 +78,12 @@ class Plan(NamedTuple):
     """A heedless one continues despite alarms. A careful one follows the safe procedure."""
 
     starts: str = "once"
-    """Or each start is followed by a clean restart, after which a node must know as much."""
+    """Or a clean restart follows each start, and must not make a node forget anything."""
 
     def __str__(self):
         has_defaults = self[SHORT_NAME:] == tuple(self._field_defaults.values())
-        return "-".join(self[:SHORT_NAME] if has_defaults else self)
+        name = "-".join(self[:SHORT_NAME] if has_defaults else self)
+        return name.removesuffix("-once")  # the name seeds a run, so those in tests must not change
 
     @property
     def changes_code(self):

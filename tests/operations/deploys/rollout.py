@@ -83,10 +83,10 @@ class Rollout:
         self._clients.excuse_lost_database(node)
         await restart(site, self._clients, [node], node.release)
         await site.until_decided([node])
-        await self._start_again([node])
+        await self._start_again_if_planned([node])
         await self._compare_if_careful()
 
-    async def _start_again(self, nodes):
+    async def _start_again_if_planned(self, nodes):
         if self._plan.starts == "twice":
             await self._site.restart(nodes, nodes[0].release)
             await self._site.until_decided(nodes)
@@ -103,7 +103,7 @@ class Rollout:
             await asyncio.gather(
                 self._call(f"{phase}{number}wait"), self._site.until_decided(nodes)
             )
-            await self._start_again(nodes)
+            await self._start_again_if_planned(nodes)
             await self._compare_if_careful()
             await self._gap(f"{phase}{number}done")
 

@@ -141,10 +141,10 @@ class DigestReport(Struct, frozen=True):
             return self.first_run.start <= slots.first
         return is_within(slots, self.first_runs)
 
-    def has_rerun_answers(self, slots: Span) -> bool:
-        """Whether its database may have run calls again that it had answered in these slots."""
+    def may_have_rerun_answers(self, slots: Span) -> bool:
+        """Whether its database may have rerun calls that it answered in these slots."""
         run = self.first_run
-        if run is None:  # its replay has differed, or is not checked yet
+        if run is None:  # assume so: its replay differed, or is not checked yet
             return True
         if self.first_runs is UNSET:
             return False
