@@ -79,3 +79,8 @@ def test_an_alarm_that_a_power_cut_brings_back_ends_by_itself(monkeypatch, featu
         run_seed(seed, frozenset({features, "reword_result"}), actions=1)
     alarmed = [node for node in members if node.has_logged("diverged")]  # since its restart
     assert alarmed
+
+
+@pytest.mark.long
+def test_a_power_cut_of_the_leader_before_an_equal_comparison_does_not_prevent_a_replacement():
+    assert run_seed(28560315)["edit_one_follower"] == 1

@@ -142,10 +142,10 @@ class DigestReport(Struct, frozen=True):
         return is_within(slots, self.first_runs)
 
     def may_have_rerun_answers(self, slots: Span) -> bool:
-        """Whether its database may have rerun calls that it answered in these slots."""
+        """Whether its database may have rerun calls that it answered in these slots, unchecked."""
         run = self.first_run
-        if run is None:  # assume so: its replay differed, or is not checked yet
-            return True
+        if run is None:  # its replay differed, or is not checked yet
+            return self.answered_below is UNSET or slots.first < self.answered_below
         if self.first_runs is UNSET:
             return False
         answered = [
@@ -153,7 +153,11 @@ class DigestReport(Struct, frozen=True):
             for term in run.led
             if term.overlaps(slots)
         ]
-        return not all(is_within(span, self.first_runs) for span in answered)
+        rerun = [span for span in answered if not is_within(span, self.first_runs)]
+        if not run.is_state_checked:
+            return bool(rerun)
+        # That check covers only its present process. Earlier ones have left late slots.
+        return isinstance(self.late, Span) and any(map(self.late.overlaps, rerun))
 
     @property
     def applied_below(self) -> int:
