@@ -1,8 +1,10 @@
 """Advice names only nodes that still have the first run of the differing slots."""
 
 import re
+import shutil
 from contextlib import asynccontextmanager
 from itertools import product
+from unittest.mock import patch
 
 import pytest
 
@@ -24,6 +26,8 @@ from paxos.engine._divergence.findings import (
 )
 from paxos.engine._divergence.verdict import NodeHistory
 from paxos.runtime._backup.repair import repair
+from paxos.runtime._data_dir.checked_replay import CheckedReplay
+from paxos.runtime._driver.disk_thread import on_the_loop
 from runtime.event_loop import in_event_loop
 
 
@@ -301,3 +305,24 @@ def test_advice_warns_even_if_nobody_remembers_an_answer(sources):
 @pytest.mark.parametrize("describe", [describe_replay, describe_unchecked])
 def test_a_node_with_the_old_code_is_not_told_to_go_back(describe):
     assert "old code" not in describe("A", IN_STATE, runs_old_code=True)
+
+
+@in_event_loop
+async def test_a_rebuild_is_late_even_if_it_is_interrupted_after_a_commit(tmp_path):
+    def commit_and_die(replay):
+        on_the_loop(replay.observer.commit_storage)  # as a replayed migration does
+        raise InterruptedError
+
+    async with deployment(tmp_path, "AB") as nodes:
+        await nodes.start("AB", Book)
+        await nodes.elect("A")
+        await nodes.call(PAY)
+        paid = nodes.servers["A"].replica.applied_below - 1
+        await nodes.settle()
+        await nodes.stop()
+        shutil.rmtree(tmp_path / "A" / "database")
+        (tmp_path / "A" / "results").unlink()
+        with patch.object(CheckedReplay, "finish", commit_and_die), pytest.raises(InterruptedError):
+            await nodes.start("A", Book)
+        await nodes.start("A", Book)
+        assert nodes.servers["A"]._monitor.containment.late.span.overlaps(Span(paid, paid))

@@ -142,7 +142,7 @@ class DigestReport(Struct, frozen=True):
         return is_within(slots, self.first_runs)
 
     def may_have_rerun_answers(self, slots: Span) -> bool:
-        """Whether its database may have rerun calls that it answered in these slots, unchecked."""
+        """Whether its database may hold an unchecked rerun of its answers in these slots."""
         run = self.first_run
         if run is None:  # its replay differed, or is not checked yet
             return self.answered_below is UNSET or slots.first < self.answered_below
@@ -156,7 +156,7 @@ class DigestReport(Struct, frozen=True):
         rerun = [span for span in answered if not is_within(span, self.first_runs)]
         if not run.is_state_checked:
             return bool(rerun)
-        # That check covers only its present process. Earlier ones have left late slots.
+        # That check covers only its present process. Its late slots cover the earlier ones.
         return isinstance(self.late, Span) and any(map(self.late.overlaps, rerun))
 
     @property

@@ -77,12 +77,12 @@ class Observer(ReplicaObserver):
             self.on_marker()
 
     @property
-    def unchecked_from(self) -> int | None:
-        """The first slot that this process may have run with a new effect, if there is one."""
+    def unchecked_from(self) -> int:
+        """The first slot that this process may run, or may have run, with a new effect."""
         if not self._has_database:
             return self.replay.equal_below
         if self.first_executed is None:
-            return None
+            return self._replica.applied_below
         return max(self.first_executed, self.replay.equal_below)
 
     def _detect_execution(self, slot: int) -> None:

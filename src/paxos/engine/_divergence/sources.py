@@ -8,22 +8,26 @@ slots, and is offered only for a difference outside them. Whether it has led doe
 from collections.abc import Mapping, Sequence
 from itertools import combinations
 
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET
 
 from paxos.engine._divergence.comparison import DigestReport
 from paxos.engine._divergence.findings import Advice, Divergence, Span
 from paxos.engine._divergence.observer import Observer
-from paxos.engine._divergence.verdict import is_within
+from paxos.engine._divergence.verdict import NodeHistory, is_within
 
 
 class LateSlots:
     """A span with all slots whose effects this node may not have from when they were new."""
 
-    def __init__(self, earlier: Span | UnsetType | None, observer: Observer) -> None:
-        """`earlier` is the span of the last process. If it is unknown, the snapshot is late."""
+    def __init__(self, history: NodeHistory, observer: Observer) -> None:
+        """Start with the span of the last process. If it is unknown, the snapshot is late."""
         logged = observer.replay.logged
+        earlier = _including(None, 0, logged.start) if history.late is UNSET else history.late
+        if history.runs and history.runs[-1].new_from is None:
+            # Its database may have committed a replay before the span was saved.
+            earlier = _including(earlier, history.runs[-1].start, logged.stop)
         self._observer = observer
-        self._earlier = _including(None, 0, logged.start) if earlier is UNSET else earlier
+        self._earlier = earlier
         self._own = _including(None, logged.start, logged.stop)
         self._met_at: dict[str, int] = {}
         """For each peer that has connected but not reported: where the log ended then."""
@@ -32,10 +36,10 @@ class LateSlots:
     def span(self) -> Span | None:
         """The late slots of all processes."""
         own = self._own
-        unchecked_from = self._observer.unchecked_from
-        if own is None or unchecked_from is None:
+        if own is None:
             return self._earlier
-        return _including(self._earlier, max(own.first, unchecked_from), own.last + 1)
+        first = max(own.first, self._observer.unchecked_from)
+        return _including(self._earlier, first, own.last + 1)
 
     def on_handshake(self, node_id: str, log_end: int) -> None:
         """Note that a peer has connected, whose next report shows what this node has missed."""
