@@ -84,3 +84,8 @@ def test_an_alarm_that_a_power_cut_brings_back_ends_by_itself(monkeypatch, featu
 @pytest.mark.long
 def test_a_power_cut_of_the_leader_before_an_equal_comparison_does_not_prevent_a_replacement():
     assert run_seed(28560315)["edit_one_follower"] == 1
+
+
+@pytest.mark.long
+def test_a_slow_scan_finds_a_difference():
+    assert run_seed(28561882)["misconfigure_host"] == 1

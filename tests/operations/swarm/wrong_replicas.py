@@ -10,6 +10,9 @@ from operations.swarm.features import action
 from operations.swarm.operator import COMPARISON_SECONDS, VERDICT_SECONDS
 from paxos.runtime import RefusedError
 
+SCAN_SECONDS = 120
+"""With `frequent_scans`, a node reads only 2,000 bytes per second."""
+
 
 @action("peers !message_network", weight=5)
 async def misconfigure_host(operator):
@@ -69,11 +72,16 @@ async def _compare_large_states(operator):
         return
     if "sqlite" in operator.release:
         await clients.call(clients.shop.compare_rows.call())
+        await operator.happens(lambda: not any(map(_is_scanning, operator.members)), SCAN_SECONDS)
         return
     while True:
         await take_snapshots(operator)
         if len({node.server.status().snapshot_below for node in operator.members}) == 1:
             return
+
+
+def _is_scanning(node):
+    return node.server._monitor._database.scans._scanner.is_running
 
 
 def _check_out_of_service(operator, wrong):
