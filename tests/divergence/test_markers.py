@@ -4,6 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 from itertools import chain
 from threading import Lock
+from unittest.mock import patch
 from weakref import WeakKeyDictionary
 
 import pytest
@@ -21,6 +22,7 @@ from paxos.engine.events import MarkerWanted
 from paxos.engine.log_service import controls_of
 from paxos.engine.snapshot_taking import _Wait
 from paxos.log import Commands
+from paxos.runtime._data_dir.checked_replay import CheckedReplay
 from paxos.state_machine import Replica, command
 from paxos.state_machine._checksums import DATABASE, Key, checksums_of, incomparable_names
 from paxos.state_machine.snapshots import CHUNK_BYTES, MAX_COMPARED
@@ -414,6 +416,25 @@ async def test_a_restart_before_the_comparison_asks_for_it_again(tmp_path):
         await until(lambda: total(nodes, "C"))
         assert reading(nodes, "C").stage is Stage.IDLE
         await nodes.restart("C", SkimmingBook)
+        await nodes.settle()
+        assert "diverged" in (await status(nodes)).error
+
+
+@in_event_loop
+async def test_a_crash_just_after_an_edit_is_recorded_does_not_prevent_the_comparison(tmp_path):
+    finish = CheckedReplay.finish
+
+    def finish_and_die(replay):
+        finish(replay)
+        raise InterruptedError
+
+    async with large(tmp_path, Book) as nodes:
+        await nodes.stop("C")
+        await nodes.call(PAY)
+        with patch.object(CheckedReplay, "finish", finish_and_die), pytest.raises(InterruptedError):
+            await nodes.start("C", SkimmingBook)
+        await nodes.start("C", SkimmingBook)
+        await until(lambda: total(nodes, "C"))
         await nodes.settle()
         assert "diverged" in (await status(nodes)).error
 
