@@ -157,7 +157,8 @@ class Hosts:
     def wait_for_exit(self, host):
         code = self.processes[host].wait(TIMEOUT)
         del self.processes[host]
-        assert "Traceback" not in self.log_of(host)
+        log = self.log_of(host)
+        assert "Traceback" not in log, log
         return code
 
     def lose(self, node):
