@@ -80,6 +80,15 @@ def test_a_node_keeps_its_database_if_the_former_leader_has_rebuilt_its_own_with
     run_plan(plan_named(name), seed=26_000_000)
 
 
+def test_a_call_survives_if_the_operator_arrives_while_two_nodes_are_on_probation():
+    """Status names no source yet. The only other node lacks a call that one of them answered."""
+    name = (
+        "fixes-sqlite-AB-same-kill-busy-backtogether-deploy2done-no-"
+        "small-idle-edit-unresolved-heedless-twice"
+    )
+    run_plan(plan_named(name), seed=254_932_918)
+
+
 @pytest.mark.long
 def test_a_leader_keeps_its_last_answers_although_its_peers_have_rolled_back():
     name = (

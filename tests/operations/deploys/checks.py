@@ -29,7 +29,8 @@ def _check_advice(site, clients, divergence):
     nodes = [node for node in site.named(divergence.names) if site.has_caught_up(node)]
     differing = _differing(nodes, numbers)
     has_never_restarted = any(len(node.releases_started) == 1 for node in nodes)
-    if has_never_restarted and not divergence.sources:
+    needs_source = has_never_restarted and not _others_on_probation(site, divergence)
+    if needs_source and not divergence.sources:
         raise DeployError("status names no source, although there is one", divergence.text)
     for source in site.named(divergence.sources):
         if source not in nodes:
@@ -38,6 +39,16 @@ def _check_advice(site, clients, divergence):
         if changed:
             details = f"{source} has changed the sales {changed}: {divergence.text}"
             raise DeployError("status names a source without a first run", details)
+
+
+def _others_on_probation(site, divergence):
+    """Whether all nodes but one are waiting for a confirmation of their replay.
+
+    Those take no side, and do not say what they have answered. So status cannot tell which calls
+    a repair would give up.
+    """
+    settled = [node for node in site.named(divergence.names) if not node.is_on_probation]
+    return len(settled) == 1
 
 
 async def compare(site, clients):

@@ -74,6 +74,11 @@ class TillNode(Node):
         return self.server is not None and not self.server.not_ready_reason()
 
     @property
+    def is_on_probation(self):
+        """Whether it runs, but `serve_log` has not accepted its replay yet."""
+        return self.is_running and self.process.server is None
+
+    @property
     def sales(self):
         """What a stale read would return. Looking makes the node neither commit nor sample."""
         return dict(self.server.machine.sales())
