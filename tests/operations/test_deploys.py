@@ -89,6 +89,15 @@ def test_a_call_survives_if_the_operator_arrives_while_two_nodes_are_on_probatio
     run_plan(plan_named(name), seed=254_932_918)
 
 
+def test_a_source_needs_no_price_that_a_kill_of_all_nodes_has_lost():
+    """All replay the last calls with a changed file. Later, only a rollback makes one differ."""
+    name = (
+        "reprices-memory-together-snapshotC-kill-busy-back-ready-after1done-"
+        "small-idle-file-deploys-careful-twice"
+    )
+    run_plan(plan_named(name), seed=28_000_000)
+
+
 @pytest.mark.long
 def test_a_leader_keeps_its_last_answers_although_its_peers_have_rolled_back():
     name = (

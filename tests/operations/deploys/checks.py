@@ -25,7 +25,7 @@ async def read_status(site, clients, *, compare=False):
 
 def _check_advice(site, clients, divergence):
     """Each source must have the prices of a first run. If there is such a node, one is named."""
-    numbers = clients.sales_in(divergence.slots)
+    numbers = clients.sales_in(divergence.slots) - clients.excused_prices
     nodes = [node for node in site.named(divergence.names) if site.has_caught_up(node)]
     differing = _differing(nodes, numbers)
     has_never_restarted = any(len(node.releases_started) == 1 for node in nodes)
@@ -35,7 +35,7 @@ def _check_advice(site, clients, divergence):
     for source in site.named(divergence.sources):
         if source not in nodes:
             continue
-        changed = {it for it in differing if source.sales.get(it) not in clients.first_prices(it)}
+        changed = {it for it in differing if not clients.has_first_price(source, it)}
         if changed:
             details = f"{source} has changed the sales {changed}: {divergence.text}"
             raise DeployError("status names a source without a first run", details)
@@ -83,6 +83,7 @@ async def check_status(site, clients, compared):
 def _check_success(site, clients, numbers):
     """Status has succeeded, so each node must have these sales."""
     clients.excuse_untraced()
+    clients.excuse_unseen_prices()
     missing = {node.name: clients.missing_on(node) & numbers for node in site.running}
     if clients.lost() & numbers:
         kind = f"a call is undone, and status succeeds ({site.last_repair})"

@@ -32,6 +32,9 @@ class Clients:
         self._traced_prices = set()
         """The sales whose success, and whose price, is on the disk of a process that has ended."""
 
+        self.excused_prices = set()
+        """The sales whose first price nobody has read, and a kill has lost on all nodes."""
+
         self._sold_in_doubt = set()
         """The sales of a process whose replay had already changed an earlier one."""
 
@@ -137,6 +140,9 @@ class Clients:
             if number in environment.prices and number not in earlier_sales
         }
 
+    def has_first_price(self, node, number):
+        return node.sales.get(number) in self.first_prices(number)
+
     # Excuses. Each follows from a fault that the run has injected.
 
     def _kept_by(self, node):
@@ -155,7 +161,9 @@ class Clients:
         self._kept_at_end[node] = self._kept_by(node), node.environment.prices, earlier
         self._record_doubt(node)
         for number in self._kept_by(node):
-            if way == "stop" or has_recorded_price(site.plan, node.environment, number, site.now()):
+            is_recorded = has_recorded_price(site.plan, node.environment, number, site.now())
+            is_seen = self.acknowledged[number] is not None
+            if (way == "stop" or is_recorded) and (is_seen or self.has_first_price(node, number)):
                 self._traced_prices.add(number)
             if way == "stop" or has_recorded_result(node.environment, number, site.now()):
                 self._traced_sales.add(number)
@@ -178,6 +186,15 @@ class Clients:
         reported = set().union(*map(self.sales_in, site.unchecked_ranges))
         untraced |= repriced & self._sold_in_doubt & reported
         self.give_up(untraced | (lost & self._unnoticed))
+
+    def excuse_unseen_prices(self):
+        """Excuse the unread prices that a kill has lost. Call this if status has succeeded."""
+        if not self._site.has_killed:
+            return
+        for number in self.acknowledged.keys() - self._traced_prices:
+            is_kept = any(self.has_first_price(node, number) for node in self._site.running)
+            if self.acknowledged[number] is None and not is_kept:
+                self.excused_prices.add(number)
 
     def excuse_lost_database(self, node):
         """Give up the sales that only this node had."""
