@@ -81,16 +81,17 @@ def test_a_node_keeps_its_database_if_the_former_leader_has_rebuilt_its_own_with
 
 
 def test_a_call_survives_if_the_operator_arrives_while_two_nodes_are_on_probation():
-    """Status names no source yet. The only other node lacks a call that one of them answered."""
+    """Status names no source yet: the third node lacks a call that one of the two answered."""
     name = (
         "fixes-sqlite-AB-same-kill-busy-backtogether-deploy2done-no-"
         "small-idle-edit-unresolved-heedless-twice"
     )
-    run_plan(plan_named(name), seed=254_932_918)
+    history = run_plan(plan_named(name), seed=254_932_918)
+    assert not [step for step in history if "give up sale" in step]
 
 
-def test_a_source_needs_no_price_that_a_kill_of_all_nodes_has_lost():
-    """All replay the last calls with a changed file. Later, only a rollback makes one differ."""
+def test_a_source_may_lack_a_price_that_was_lost_when_all_nodes_were_killed():
+    """All nodes replay the last calls with a changed file. They differ only after a rollback."""
     name = (
         "reprices-memory-together-snapshotC-kill-busy-back-ready-after1done-"
         "small-idle-file-deploys-careful-twice"

@@ -24,13 +24,17 @@ async def read_status(site, clients, *, compare=False):
 
 
 def _check_advice(site, clients, divergence):
-    """Each source must have the prices of a first run. If there is such a node, one is named."""
+    """Each source must have the prices of a first run. If a node has them, one must be named.
+
+    None need be while all other nodes are starting. Until their replay is accepted, they do not
+    report which calls they have answered, so status cannot tell which calls a repair would lose.
+    """
     numbers = clients.sales_in(divergence.slots) - clients.excused_prices
     nodes = [node for node in site.named(divergence.names) if site.has_caught_up(node)]
     differing = _differing(nodes, numbers)
     has_never_restarted = any(len(node.releases_started) == 1 for node in nodes)
-    needs_source = has_never_restarted and not _others_on_probation(site, divergence)
-    if needs_source and not divergence.sources:
+    is_alone = sum(not node.is_starting for node in site.nodes) == 1
+    if has_never_restarted and not is_alone and not divergence.sources:
         raise DeployError("status names no source, although there is one", divergence.text)
     for source in site.named(divergence.sources):
         if source not in nodes:
@@ -39,16 +43,6 @@ def _check_advice(site, clients, divergence):
         if changed:
             details = f"{source} has changed the sales {changed}: {divergence.text}"
             raise DeployError("status names a source without a first run", details)
-
-
-def _others_on_probation(site, divergence):
-    """Whether all nodes but one are waiting for a confirmation of their replay.
-
-    Those take no side, and do not say what they have answered. So status cannot tell which calls
-    a repair would give up.
-    """
-    settled = [node for node in site.named(divergence.names) if not node.is_on_probation]
-    return len(settled) == 1
 
 
 async def compare(site, clients):
@@ -83,7 +77,7 @@ async def check_status(site, clients, compared):
 def _check_success(site, clients, numbers):
     """Status has succeeded, so each node must have these sales."""
     clients.excuse_untraced()
-    clients.excuse_unseen_prices()
+    clients.excuse_unread_prices()
     missing = {node.name: clients.missing_on(node) & numbers for node in site.running}
     if clients.lost() & numbers:
         kind = f"a call is undone, and status succeeds ({site.last_repair})"

@@ -32,8 +32,11 @@ class Clients:
         self._traced_prices = set()
         """The sales whose success, and whose price, is on the disk of a process that has ended."""
 
+        self._unsaved_prices = set()
+        """The sales whose price a process had not yet recorded when it was killed."""
+
         self.excused_prices = set()
-        """The sales whose first price nobody has read, and a kill has lost on all nodes."""
+        """Those whose first price was never read, and was lost on all nodes."""
 
         self._sold_in_doubt = set()
         """The sales of a process whose replay had already changed an earlier one."""
@@ -132,16 +135,13 @@ class Clients:
     def _record_start(self, node):
         self._processes.append((node.environment, set(self.acknowledged)))
 
-    def first_prices(self, number):
-        """Return what a sale has cost on the nodes that ran it when it was new."""
-        return {
+    def has_first_price(self, node, number):
+        """Whether a node has a price that the sale had when it was new."""
+        return node.sales.get(number) in {
             environment.prices[number]
             for environment, earlier_sales in self._processes
             if number in environment.prices and number not in earlier_sales
         }
-
-    def has_first_price(self, node, number):
-        return node.sales.get(number) in self.first_prices(number)
 
     # Excuses. Each follows from a fault that the run has injected.
 
@@ -160,13 +160,22 @@ class Clients:
         earlier = set(self.acknowledged)
         self._kept_at_end[node] = self._kept_by(node), node.environment.prices, earlier
         self._record_doubt(node)
+        unsaved = self._unsaved_by(node) if way == "kill" else set()
+        self._unsaved_prices |= unsaved
         for number in self._kept_by(node):
-            is_recorded = has_recorded_price(site.plan, node.environment, number, site.now())
-            is_seen = self.acknowledged[number] is not None
-            if (way == "stop" or is_recorded) and (is_seen or self.has_first_price(node, number)):
+            was_read = self.acknowledged[number] is not None
+            if number not in unsaved and (was_read or self.has_first_price(node, number)):
                 self._traced_prices.add(number)
             if way == "stop" or has_recorded_result(node.environment, number, site.now()):
                 self._traced_sales.add(number)
+
+    def _unsaved_by(self, node):
+        site = self._site
+        return {
+            number
+            for number in node.environment.times
+            if not has_recorded_price(site.plan, node.environment, number, site.now())
+        }
 
     def _record_doubt(self, node):
         environment = node.environment
@@ -187,11 +196,10 @@ class Clients:
         untraced |= repriced & self._sold_in_doubt & reported
         self.give_up(untraced | (lost & self._unnoticed))
 
-    def excuse_unseen_prices(self):
-        """Excuse the unread prices that a kill has lost. Call this if status has succeeded."""
-        if not self._site.has_killed:
-            return
-        for number in self.acknowledged.keys() - self._traced_prices:
+    def excuse_unread_prices(self):
+        """Excuse the unread prices that were lost in a kill. Call this if status has succeeded."""
+        untraced = self._unsaved_prices - self._traced_prices
+        for number in untraced & self.acknowledged.keys():
             is_kept = any(self.has_first_price(node, number) for node in self._site.running)
             if self.acknowledged[number] is None and not is_kept:
                 self.excused_prices.add(number)

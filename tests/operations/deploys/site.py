@@ -74,8 +74,8 @@ class TillNode(Node):
         return self.server is not None and not self.server.not_ready_reason()
 
     @property
-    def is_on_probation(self):
-        """Whether it runs, but `serve_log` has not accepted its replay yet."""
+    def is_starting(self):
+        """Whether it is running, but `serve_log` has not yet accepted its replay."""
         return self.is_running and self.process.server is None
 
     @property
