@@ -331,7 +331,7 @@ ordinary tests. "Load" is `tests/load`."""
 INTRODUCTION = f"""\
 # Evidence
 
-This page records the proofs, model checking and simulations of Plain Paxos. Each section names the
+This page records the proofs, model checking and simulations. Each section names the
 commit that it ran on. If that is an earlier release, the code under test has since changed at most
 in form, except for pre-votes after a removal. `make verify` regenerates the page.
 [Model checking](model-checking.md) explains how to read the results. The seconds are only a guide,
