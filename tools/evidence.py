@@ -331,9 +331,9 @@ ordinary tests. "Load" is `tests/load`."""
 INTRODUCTION = f"""\
 # Evidence
 
-This page records the proofs, model checking and simulations. Each section names the
-commit that it ran on. If that is an earlier release, the code under test has since changed at most
-in form, except for pre-votes after a removal. `make verify` regenerates the page.
+Each section names the commit that it ran on. If that is an earlier release, the code under test has
+since changed at most in form, except for pre-votes after a removal.
+`make verify` regenerates the page.
 [Model checking](model-checking.md) explains how to read the results. The seconds are only a guide,
 because the host may have been busy.
 
