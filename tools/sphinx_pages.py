@@ -11,14 +11,12 @@ import shutil
 from contextlib import redirect_stdout, suppress
 from importlib import import_module
 from io import StringIO
-from operator import attrgetter
 from pathlib import Path
 from typing import Any, cast
 
 from sphinx.addnodes import pending_xref
 from sphinx.application import Sphinx
 
-from paxos._legacy.names import ATTRIBUTES
 from paxos.cli.arguments import program
 
 ROOT = Path(__file__).parents[1]
@@ -36,7 +34,6 @@ def setup(app: Sphinx) -> None:
         "source-read": extend_page,
         "autodoc-process-docstring": markdown_to_rst,
         "autodoc-process-signature": hide_private_constructor,
-        "autodoc-skip-member": skip_old_name,
         "doctree-read": unlink_builtins,
         "build-finished": write_index,
     }
@@ -153,13 +150,6 @@ def markdown_to_rst(*event: Any) -> None:
 def hide_private_constructor(*event: Any) -> tuple[str, None] | None:
     """Omit a signature with private parameters: only the library calls it."""
     return ("", None) if re.search(r"(\(|, )_\w+:", event[5] or "") else None
-
-
-def skip_old_name(*event: Any) -> bool | None:
-    """Omit the aliases that `paxos._legacy.names` adds."""
-    name, member = event[2:4]
-    is_alias = isinstance(getattr(member, "fget", None), attrgetter)
-    return True if is_alias or ATTRIBUTES.get(getattr(member, "__name__", "")) == name else None
 
 
 def unlink_builtins(_: Sphinx, page: Any) -> None:

@@ -6,8 +6,6 @@ This package exports single-decree Paxos: the roles, their messages, quorums, le
 To build a service, start with `paxos.objects`, or with `paxos.state_machine` and `paxos.runtime`.
 """
 
-from paxos._legacy.core import keep_old_members
-from paxos._legacy.paths import keep_old_paths
 from paxos.errors import ConflictError, FaultError, MisuseError, PaxosError
 from paxos.heartbeat import HeartbeatNode, Heartbeats, Reaction
 from paxos.machine import Machine, Propose, Ready, Snapshot, Step, Tick
@@ -44,9 +42,6 @@ from paxos.messages import (
 from paxos.node import Acceptor, DurableState, Learner, Node, Phase, Proposer
 from paxos.quorum import Quorums
 from paxos.timing import Timing
-
-keep_old_paths()
-keep_old_members(Heartbeats, Node)
 
 __version__ = "0.11.0"
 

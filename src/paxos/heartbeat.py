@@ -57,7 +57,6 @@ from typing import Any, Generic, NamedTuple, Protocol, Self, TypeAlias, TypeVar
 
 from msgspec.structs import replace
 
-from paxos._legacy.core import LeaderID  # read it as `ProposalID`: it only adds old attributes
 from paxos.immutable import Immutable
 from paxos.machine import (
     Input,
@@ -218,9 +217,9 @@ class Heartbeats(Immutable):
         return min(self.waits_until, self.round_at, self.followed.until)
 
     @property
-    def leader(self) -> LeaderID:
+    def leader(self) -> ProposalID:
         """The ballot of the leader that this node follows, perhaps its own, or `NO_PROPOSAL`."""
-        return LeaderID.of(*self.followed)  # a `ProposalID` that also has the fields of `Leader`
+        return self.followed.ballot
 
     @property
     def leads(self) -> bool:

@@ -11,11 +11,12 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from paxos import MisuseError, verify
+from paxos import MisuseError
 from paxos.cli import explore, main
 from paxos.cli.arguments import program
 from paxos.cli.explore_bounds import decision_bounds
 from paxos.cli.progress import GIB, ProgressLine, usable_memory, watch_search
+from paxos.proof import verify
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.cluster import Kind
 from paxos.proof.scenario.trace import Broke

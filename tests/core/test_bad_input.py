@@ -27,9 +27,8 @@ from paxos import (
     Quorums,
     Timing,
 )
-from paxos.log.entries import Commands, Configuration, Configurations, Member
+from paxos.log.entries import Commands, Configuration, Configurations, Limits, Member
 from paxos.log.events import Append
-from paxos.log.limits import Limits
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.messages import AcceptIn, Decisions, PrepareFrom, PromiseFrom
 from paxos.log.slots import LogState

@@ -54,7 +54,6 @@ def test_paths_in_the_text_exist(page: Path) -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_modules_in_the_text_exist(page: Path) -> None:
-    """By their present paths: an old one would be found only through `paxos._legacy.paths`."""
     for name in set(MODULE.findall(page.read_text())):
         path = ROOT / "src" / name.replace(".", "/")
         inner = (

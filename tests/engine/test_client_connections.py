@@ -17,13 +17,8 @@ from engine.test_client import (
     sent_by,
 )
 from engine.test_client_flow_control import write
-from paxos.engine._client.caller import (
-    MAX_RETRY_DELAY,
-    RETRY_DELAY,
-    Caller,
-    PendingOperation,
-    Priority,
-)
+from paxos.engine._client.caller import Caller, PendingOperation, Priority
+from paxos.engine._client.dialer import MAX_RETRY_DELAY, RETRY_DELAY
 from paxos.engine.rpc import AskForTransfer, AskLogStatus, Done, NotLeader, Overloaded, Unclear
 from paxos.heartbeat import NEVER
 from paxos.state_machine.sessions import CloseSession, Verdict, decode_request

@@ -7,16 +7,12 @@ from random import Random
 
 import pytest
 
+from paxos.codec.compatibility import STALE_DIRECTORY_TEXT
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import MAX_MEMBERS
 from paxos.engine._extensions import kind_of
 from paxos.engine.link import INITIAL_WINDOW
-from paxos.engine.rollback_detection import (
-    ACCUSATION,
-    MAX_RUNS,
-    PeerDisks,
-    encode_position,
-)
+from paxos.engine.rollback_detection import MAX_RUNS, PeerDisks, encode_position
 from paxos.runtime._net.log_protocol import encode_part
 from paxos.store.disk_tasks import SavePeerPositions
 
@@ -138,7 +134,7 @@ def test_a_node_that_missed_batches_learns_of_them_from_the_next_run() -> None:
     copy = a.write(5).restarted()
     assert not a.write(5).restarted().report_to(c)
     c = c.restarted()
-    assert ACCUSATION in copy.report_to(c)
+    assert STALE_DIRECTORY_TEXT in copy.report_to(c)
     assert not a.restarted().report_to(c)
 
 
@@ -146,7 +142,7 @@ def test_a_stale_copy_that_has_caught_up_is_refused() -> None:
     a, c = Node("A").write(), Node("C")
     copy = a.restarted()
     assert not a.write().report_to(c)
-    assert ACCUSATION in copy.write(60).restarted().report_to(c)
+    assert STALE_DIRECTORY_TEXT in copy.write(60).restarted().report_to(c)
     assert not a.restarted().report_to(c)
 
 
@@ -284,7 +280,7 @@ def test_only_a_member_accuses_the_original_after_meeting_a_copy(is_member):
     assert not copy.report_to(peer)
     reason = original.report_to(peer)
     assert reason
-    assert (ACCUSATION in reason) == is_member
+    assert (STALE_DIRECTORY_TEXT in reason) == is_member
 
 
 @pytest.mark.parametrize("meets_copy_first", [True, False])
@@ -300,7 +296,7 @@ def test_a_node_that_met_both_before_joining_accuses_the_copy_and_not_the_origin
         directory.report_to(peer)
     peer.disks.is_member = True
     assert not original.report_to(peer)
-    assert ACCUSATION in copy.report_to(peer)
+    assert STALE_DIRECTORY_TEXT in copy.report_to(peer)
 
 
 def test_a_node_that_waits_to_join_keeps_its_record_until_another_can_replace_it():
@@ -317,4 +313,4 @@ def test_a_run_that_could_not_save_its_lineage_keeps_its_records_of_peers() -> N
     copy = a.restarted()
     assert not a.write().report_to(c)
     c.disks.start_failed()
-    assert ACCUSATION in copy.report_to(c.restarted())
+    assert STALE_DIRECTORY_TEXT in copy.report_to(c.restarted())

@@ -1,9 +1,10 @@
 """A node with a stale data directory replies to clients, but neither votes nor leads."""
 
 from paxos import Tick
+from paxos.codec.compatibility import STALE_DIRECTORY_TEXT
 from paxos.engine.events import Called, RefusedByNode, Stop
 from paxos.engine.long_poll import when_changed, with_poll_timeout
-from paxos.engine.rollback_detection import ACCUSATION, StaleDataError
+from paxos.engine.rollback_detection import StaleDataError
 from paxos.engine.rpc import Answered, Ask, AskForMembers, AskLogStatus, NotLeader, Unclear
 from paxos.heartbeat import NEVER
 from paxos.log.events import LogEvent
@@ -12,7 +13,7 @@ from paxos.store.disk_tasks import SavePeerPositions
 from support.ledger import Ledger, Node
 
 COUNT = Ledger.count.call("tea").payload
-OUTDATED = RefusedByNode("B", f"the folder of A {ACCUSATION}")
+OUTDATED = RefusedByNode("B", f"the folder of A {STALE_DIRECTORY_TEXT}")
 
 
 def test_an_outdated_node_answers_only_status_and_stale_queries() -> None:

@@ -11,8 +11,9 @@ import pytest
 
 import paxos
 from paxos import Timing
+from paxos.codec.compatibility import lost_disk
 from paxos.engine._peers.gate import PeerGate
-from paxos.engine.identity import IDENTIFY, KNOWS_ORIGINS, cluster_id_of, lost_disk
+from paxos.engine.identity import IDENTIFY, KNOWS_ORIGINS, cluster_id_of
 from paxos.log.entries import Commands, Member
 from paxos.objects import connect, join, with_objects
 from paxos.objects.combined import MARK

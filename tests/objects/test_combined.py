@@ -12,7 +12,7 @@ from paxos.objects.combined import MARK, EmptyMachine, with_objects
 from paxos.objects.machine import Objects
 from paxos.proof.sim.log.key_value import KeyValueMachine
 from paxos.state_machine import TypedStateMachine, UnknownCommandError, command
-from paxos.state_machine._typed.schemas import version_of
+from paxos.state_machine._typed.versions import version_of
 from paxos.state_machine.key_values import KeyValues
 from paxos.state_machine.replica import OutdatedError, Replica
 from paxos.state_machine.sessions import ActivateVersion, encode_request

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from paxos import durable
-from paxos.runtime import server
 from paxos.runtime._data_dir import create
+from paxos.runtime.decision import server
 
 DISK_FAILED = durable.DiskError(Path("/disk/A/state"), "sync failed (Input/output error)")
 

@@ -29,7 +29,6 @@ from paxos.runtime import (
     LogClient,
     TLSFiles,
     UnreachableError,
-    client,
     log_status,
     read_cluster_file,
     tls,
@@ -38,6 +37,7 @@ from paxos.runtime import (
 from paxos.runtime._driver import loop as world
 from paxos.runtime._net import dial
 from paxos.runtime._net.outbound import Peers
+from paxos.runtime.decision import client
 from paxos.runtime.tls import expiry_warning, problem_of
 from runtime.event_loop import on_real_sockets, turns, until
 from runtime.log_loopback import Ledger, LogLoopback, leader_of, log_loopback

@@ -14,8 +14,9 @@ import pytest
 
 from paxos import FaultError, MisuseError, PaxosError, Quorums
 from paxos.codec import MalformedError
-from paxos.runtime import Address, Cluster, RefusedError, UnreachableError, client, protocol
+from paxos.runtime import Address, Cluster, RefusedError, UnreachableError, protocol
 from paxos.runtime.cluster_file import LARGEST_VALUE_BYTES
+from paxos.runtime.decision import client
 from paxos.runtime.protocol import ChosenOutcome, ConnectionClosedError, Happened, Refused, Status
 from runtime.event_loop import TOO_LONG, in_event_loop, in_real_time, on_real_sockets
 from runtime.loopback import HOST

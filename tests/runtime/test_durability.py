@@ -8,9 +8,10 @@ import pytest
 
 from paxos import Timing, durable
 from paxos.codec import MalformedError
+from paxos.codec.compatibility import STALE_DIRECTORY_TEXT
 from paxos.durable.errors import NoHandleError
 from paxos.durable.write_ahead_log import WriteAheadLog, inspect
-from paxos.engine.rollback_detection import ACCUSATION, PeerDisks, encode_position
+from paxos.engine.rollback_detection import PeerDisks, encode_position
 from paxos.engine.rpc import Piece
 from paxos.log.events import Append
 from paxos.log.reads import Lease
@@ -197,7 +198,7 @@ async def test_peers_record_every_sync_whichever_path_its_save_took(log_of_three
 async def test_an_accused_node_closes_its_links_now_and_after_a_restart(log_of_three):
     async with log_of_three.serve("A") as server:
         assert server.world.peers.count == 2
-        server._refused("C", ACCUSATION)
+        server._refused("C", STALE_DIRECTORY_TEXT)
         assert server.world.peers.count == 0
     async with log_of_three.serve("A") as server:
         assert server.world.peers.count == 0

@@ -30,8 +30,9 @@ from paxos import (
     ProposalID,
 )
 from paxos.codec import ENVELOPE_OVERHEAD, MAX_NUMBER, encode_envelope
-from paxos.runtime import NodeServer, RefusedError, client, inspect_store, protocol
+from paxos.runtime import NodeServer, RefusedError, inspect_store, protocol
 from paxos.runtime._net import listen, log_protocol
+from paxos.runtime.decision import client
 from paxos.runtime.protocol import (
     ClientHandshake,
     ConnectionClosedError,

@@ -12,7 +12,7 @@ import pytest
 from paxos.durable.errors import FullError, LostError
 from paxos.engine import rpc
 from paxos.engine.events import Called, PartReceived
-from paxos.engine.log_service import Service
+from paxos.engine.log_service import LogService
 from paxos.engine.requests import Query
 from paxos.errors import FaultError, MisuseError
 from paxos.log.events import LeadershipLost
@@ -209,7 +209,7 @@ async def test_a_node_that_was_away_for_long_gets_a_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(Archive.__init__.__kwdefaults__, "kept", 0)
-    monkeypatch.setitem(unwrap(Service.__init__).__kwdefaults__, "piece_bytes", 100)
+    monkeypatch.setitem(unwrap(LogService.__init__).__kwdefaults__, "piece_bytes", 100)
     small = partial(create.create_log_store, segment_bytes=8192)
     monkeypatch.setattr(create, "create_log_store", small)
     with log_loopback(tmp_path, "ABC") as made:

@@ -14,10 +14,11 @@ from paxos.engine import rpc
 from paxos.engine._peers.affiliation import Affiliation, marker_of
 from paxos.log.messages import Learn
 from paxos.messages import Envelope, Identity
-from paxos.runtime import RefusedError, client, protocol, serve_log
+from paxos.runtime import RefusedError, protocol, serve_log
 from paxos.runtime._net import connection as connections
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
+from paxos.runtime.decision import client
 from paxos.state_machine import TypedStateMachine, query
 from paxos.state_machine.sessions import DEFAULT_LIMITS
 from runtime.event_loop import in_event_loop, on_real_sockets, until

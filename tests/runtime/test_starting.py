@@ -11,8 +11,9 @@ from typing import Any
 import pytest
 
 from paxos import FaultError, MisuseError, Quorums, durable
-from paxos.runtime import Address, AddressTakenError, serve, server
+from paxos.runtime import Address, AddressTakenError, serve
 from paxos.runtime._data_dir import create
+from paxos.runtime.decision import server
 from runtime.event_loop import (
     TOO_LONG,
     in_event_loop,

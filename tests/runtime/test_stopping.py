@@ -16,8 +16,9 @@ import pytest
 from paxos import ConflictError, Envelope, Identity, Proposal, ProposalID, Stopped, durable
 from paxos.codec import encode_envelope
 from paxos.messages import Chosen
-from paxos.runtime import SyncHungError, client, protocol, server
+from paxos.runtime import SyncHungError, protocol
 from paxos.runtime._driver import loop as world
+from paxos.runtime.decision import client, server
 from paxos.runtime.protocol import ClientHandshake, PeerHandshake
 from runtime.event_loop import (
     TOO_LONG,

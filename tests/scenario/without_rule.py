@@ -38,7 +38,7 @@ from paxos.immutable import Immutable
 from paxos.log.log import Log
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.proposer import LogProposer
-from paxos.log.reads import Leases, Reads
+from paxos.log.reads import ReadLeases, Reads
 from paxos.machine import Machine
 from paxos.node import Acceptor, Learner, Node, Proposer
 from paxos.objects._effect_host import EffectHost
@@ -56,7 +56,7 @@ from paxos.state_machine.replica import Replica
 
 REAL: tuple[type[Any], ...] = (
     Acceptor, Proposer, Learner, Node, HeartbeatNode, Heartbeats, Timing, Machine, Quorums,
-    Log, LogProposer, LogNode, LogMachine, Leases, Replica, KeyValueMachine, Changes,
+    Log, LogProposer, LogNode, LogMachine, ReadLeases, Replica, KeyValueMachine, Changes,
     PeerDisks, Caller, LeaseClient, Ticker, Objects, Bootstrapper, Thrifty, LogService,
     AccessPolicy, Authenticator, ClientGate, ClusterPin, ConnectionLimit, PeerGate, EffectHost,
 )  # fmt: skip

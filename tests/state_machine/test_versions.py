@@ -9,8 +9,16 @@ import pytest
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands
 from paxos.state_machine import TypedStateMachine, command
-from paxos.state_machine._typed.schemas import joined, knows, version_of, version_text
-from paxos.state_machine._typed.versions import MAX_ADDED, added_as, parts_of, requested
+from paxos.state_machine._typed.versions import (
+    MAX_ADDED,
+    added_as,
+    joined,
+    knows,
+    parts_of,
+    requested,
+    version_of,
+    version_text,
+)
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import ActivateVersion, Outcome, Verdict, encode_request
 from state_machine.machines import Inventory, apply_next, plain, restarted

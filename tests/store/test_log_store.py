@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from durable.stores import SECRET
-from paxos import NOTHING_ACCEPTED, write_ahead_log
+from paxos import NOTHING_ACCEPTED
 from paxos.codec.log import MAX_PAGE, Encoder
 from paxos.durable import (
     Answer,
@@ -19,6 +19,7 @@ from paxos.durable import (
     FullError,
     LostError,
     StoreExistsError,
+    write_ahead_log,
 )
 from paxos.errors import MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations

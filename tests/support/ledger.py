@@ -7,7 +7,7 @@ from durable.stores import SECRET
 from paxos import Identity, Tick, Timing
 from paxos.durable import Owner
 from paxos.engine.events import Called, JobDone
-from paxos.engine.log_service import Service
+from paxos.engine.log_service import LogService
 from paxos.engine.rpc import Submit
 from paxos.log import Configuration, Configurations, Limits, LogMachine, LogNode, Member
 from paxos.proof.sim.simulated_disk import SimulatedDisk
@@ -60,7 +60,7 @@ class Node:
             timing=Timing(),
             now=0.0,
         )
-        self.service = Service(
+        self.service = LogService(
             LogMachine(node, 0.0),
             Replica(make, configurations=ALONE, window=64),
             self.archive.store,

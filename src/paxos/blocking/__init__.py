@@ -25,7 +25,6 @@ from inspect import iscoroutine
 from pathlib import Path
 from typing import TypeVar
 
-from paxos._legacy.names import compatible
 from paxos.blocking.base import Blocking, Connected
 from paxos.blocking.containers import (
     Counter,
@@ -182,7 +181,6 @@ class Transaction(_Namespace[async_cluster.Transaction]):
     asynchronous = async_cluster.Transaction
 
 
-@compatible
 class ObjectClient(Blocking[client.ObjectClient]):
     """The base class of `ObjectCluster`, with the methods that call your own state machine."""
 
@@ -212,7 +210,6 @@ class ObjectClient(Blocking[client.ObjectClient]):
         return self._iterate(self._inner.watch(call, timeout=timeout))
 
 
-@compatible
 class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectCluster]):  # pyright: ignore[reportGeneralTypeIssues] - it narrows `_inner`
     """An open cluster, as `join` and `connect` return it.
 
@@ -356,7 +353,6 @@ class ReadWriteLock(Named[named_locks.ReadWriteLock]):
         return self._block(self._inner.write(note=note, timeout=timeout, on_lost=callback))
 
 
-@compatible
 class Election(Named[named_locks.Election]):
     """A leader election. Get one with `cluster.election("scheduler")`."""
 
@@ -378,7 +374,6 @@ class Election(Named[named_locks.Election]):
         return self._iterate(self._inner.watch(timeout=timeout))
 
 
-@compatible
 def connect(
     cluster: Cluster | Path | str | None = None,
     *,
@@ -405,7 +400,6 @@ def connect(
     return Context().run(ObjectCluster.opened, opening)
 
 
-@compatible
 def join(
     cluster: Cluster | Path | str,
     node: str,

@@ -13,8 +13,6 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast, get_args, overload
 
-from paxos._legacy.exports import old_exports
-from paxos._legacy.names import compatible
 from paxos.blocking._mirrors import ForkCheck
 from paxos.blocking._watches import Watch
 from paxos.blocking.base import Blocking, BlockingMaker
@@ -169,7 +167,6 @@ class DictMaker(BlockingMaker[async_cluster.DictMaker]):
         return make
 
 
-@compatible
 class Dict(SharedObject, Generic[K, V]):
     """A replicated dict. Get one with `cluster.dict[str, int]("stock")`."""
 
@@ -338,7 +335,6 @@ class SetMaker(BlockingMaker[async_cluster.SetMaker]):
         return make
 
 
-@compatible
 class Set(SharedObject, Generic[V]):
     """A replicated set. Get one with `cluster.set[str]("seen")`."""
 
@@ -409,7 +405,6 @@ class QueueMaker(BlockingMaker[async_cluster.QueueMaker]):
         return make
 
 
-@compatible
 class Queue(SharedObject, Generic[V]):
     """A replicated first-in, first-out queue. Get one with `cluster.queue[str]("jobs")`."""
 
@@ -487,6 +482,3 @@ def unwrap_queues(queues: Iterable[Queue[V]]) -> list[containers.Queue[V]]:
             raise MisuseError(f"{usage}, but it contains {queue!r:.100}")
         unwrapped.append(queue._inner)
     return unwrapped
-
-
-old_exports(globals())

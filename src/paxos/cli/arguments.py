@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Any, NoReturn, Protocol
 
 import paxos
-from paxos._legacy.names import FLAGS
 from paxos._redaction import MISPLACED_TOKEN, contains_token
 from paxos.cli.argument_types import (
     directory_to_write,
@@ -222,10 +221,7 @@ def _add(arguments: ArgumentGroup, name: str, text: str, **settings: Any) -> Non
     """Add an argument, written like `--seed N` or `KEY`. The uppercase word is the metavar."""
     option, _, metavar = name.rpartition(" ")
     flag_or_name = option or metavar.lower()
-    action = arguments.add_argument(flag_or_name, metavar=metavar, help=text, **settings)
-    for old_flag, new_flag in FLAGS.items():
-        if new_flag == option:
-            arguments.add_argument(old_flag, dest=action.dest, help=argparse.SUPPRESS, **settings)
+    arguments.add_argument(flag_or_name, metavar=metavar, help=text, **settings)
 
 
 def _add_number(
@@ -545,7 +541,7 @@ def _add_connection(*commands: argparse.ArgumentParser) -> None:
     for command in commands:
         _add(command, "--cluster URL|FILE", text, type=url_or_file)
         files = command.add_argument_group("TLS options (override $PAXOS_TOKEN and [tls])")
-        _add(files, "--cacert FILE", "the CA certificate (alias: --authority)", type=file_name)
+        _add(files, "--cacert FILE", "the CA certificate", type=file_name)
         _add(files, "--cert FILE", "the client certificate", type=file_name)
         _add(files, "--private-key FILE", "the client certificate's private key", type=file_name)
 

@@ -47,7 +47,6 @@ from paxos.runtime import (
     RefusedError,
     UnknownOutcomeError,
     UnreachableError,
-    client,
     log_status,
     protocol,
 )
@@ -56,6 +55,7 @@ from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime._peers.member_wait import ChangePendingError
 from paxos.runtime.address import NodeName
 from paxos.runtime.cluster_file import warn_of_unreachable
+from paxos.runtime.decision import client
 from paxos.runtime.errors import OtherNodeError
 from paxos.runtime.protocol import text
 from paxos.runtime.typos import typo_in

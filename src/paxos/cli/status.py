@@ -10,7 +10,6 @@ from dataclasses import asdict, dataclass, field, replace
 from itertools import combinations
 from typing import TypeAlias, TypeVar
 
-from paxos._legacy.exports import old_exports
 from paxos.cli._status.access import AccessSummary, summarize_access
 from paxos.cli._status.load import Load, load_in
 from paxos.cli._status.trust import authority_problems, read_trust
@@ -38,7 +37,6 @@ from paxos.runtime import (
     RefusedError,
     TLSFiles,
     UnreachableError,
-    client,
     find_cluster,
     log_status,
     protocol,
@@ -47,6 +45,7 @@ from paxos.runtime._net.dial import CONNECT_TIMEOUT
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime._net.settings import on_network
 from paxos.runtime.cluster_url import find_settings
+from paxos.runtime.decision import client
 from paxos.runtime.errors import OtherNodeError
 from paxos.state_machine._checksums import differing_names
 from paxos.state_machine._typed.versions import parts_of
@@ -479,6 +478,3 @@ def status_as_json(status: protocol.Status | LogStatus) -> dict[str, object]:
         }
     chosen = None if status.chosen is None else json_value(status.chosen.value)
     return described | {"accepted": status.accepted, "chosen": chosen}
-
-
-old_exports(globals())

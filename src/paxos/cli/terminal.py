@@ -3,7 +3,6 @@
 import logging
 import re
 
-from paxos._legacy.exports import old_exports
 from paxos._printable import escape_record, printable
 
 __all__ = ["PrintableFormatter", "printable", "with_indented_lines"]
@@ -21,6 +20,3 @@ class PrintableFormatter(logging.Formatter):
         """Format the record, and escape its control characters."""
         escape_record(record)  # it may come from the application
         return printable(super().format(record))
-
-
-old_exports(globals())

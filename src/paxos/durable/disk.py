@@ -19,7 +19,7 @@ from threading import Lock, Thread
 from typing import ParamSpec, Protocol, Self, TypeVar
 
 from paxos._forks import close_descriptor, delaying_forks, open_descriptor
-from paxos._legacy.names import compatible, get_hook
+from paxos._removed_names import refuse_removed_names
 from paxos.durable.errors import (
     BrokenError,
     DeniedError,
@@ -34,14 +34,20 @@ from paxos.durable.errors import (
 )
 from paxos.errors import MisuseError
 
+_REMOVED_NAMES = {"make_folder": "make_dir", "open_folder": "open_dir", "sync_folder": "sync_dir"}
 
-@compatible
+
 class Disk(Protocol):
     """A minimal file system: directories, files, positional reads and writes, and syncs.
 
     A handle is an integer that identifies an open file or directory until it is closed. Methods
     raise `OSError` on failure, and never retry.
     """
+
+    def __init_subclass__(cls) -> None:
+        """Refuse an override that the library would ignore."""
+        super().__init_subclass__()
+        refuse_removed_names(cls, _REMOVED_NAMES)
 
     def make_dir(self, path: Path) -> None:
         """Create a directory, unless it already exists. Its parent must exist."""
@@ -156,9 +162,13 @@ def _close_in_background(handle: int) -> bool:
     return False
 
 
-@compatible
 class PosixDisk:
     """The real disk on Linux and other POSIX systems."""
+
+    def __init_subclass__(cls) -> None:
+        """Refuse an override that the library would ignore."""
+        super().__init_subclass__()
+        refuse_removed_names(cls, _REMOVED_NAMES)
 
     def __init__(self) -> None:
         self._lock_files: dict[int, int] = {}
@@ -308,7 +318,6 @@ F_FULLFSYNC = 51
 """From <sys/fcntl.h>. Python's own constant exists only on macOS, where type checks do not run."""
 
 
-@compatible
 class MacDisk(PosixDisk):
     """A disk whose syncs also flush the drive's cache, as macOS requires.
 
@@ -438,16 +447,17 @@ class Directory:
     """An open directory. Closing it also closes the files that were opened in it."""
 
     def __init__(self, disk: Disk, path: Path) -> None:
+        refuse_removed_names(type(disk), _REMOVED_NAMES)  # a disk needs no base class
         self.path = path.absolute()  # the working directory may change
         self._disk = disk
         self._open: dict[int, Path] = {}
-        self._handle = _call(self.path, "open", get_hook(disk, "open_dir"), self.path)
+        self._handle = _call(self.path, "open", disk.open_dir, self.path)
         self._open[self._handle] = self.path
 
     @staticmethod
     def make(disk: Disk, path: Path) -> None:
         """Create a directory if needed, and block until its entry is on stable storage."""
-        _call(path, "make", get_hook(disk, "make_dir"), path)
+        _call(path, "make", disk.make_dir, path)
         # Sync the parent even if the directory existed: its creator may have been killed before
         # syncing. A user who cannot list the parent cannot sync it, but did not create it either.
         with suppress(DeniedError), Directory(disk, path.absolute().parent) as parent:
@@ -469,7 +479,7 @@ class Directory:
 
     def sync(self) -> None:
         """Block until the directory's entries are on stable storage."""
-        _call(self.path, "sync", get_hook(self._disk, "sync_dir"), self._handle)
+        _call(self.path, "sync", self._disk.sync_dir, self._handle)
 
     def create(self, name: str) -> File:
         """Create or truncate a file."""

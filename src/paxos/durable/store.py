@@ -18,7 +18,6 @@ from enum import Enum
 from pathlib import Path
 from typing import Self
 
-from paxos._legacy.names import compatible
 from paxos.durable.disk import Directory, Disk, File, Guard, real_disk
 from paxos.durable.errors import (
     CorruptError,
@@ -201,7 +200,6 @@ class Store:
     It is not thread-safe: during a save, all other calls raise `MisuseError`.
     """
 
-    @compatible
     def __init__(
         self, directory: Directory, file: File, content: StoreContent, newest: tuple[int, int]
     ) -> None:
@@ -257,7 +255,6 @@ class Store:
         self.close()
 
 
-@compatible
 def init(
     directory: str | Path,
     owner: Owner,
@@ -299,7 +296,6 @@ def init(
         opened.sync()
 
 
-@compatible
 def open(  # noqa: A001 - for the call `durable.open`, like `gzip.open`
     directory: str | Path,
     *,
@@ -350,7 +346,6 @@ def settled(directory: Directory, file: File, content: StoreContent) -> Store:
     return Store(directory, file, content, newest)
 
 
-@compatible
 def inspect(directory: str | Path, *, disk: Disk | None = None) -> Report:
     """Report what a directory contains and whether it is sound, without modifying it.
 

@@ -25,7 +25,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
 
-from paxos._legacy.names import compatible
 from paxos.durable import store as durable
 from paxos.durable._restoration import UNFINISHED_COPY, require_same_directory, restore
 from paxos.durable.disk import Directory, Disk, File, Guard, real_disk
@@ -127,7 +126,6 @@ class WriteAheadLog:
     It is not thread-safe: during one call, all other calls raise `MisuseError`.
     """
 
-    @compatible
     def __init__(
         self,
         store: durable.Store,
@@ -530,7 +528,6 @@ class WriteAheadLog:
         self._directory.discard(segment_name(number))
 
 
-@compatible
 def init(
     directory: str | Path,
     owner: Owner,
@@ -565,7 +562,6 @@ def init(
     durable.init(directory, owner, initial=initial, slot_bytes=manifest_bytes, disk=disk)
 
 
-@compatible
 def open(  # noqa: A001 - like `durable.open`
     directory: str | Path,
     *,
@@ -612,7 +608,6 @@ def _report(owner: Owner, manifest: Manifest, content: Content, *, locked: bool)
     )
 
 
-@compatible
 def inspect(
     directory: str | Path,
     *,

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
 
-from paxos._legacy.exports import old_exports
 from paxos.codec import compatibility
 from paxos.codec.decision import UNREADABLE, MalformedError
 from paxos.codec.decoders import msgpack_decoder
@@ -330,6 +329,3 @@ class FirstEntry:
         if version > 1:  # last, because a migration may read the time
             commands.append(encode_request(ActivateVersion(version, 0)))
         return tuple(commands)
-
-
-old_exports(globals())

@@ -22,7 +22,6 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
-from paxos._legacy.exports import old_exports
 from paxos.codec import compatibility
 from paxos.codec.decision import MAX_NUMBER, UNREADABLE, MalformedError, Number, Wire, decoded
 from paxos.codec.decoders import msgpack_decoder
@@ -273,6 +272,3 @@ class PeerDisks:
 def encode_position(run: int, began: int, synced: int) -> bytes:
     """Encode a report in the format of 0.3.0, which has only the current run."""
     return _encode(DiskPosition(run, began, synced))
-
-
-old_exports(globals())

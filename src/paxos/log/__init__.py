@@ -21,9 +21,6 @@ events that this package exports. To learn how it works, read in this order:
 - `LogProposer.learners` are nodes without a vote. `Learner` is the role that every node has.
 """
 
-from paxos._legacy.exports import old_exports
-from paxos._legacy.names import compatible
-from paxos.log import log, reads
 from paxos.log.entries import (
     Change,
     Commands,
@@ -108,9 +105,3 @@ __all__ = [
     "VoteRecord",
     "records_since",
 ]
-
-# The names of earlier releases are added here, so that the modules teach only Paxos.
-compatible(Lease)
-compatible(LogNode)
-old_exports(log.__dict__)
-old_exports(reads.__dict__)

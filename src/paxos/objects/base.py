@@ -7,7 +7,6 @@ from contextlib import aclosing
 from functools import partial
 from typing import Any, ClassVar, Final, TypeVar, cast, get_args
 
-from paxos._legacy.exports import old_exports
 from paxos.errors import FaultError, MisuseError
 from paxos.objects._deadlines import no_change_error
 from paxos.objects._fallbacks import FALLBACKS
@@ -262,6 +261,3 @@ async def paced(items: Iterable[R]) -> AsyncGenerator[R]:
             continue
         for item in batch:
             yield item
-
-
-old_exports(globals())

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Final, Never, Protocol, TypeVar, Unpack, 
 from msgspec.structs import replace
 
 from paxos import runtime
-from paxos._legacy.names import compatible
 from paxos.errors import MisuseError, PaxosError
 from paxos.objects._fallbacks import UNSUPPORTED
 from paxos.objects._first_start import ending_on_stop_signal
@@ -151,7 +150,6 @@ class Transaction:
         return Counter(self._calls, name)
 
 
-@compatible
 class ObjectCluster(ObjectClient):
     """An open cluster, as `join` and `connect` provide it.
 
@@ -475,7 +473,6 @@ class ObjectCluster(ObjectClient):
         await _close(self, cancel_holders=True)
 
 
-@compatible
 @block
 async def connect(
     cluster: Cluster | Path | str | None = None,
@@ -527,7 +524,6 @@ def unopened_client(
     return ObjectCluster(settings, LogClient(settings, rng=rng), None, seconds, ttl)
 
 
-@compatible
 @block
 async def join(
     cluster: Cluster | Path | str,

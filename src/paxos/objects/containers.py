@@ -10,7 +10,6 @@ from typing import Any, ClassVar, Generic, TypeVar, overload
 from msgspec.inspect import BoolType, BytesType, IntType, StrType
 from msgspec.msgpack import encode
 
-from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.objects._deadlines import no_change_error, one_deadline, waiting_for_change
 from paxos.objects._fallbacks import OlderNodeError
@@ -59,7 +58,6 @@ ALWAYS_READABLE = (BoolType(), BytesType(), IntType(), StrType())
 """The types without constraints whose values every client can decode."""
 
 
-@compatible
 class Dict(SharedObject, Generic[K, V]):
     """A replicated dict. Get one with `cluster.dict[str, int]("stock")`.
 

@@ -4,7 +4,6 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from paxos._legacy.names import compatible
 from paxos.errors import FaultError
 
 
@@ -16,7 +15,6 @@ class UnavailableError(FaultError, TimeoutError):
     """A wait timed out, and no quorum confirmed that the lock was busy or the queue was empty."""
 
 
-@compatible
 @dataclass(frozen=True, slots=True)
 class HeldLock:
     """A held lock, as the block of a lock, a semaphore or an election receives it.

@@ -7,7 +7,6 @@ from contextlib import AbstractAsyncContextManager, aclosing
 from functools import partial
 from typing import TYPE_CHECKING
 
-from paxos._legacy.names import compatible
 from paxos.objects._names import Named
 from paxos.objects._values.serializers import Timeout, check_seconds
 from paxos.objects.contexts import timed
@@ -49,7 +48,6 @@ class ReadWriteLock(_NamedLock):
         return self._cluster.locks.block("rwlock.write()", self.name, note, timeout, on_lost, WRITE)
 
 
-@compatible
 class Election(_NamedLock):
     """A leader election. Get one with `cluster.election("scheduler")`.
 

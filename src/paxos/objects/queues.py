@@ -8,7 +8,6 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, ClassVar, Generic, TypedDict, TypeVar, cast
 
-from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.objects._deadlines import one_deadline
 from paxos.objects._machine.state import LARGEST
@@ -43,7 +42,6 @@ class QueueOptions(TypedDict, total=False):
     dead_letters: str | None
 
 
-@compatible
 class Queue(SharedObject, Generic[V]):
     """A replicated first-in, first-out queue. Get one with `cluster.queue[str]("jobs")`.
 

@@ -6,7 +6,6 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from datetime import timedelta
 from typing import ClassVar, Generic, TypeVar
 
-from paxos._legacy.names import compatible
 from paxos.objects._deadlines import one_deadline
 from paxos.objects._machine.keys import THERE
 from paxos.objects._values.decoding import DecodeError, OnError, decode_key, readable, report
@@ -21,7 +20,6 @@ from paxos.objects.machine import Objects
 V = TypeVar("V")
 
 
-@compatible
 class Set(SharedObject, Generic[V]):
     """A replicated set. Get one with `cluster.set[str]("seen")`.
 

@@ -16,7 +16,6 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 from paxos._forks import ParentOnlyHandler
-from paxos._legacy.exports import old_exports
 from paxos.runtime._asyncio_internals import interrupt_count
 from paxos.state_machine.errors import is_from_signal, is_raised_by
 
@@ -258,6 +257,3 @@ def _end_process() -> None:
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     signal.raise_signal(signal.SIGTERM)
     sys.exit(128 + signal.SIGTERM)  # PID 1 of a container ignores the default action
-
-
-old_exports(globals())

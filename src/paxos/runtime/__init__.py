@@ -8,7 +8,6 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from paxos._lazy import lazy_exports
-from paxos._legacy.exports import old_exports
 from paxos._printable import escape_records
 from paxos.engine.identity import NodeInfo
 from paxos.engine.rpc import LogStatus
@@ -132,4 +131,3 @@ __all__ = [
 
 
 escape_records()
-old_exports(globals())

@@ -25,7 +25,6 @@ from typing import Annotated, Any, Literal, cast, get_args, get_type_hints
 import msgspec
 from msgspec import Meta, Struct
 
-from paxos._legacy.names import compatible
 from paxos._redaction import MISPLACED_TOKEN, contains_token
 from paxos.codec.decision import STATE_OVERHEAD
 from paxos.codec.decoders import convert, decode_toml
@@ -112,7 +111,6 @@ class HTTP:
             ) from error
 
 
-@compatible
 @dataclass(frozen=True, slots=True)
 class Cluster:
     """The configuration that all nodes of a cluster share."""

@@ -37,8 +37,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import asdict, astuple
 
-from paxos._legacy.exports import old_exports
-from paxos._legacy.names import compatible, get_hook
+from paxos._removed_names import refuse_removed_names
 from paxos.codec.decision import MAX_NAME_LENGTH, UNREADABLE, MalformedError
 from paxos.codec.decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
@@ -87,7 +86,6 @@ __all__ = [
 ]
 
 
-@compatible
 class StateMachine(ABC):
     """The low-level base class of state machines. Commands, queries and results are bytes."""
 
@@ -116,6 +114,12 @@ class StateMachine(ABC):
     """The version that the cluster has activated, set by the library. Commands of a newer version
     are treated as unknown, even by code that supports them.
     """
+
+    def __init_subclass__(cls) -> None:
+        """Refuse an override that the library would ignore."""
+        super().__init_subclass__()
+        replacements = {"begin_anew": "on_new_cluster", "snapshot_stays": "snapshot_is_stable"}
+        refuse_removed_names(cls, replacements)
 
     @abstractmethod
     def apply(self, command: bytes) -> bytes:
@@ -682,7 +686,7 @@ class TypedStateMachine(StateMachine):
             if shape.since <= self.active_version  # older code must yield the same chunks
         ]
         journal = changes_of(self).journal
-        is_stable = get_hook(self, "snapshot_is_stable")
+        is_stable = self.snapshot_is_stable
         return encode_lazily(attributes, self.active_version, journal, stays=is_stable)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
@@ -774,6 +778,3 @@ def _operations_of(cls: type) -> list[AnyMethod]:
             )
         operation.resolve()
     return list(operations.values())
-
-
-old_exports(globals())

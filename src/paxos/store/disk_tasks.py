@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeVar
 
-from paxos._legacy.exports import old_exports
 from paxos.errors import FaultError
 from paxos.immutable import Immutable
 from paxos.log.slots import LogState
@@ -190,6 +189,3 @@ def _required(snapshot: _Snapshot | None) -> _Snapshot:
 def _drop(snapshot: IncomingSnapshot | MemorySnapshot | None) -> None:
     if snapshot is not None:
         snapshot.give_up()
-
-
-old_exports(globals())

@@ -17,7 +17,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Self
 
-from paxos._legacy.names import compatible
 from paxos.codec.decision import MAX_NUMBER
 from paxos.codec.log import MAX_PAGE, RECORD_HEADER_BYTES, Encoder, decode_proposal
 from paxos.durable import Disk, FullError, Owner, write_ahead_log
@@ -629,7 +628,6 @@ def _after_snapshot(snapshot: SnapshotInfo, state: LogState[bytes]) -> LogState[
     )
 
 
-@compatible
 def create_log_store(
     data_dir: str | Path,
     owner: Owner,

@@ -23,7 +23,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeAlias
 
-from paxos._legacy.names import compatible
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import (
     CHOSEN,
@@ -176,7 +175,6 @@ def _slots_of_changes(records: Records, index: SlotIndex) -> list[int]:
     return sorted(slots)
 
 
-@compatible
 def open_log_store(
     data_dir: str | Path,
     *,

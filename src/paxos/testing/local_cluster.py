@@ -25,7 +25,6 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Never, Self, cast
 
 from paxos import blocking
-from paxos._legacy.names import compatible
 from paxos.blocking.task_block import TaskBlock
 from paxos.durable import Owner
 from paxos.errors import FaultError, MisuseError
@@ -70,7 +69,6 @@ class _RunningNode(NamedTuple):
     cluster: ObjectCluster
 
 
-@compatible
 class AsyncLocalCluster(ObjectCluster):
     """An in-process cluster for async tests, and a client of its shared objects.
 
@@ -553,7 +551,6 @@ def _has_timer_due(objects: Objects, time: int) -> bool:
     return any(objects.deadlines[timer] <= time for timer in earliest_bucket)
 
 
-@compatible
 class LocalCluster(blocking.ObjectCluster):
     """An in-process cluster for tests without asyncio, and a client of its shared objects.
 

@@ -24,7 +24,7 @@ from itertools import count
 from random import Random
 from typing import Any, ClassVar, ParamSpec, Protocol
 
-from paxos._legacy.names import compatible, get_hook
+from paxos._removed_names import refuse_removed_names
 from paxos.errors import MisuseError
 from paxos.messages import Envelope, Identity, Message, Request
 from paxos.runtime import Address
@@ -68,7 +68,6 @@ class TestedNode:
         return self.identity.node_id
 
 
-@compatible
 class TransportBench:
     """The methods that you implement, and the helpers that the suite's tests share."""
 
@@ -83,6 +82,11 @@ class TransportBench:
 
     time_limit: ClassVar[float] = 30.0
     """The timeout of a test, in seconds. Only a broken transport reaches it."""
+
+    def __init_subclass__(cls) -> None:
+        """Refuse an override that the library would ignore."""
+        super().__init_subclass__()
+        refuse_removed_names(cls, {"patience": "time_limit"})
 
     def start(
         self, identity: Identity, addresses: Mapping[str, Address], hear: Hear
@@ -229,7 +233,7 @@ class TestedNetwork:
         send_count = 0
         self._refusal = None
         try:
-            async with asyncio.timeout(get_hook(self.bench, "time_limit")):
+            async with asyncio.timeout(self.bench.time_limit):
                 while envelope not in recipient.heard:
                     send_count += 1
                     self.send(sender, envelope)
@@ -302,7 +306,7 @@ def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, N
     @functools.wraps(test)
     def run(*args: P.args, **kwargs: P.kwargs) -> None:
         suite = args[0]  # the test method's `self`
-        timeout = get_hook(suite, "time_limit")
+        timeout = suite.time_limit
         unhandled: list[str] = []
 
         def record_error(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

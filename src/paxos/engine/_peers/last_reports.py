@@ -10,7 +10,6 @@ first waits for its next sync.
 
 from collections.abc import Iterable
 
-from paxos._legacy.exports import old_exports
 from paxos.engine._extensions import PieceKind, kind_of
 from paxos.engine.rpc import Piece
 
@@ -58,6 +57,3 @@ class LastReports:
             if not has_synced and self._answers[node_id] > chosen_below:
                 return False
         return True
-
-
-old_exports(globals())

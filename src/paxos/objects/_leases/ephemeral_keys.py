@@ -14,7 +14,6 @@ from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeAlias
 
-from paxos._legacy.exports import old_exports
 from paxos.heartbeat import NEVER
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects._machine.state import fingerprint
@@ -446,6 +445,3 @@ class EphemeralKeys:
         if swap is not None and not swap.has_ended and ephemeral.is_foreign(swap):
             swap.result = False
             self._end(ephemeral, swap)
-
-
-old_exports(globals())

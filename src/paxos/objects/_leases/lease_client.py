@@ -22,8 +22,6 @@ from functools import partial
 from itertools import islice
 from typing import Any, ClassVar, Final, TypeAlias
 
-from paxos._legacy.exports import old_exports
-from paxos._legacy.objects import OldLeaseClientMethods
 from paxos.engine._client.operations import Priority
 from paxos.heartbeat import NEVER
 from paxos.objects._leases.ephemeral_keys import EphemeralKeys
@@ -78,7 +76,7 @@ def claim_of(lock: str, note: str, terms: Terms, lease: int, number: int) -> Cal
     return Objects.claim_as.call(terms.kind, terms.limit, lock, lease, number, note)
 
 
-class LeaseClient(OldLeaseClientMethods):
+class LeaseClient:
     """The lease of one client. Not thread-safe. Times are monotonic seconds."""
 
     keys_class: ClassVar[type[EphemeralKeys]] = EphemeralKeys
@@ -571,6 +569,3 @@ def _claim_of_batch(queue: str, lease: int, number: int) -> LockRequest:
     """Return the request that tracks one claim of a batch."""
     claim = Objects.token_of.call  # a placeholder, because `take_many` makes the claim
     return LockRequest(queue, claim, number, lease=lease, is_refundable=True, is_item=True)
-
-
-old_exports(globals())

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
-from paxos._legacy.names import compatible
 from paxos.heartbeat import NEVER
 from paxos.objects.machine import Objects
 from paxos.objects.records import Batch, Source, Taken
@@ -32,7 +31,6 @@ class ClaimState(Enum):
     """Lost while `ACKNOWLEDGING`. A late reply may still make it `ACKNOWLEDGED`."""
 
 
-@compatible
 @dataclass(eq=False, slots=True)
 class LockRequest:
     """A lock or a queue item that this client holds or is waiting for."""

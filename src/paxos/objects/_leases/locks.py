@@ -16,9 +16,6 @@ from inspect import signature
 from itertools import islice
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
-from paxos._legacy.claims import OldItemMethods
-from paxos._legacy.exports import old_exports
-from paxos._legacy.objects import OldLocksMethods
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import (
@@ -85,7 +82,7 @@ class _Owner(CallSender, Protocol):
     _default_note: str
 
 
-class Locks(Holds, OldItemMethods, OldLocksMethods):
+class Locks(Holds):
     """The locks, taken items and ephemeral keys of one client."""
 
     def __init__(self, cluster: _Owner, duration: float = LEASE_DURATION) -> None:
@@ -462,6 +459,3 @@ def check_on_lost(on_lost: Any) -> None:
         raise MisuseError(
             f"`on_lost` must be a function without arguments: {error!s:.99}"
         ) from None
-
-
-old_exports(globals())

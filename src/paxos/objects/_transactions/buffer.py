@@ -9,7 +9,6 @@ from typing import Any, Final, TypeVar
 
 from msgspec.msgpack import decode
 
-from paxos._legacy.exports import old_exports
 from paxos.errors import MisuseError
 from paxos.objects._machine.state import ONLY, fingerprint
 from paxos.objects._machine.transactions import Reads
@@ -118,6 +117,3 @@ def _target_of(call: Call[Any]) -> tuple[str, str, bytes | None, bool]:
     # An empty value adds to a set, and that returns whether the item is new.
     is_blind = call.name.startswith("put") and bool(rest[0])
     return name, kind, key, is_blind
-
-
-old_exports(globals())

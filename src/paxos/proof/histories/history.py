@@ -18,7 +18,6 @@ from typing import BinaryIO, Literal, TypeAlias, cast
 import msgspec
 from msgspec.structs import replace
 
-from paxos._legacy.names import compatible
 from paxos.codec.decoders import convert, json_decoder
 from paxos.errors import FaultError
 from paxos.immutable import Immutable
@@ -60,7 +59,6 @@ Json: TypeAlias = Scalar | tuple[Scalar | tuple[Scalar, ...], ...]
 class HistoryError(FaultError):
     """The history is invalid. The message gives the line and how to fix it."""
 
-    @compatible
     def __init__(self, line: int, problem: str) -> None:
         super().__init__(f"line {line}: {problem}")
         self.line = line

@@ -12,7 +12,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from paxos._legacy.exports import old_exports
 from paxos.errors import MisuseError
 from paxos.heartbeat import HeartbeatNode, Heartbeats, Timing
 from paxos.machine import Machine
@@ -224,6 +223,3 @@ def options_of(cluster: Any, *others: str) -> Iterator[str]:
 def plain_node(node: AnyNode) -> Node[str]:
     """Return the single-decree `Node` inside a `HeartbeatNode`, or a plain node unchanged."""
     return node.node if isinstance(node, HeartbeatNode) else node
-
-
-old_exports(globals())

@@ -20,7 +20,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
-from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.proof.sim.disk_state import DIRECTORY, SECTOR_BYTES, DiskState, SimulatedFile, Survivor
 
@@ -91,7 +90,6 @@ class _Handle(NamedTuple):
         return self.target == other.target and (self.target != DIRECTORY or self.path == other.path)
 
 
-@compatible
 class SimulatedDisk:
     """An in-memory `paxos.durable.disk.Disk` for crash tests.
 

@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import Final, TypeAlias, TypeVar
 
 from paxos import durable
-from paxos._legacy.names import compatible
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.errors import CorruptError, StorageError
 from paxos.durable.segment_files import Manifest, is_of_a_log
@@ -90,7 +89,6 @@ class _ReplacedError(FaultError):
     """The node switched to another snapshot during the transfer."""
 
 
-@compatible
 async def create_backup(
     cluster: Cluster,
     file: File,
@@ -235,7 +233,6 @@ def _anchor_in(data_dir: Path) -> Anchor:
     return decode_anchor(data_dir, manifest.label)
 
 
-@compatible
 def create_backup_from_dir(
     data_dir: Path | str | Sequence[Path | str],
     file: File,

@@ -20,7 +20,6 @@ from typing import Final
 from msgspec.msgpack import Encoder
 
 from paxos import durable
-from paxos._legacy.exports import old_exports
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.segments import SECRET_BYTES
 from paxos.engine import bootstrap
@@ -591,6 +590,3 @@ def _check_not_awaited(record: BootstrapRecord, cluster: Cluster, node_id: str) 
             f"{record.node_id} expects {node_id} to be an initial member: remove joins = true from "
             f"[nodes.{node_id}] in the cluster.toml of {node_id}, or add it to all other files"
         )
-
-
-old_exports(globals())

@@ -12,7 +12,6 @@ from pathlib import Path
 from secrets import token_bytes
 from typing import Final
 
-from paxos._legacy.names import get_hook
 from paxos.durable import Owner
 from paxos.durable.disk import LOCK_FILE, Directory, real_disk
 from paxos.durable.errors import LockedError
@@ -112,7 +111,7 @@ def _load(
         size=metadata.size,
     )
     restore(replica, description, BackupChunks(backup, metadata.size))
-    on_new_cluster = get_hook(replica.machine, "on_new_cluster")
+    on_new_cluster = replica.machine.on_new_cluster
     # Run the hook like a command, so that its changes become part of the snapshot.
     on_the_loop(lambda: replica.machine.run_kept(partial(on_new_cluster, first_slot)))
     store.belong_to(machine_name)

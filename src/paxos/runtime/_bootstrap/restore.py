@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Final
 
 from paxos import durable
-from paxos._legacy.names import compatible
 from paxos.durable.disk import Directory, real_disk
 from paxos.engine.identity import SLOTS_A_SECOND
 from paxos.errors import MisuseError
@@ -30,7 +29,6 @@ UNFINISHED_COPY: Final = "backup.new"
 """The name of the backup's copy until it is complete."""
 
 
-@compatible
 def restore(
     file: File,
     cluster: Cluster,

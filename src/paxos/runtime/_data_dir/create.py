@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from paxos import durable
-from paxos._legacy.names import compatible
 from paxos.codec.decision import STATE_OVERHEAD, MalformedError, decode_state, encode_state
 from paxos.durable.segment_files import is_of_a_log
 from paxos.durable.segments import SECRET_BYTES
@@ -23,7 +22,6 @@ def _random_incarnation() -> str:
     return secrets.token_hex(8)
 
 
-@compatible
 def create_store(
     cluster: Cluster,
     node_id: str,
@@ -83,7 +81,6 @@ class Inspection:
         return self.state is not None
 
 
-@compatible
 def inspect_store(data_dir: Path | str) -> Inspection:
     """Inspect a node's data directory without modifying it.
 

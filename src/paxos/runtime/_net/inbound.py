@@ -10,7 +10,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from paxos._legacy.exports import old_exports
 from paxos.codec.decision import MalformedError
 from paxos.engine import rpc
 from paxos.engine.access import Grant
@@ -293,6 +292,3 @@ def _shut_down(transport: asyncio.Transport) -> None:
     descriptor = transport.get_extra_info("socket").fileno()
     with socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as duplicate:
         duplicate.shutdown(socket.SHUT_RDWR)
-
-
-old_exports(globals())

@@ -17,7 +17,6 @@ from typing import TypeAlias
 from weakref import WeakSet
 
 from paxos._forks import delaying_forks, keep_from_children
-from paxos._legacy.exports import old_exports
 from paxos.engine._advice import explain_refusal
 from paxos.engine._timeouts import DEFAULT_TIMING, stretched
 from paxos.errors import MisuseError
@@ -306,6 +305,3 @@ async def stop_listening(listener: Listening) -> None:
 def _close(listener: Listening) -> None:
     with delaying_forks():  # a server forgets its sockets before it closes them
         listener.close()
-
-
-old_exports(globals())

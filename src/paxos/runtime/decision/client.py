@@ -8,7 +8,6 @@ import ssl
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
-from paxos._legacy.exports import old_exports
 from paxos.heartbeat import NEVER
 from paxos.runtime import protocol
 from paxos.runtime._net.dial import close, open_streams, reason_of
@@ -94,6 +93,3 @@ async def _reply(reader: asyncio.StreamReader, cluster: Cluster) -> protocol.Rep
     if isinstance(reply, protocol.Refused):
         raise RefusedError(reply.reason)
     return reply
-
-
-old_exports(globals())

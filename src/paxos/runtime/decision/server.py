@@ -18,8 +18,6 @@ from pathlib import Path
 from msgspec.structs import astuple, replace
 
 from paxos import durable
-from paxos._legacy.exports import old_exports
-from paxos._legacy.names import compatible
 from paxos.codec.decision import MalformedError, decode_envelope, encode_envelope, encode_state
 from paxos.codec.recovery import NodeMachine, recover_machine
 from paxos.engine.decision_service import ClientLost, Decide, DecisionService, Status, Watch
@@ -53,7 +51,6 @@ class StoppedStatus(Status, tag="stopped state", frozen=True):
     """The status of a node after it has stopped."""
 
 
-@compatible
 @asynccontextmanager
 async def serve(
     cluster: Cluster,
@@ -237,6 +234,3 @@ class NodeServer:
     def _on_event(self, event: Event[bytes]) -> None:
         if isinstance(event, ValueChosen) and not self._chosen.done():
             self._chosen.set_result(event.proposal)
-
-
-old_exports(globals())

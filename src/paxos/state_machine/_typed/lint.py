@@ -9,7 +9,6 @@ from textwrap import dedent
 from types import FunctionType
 from typing import Any, Final
 
-from paxos._legacy.names import get_hook
 from paxos.errors import MisuseError
 from paxos.state_machine._effects import effect_attributes
 from paxos.state_machine._syntax import parse
@@ -105,7 +104,7 @@ def warnings_of(machine: Any) -> Iterator[str]:
             f"{machine.__name__} uses features of version {newest}, but declares a lower version, "
             f"so they can never be activated: set `version = {newest}` in the class"
         )
-    if get_hook(machine, "snapshot_is_stable") and isgeneratorfunction(machine.snapshot):
+    if machine.snapshot_is_stable and isgeneratorfunction(machine.snapshot):
         # `Replica` rejects this, unless `with_objects` has wrapped the machine.
         yield (
             f"{machine.__name__}.snapshot is a generator, so commands can change what it yields: "

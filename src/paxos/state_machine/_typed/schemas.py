@@ -19,7 +19,6 @@ from msgspec import UNSET, Struct, UnsetType, inspect
 from msgspec.structs import fields as fields_of
 from msgspec.structs import force_setattr
 
-from paxos._legacy.exports import old_exports
 from paxos.codec.decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
@@ -450,6 +449,3 @@ def _is_sortable(found: Any) -> bool:
     if isinstance(found, _RECORDS):
         return isfunction(origin_of(found.cls).__lt__)
     return isinstance(found, _SEQUENCES)
-
-
-old_exports(globals())

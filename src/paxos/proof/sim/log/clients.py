@@ -14,7 +14,6 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 
 from msgspec import UNSET, UnsetType, msgpack
 
-from paxos._legacy.exports import old_exports
 from paxos.engine._client.caller import PendingOperation, Problem
 from paxos.engine.rpc import Answered, Ask, Submit
 from paxos.objects._leases.lease_client import priority_of
@@ -271,6 +270,3 @@ def _number(answer: bytes | None) -> int:
 
 def _only_false(was_replaced: bool) -> Json | UnsetType:
     return UNSET if was_replaced else False
-
-
-old_exports(globals())
