@@ -99,7 +99,7 @@ def test_only_one_thread_holds_a_lock_at_a_time(paxos_cluster: LocalCluster) -> 
     with ThreadPoolExecutor(4) as threads:
         [*threads.map(work, range(4))]
     assert tokens == sorted(tokens)
-    assert paxos_cluster.line("invoices") == []
+    assert paxos_cluster.contenders("invoices") == []
 
 
 @pytest.mark.long
@@ -108,7 +108,7 @@ def test_an_error_in_a_block_propagates_and_releases_the_lock(paxos_cluster: Loc
         with pytest.raises(error) as caught, paxos_cluster.lock("invoices"):
             raise error
         assert len(caught.traceback) == 1
-        assert paxos_cluster.line("invoices") == []
+        assert paxos_cluster.contenders("invoices") == []
 
 
 @pytest.mark.long
@@ -179,7 +179,7 @@ def test_a_forked_child_cannot_use_a_test_cluster(paxos_cluster: LocalCluster) -
 def test_a_node_and_a_client_run_in_one_program_without_asyncio(tmp_path: Path) -> None:
     with (
         log_loopback(tmp_path, "A") as log,
-        blocking.join(log.cluster, "A", folder=log.data_dir("A")) as node,
+        blocking.join(log.cluster, "A", data_dir=log.data_dir("A")) as node,
         blocking.connect(log.cluster) as client,
     ):
         client.dict[str, int]("stock").set("bolt", 3)

@@ -190,7 +190,7 @@ def test_a_snapshot_of_the_first_version_loads_and_accepts_commands() -> None:
 async def test_a_data_directory_of_the_first_version_opens(one: LogLoopback) -> None:
     """The node activates the current version automatically."""
     unpack(FIXTURES / "node-1.tar.xz", one.root)
-    async with join(one.cluster, "A", folder=one.root / "shop-A", timeout=60) as cluster:
+    async with join(one.cluster, "A", data_dir=one.root / "shop-A", timeout=60) as cluster:
         assert await cluster.dict[str, int]("stock").copy() == {"bolt": 3, "nut": 1}
         assert await cluster.counter("hits").add() == 8
         assert await cluster.set[str]("seen").copy() == {"a"}
@@ -216,7 +216,7 @@ async def check_objects(cluster: ObjectCluster, release: str) -> None:
 async def test_a_data_directory_keeps_its_data_and_id(one: LogLoopback, release: str) -> None:
     """It has a snapshot, and later entries."""
     unpack(FIXTURES / f"node-{release}.tar.xz", one.root)
-    async with join(one.cluster, "A", folder=one.root / "shop-A", timeout=60) as cluster:
+    async with join(one.cluster, "A", data_dir=one.root / "shop-A", timeout=60) as cluster:
         await check_objects(cluster, release)
         assert cluster.server.cluster_id == CLUSTER_IDS[release]
 

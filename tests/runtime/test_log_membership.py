@@ -337,7 +337,7 @@ async def test_several_members_are_exchanged_at_once(tmp_path: Path) -> None:
                     )
                     for each in (d, e)
                 ]
-                await change_members(client, [kept, *new], instead_of=members_of(servers["A"]))
+                await change_members(client, [kept, *new], expected=members_of(servers["A"]))
                 gone = [each for name, each in servers.items() if name != kept.node_id]
                 await asyncio.gather(*(each.removed() for each in gone))
                 assert await client.call(TEA) == 2
@@ -349,9 +349,9 @@ async def test_a_change_based_on_an_outdated_member_list_is_refused(
 ) -> None:
     async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
         present = members_of(servers["A"])
-        await client.change_members(present[:2], instead_of=present)
+        await client.change_members(present[:2], expected=present)
         with pytest.raises(RefusedError, match="the members were changed concurrently"):
-            await client.change_members(present[1:], instead_of=present)
+            await client.change_members(present[1:], expected=present)
 
 
 @in_event_loop
@@ -363,7 +363,7 @@ async def test_the_longest_member_list_is_readable_under_any_command_size_limit(
     made = log_of_three.with_cluster(value_bytes=16)
     async with made.serving("ABC"), made.client() as client:
         with pytest.raises(RefusedError, match="the members were changed concurrently"):
-            await client.change_members(longest, instead_of=longest)
+            await client.change_members(longest, expected=longest)
 
 
 @pytest.mark.long
@@ -380,8 +380,8 @@ async def test_one_of_two_concurrent_membership_changes_is_refused(
         await asyncio.gather(one.call(TEA), other.call(TEA))
         present = members_of(servers["A"])
         outcomes = await asyncio.gather(
-            one.change_members(present[:2], instead_of=present),
-            other.change_members(present[1:], instead_of=present),
+            one.change_members(present[:2], expected=present),
+            other.change_members(present[1:], expected=present),
             return_exceptions=True,
         )
         assert sorted(map(type, outcomes), key=str) == [type(None), RefusedError], outcomes
@@ -395,7 +395,7 @@ async def test_a_change_to_the_current_members_succeeds_immediately(
     async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
         present = members_of(servers["A"])
         for _ in range(2):
-            await client.change_members(present[:2], instead_of=present)
+            await client.change_members(present[:2], expected=present)
 
 
 @in_event_loop

@@ -171,7 +171,7 @@ async def test_every_object_is_restored(own: Any, log_of_one: LogLoopback, tmp_p
         assert [*after.own.snapshot()] == [*before.own.snapshot()]
         entries = {name: each.entries for name, each in before.objects.objects.items()}
         assert {name: each.entries for name, each in after.objects.objects.items()} == entries
-        assert not await cluster.line("invoices")
+        assert not await cluster.contenders("invoices")
         async with cluster.lock("invoices", timeout=5) as again:
             assert again.fencing_token > max(held.fencing_token, FIRST_SLOT)
         stock = cluster.dict[str, int]("stock")

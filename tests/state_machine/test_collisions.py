@@ -92,12 +92,12 @@ def test_an_instance_variable_of_a_machine_of_bytes_is_reported() -> None:
 class Overrides(TypedStateMachine):
     version = 2
     machine_name = "Shop"
-    snapshot_stays = False
+    snapshot_is_stable = False
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         super().restore(chunks)
 
-    def begin_anew(self, position: int) -> None:
+    def on_new_cluster(self, position: int) -> None:
         pass
 
 
