@@ -9,7 +9,6 @@ from celery.app.task import Context
 from kombu import Queue
 
 from contrib.test_celery import WAIT, app
-from contrib.test_celery_broker import connect_older_worker
 from paxos import FaultError, MisuseError, blocking
 from paxos.contrib.celery import PaxosBackend, _options, _values, _worker
 from paxos.contrib.celery._chord_state import ChordState
@@ -126,15 +125,10 @@ def test_a_chain_may_lead_to_a_chord_that_exceeds_the_size_of_a_value(app):
     assert str(request.chain).count("x" * 150_000) == 3
 
 
-@pytest.mark.parametrize("is_connected", [True, False])
-def test_an_older_worker_never_sees_a_large_message(paxos_cluster, app, monkeypatch, is_connected):
-    monkeypatch.setattr("paxos.contrib.celery._store._WORKER_CHECK_PERIOD", 0)
+def test_a_callback_gets_results_that_together_exceed_the_size_of_a_value(app):
     _, requests = send_chord(app, parts(app, 2))
-    if is_connected:
-        connect_older_worker(paxos_cluster)
     for request in requests:
         finish(app, request, "x" * 150_000)
-    assert paxos_cluster.queue[str]("celery:queue:celery").size() == 0
     assert callbacks(app) == [["x" * 150_000] * 2]
 
 
@@ -205,7 +199,7 @@ def test_maintenance_keeps_the_body_of_an_unacknowledged_task(app):
 
 
 def test_maintenance_keeps_a_body_that_arrives_while_it_runs(app, monkeypatch):
-    app.backend._store.large_bodies("celery#large").set("orphan", b"")
+    app.backend._store.large_bodies("celery").set("orphan", b"")
     interleave(monkeypatch, blocking.Dict, "__iter__", lambda: send_large_message(app))
     maintain_queue(app)
     assert len(take_requests(app)) == 1
@@ -369,14 +363,6 @@ def test_a_chord_without_progress_fails_and_is_removed(paxos_cluster, app):
     paxos_cluster.advance(62)
     repair(app)
     assert "result_chord_expires" in str(result.result)
-    assert not leftovers(paxos_cluster)
-
-
-def test_beside_an_older_worker_only_polling_ends_a_chord(paxos_cluster, app):
-    connect_older_worker(paxos_cluster)
-    _, (unlock, request) = send_chord(app, parts(app, 1))
-    finish(app, request, 1)
-    assert unlock.task == "celery.chord_unlock"
     assert not leftovers(paxos_cluster)
 
 

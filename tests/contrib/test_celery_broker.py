@@ -16,7 +16,7 @@ from kombu.exceptions import OperationalError
 from contrib.test_celery import TASKS, URL, WAIT, app, connect, consume, get, get_all, publish
 from contrib.test_celery_workers import Deployment, running, wait_until
 from paxos import FaultError, MisuseError
-from paxos.contrib.celery import Binding, _channel, _messages, _options, _receiver, _worker
+from paxos.contrib.celery import _channel, _messages, _options, _receiver, _worker
 
 __all__ = ["app", "connect", "running"]
 
@@ -29,13 +29,6 @@ AS_TASK = {"headers": {"task": "add"}}
 
 def connection_with(cluster, **options):
     return Connection("paxos://", transport_options={"cluster": cluster} | options)
-
-
-def connect_older_worker(cluster):
-    """Bind the queue for remote control as release 0.5.0 does."""
-    queue = "old@host.celery.pidbox"
-    bindings = cluster.dict[str, Binding]("celery:bindings")
-    bindings.set(f"celery.pidbox\n\n{queue}\nowner", Binding("", None, queue), ephemeral=True)
 
 
 def drain(connection, messages, count):
@@ -125,12 +118,6 @@ def test_size_and_purge_cover_all_priorities(connect):
     assert TASKS(worker).queue_declare().message_count == 10
     assert TASKS(worker).purge() == 10
     assert get(worker) is None
-
-
-def test_a_priority_does_not_hide_a_task_from_an_older_worker(paxos_cluster, connect):
-    connect_older_worker(paxos_cluster)
-    publish(connect("sender"), "task", priority=9)
-    assert paxos_cluster.queue[str]("celery:queue:tasks").size() == 1
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from contrib.test_celery_backend import (
     send_chord,
     take_requests,
 )
-from contrib.test_celery_broker import AS_TASK, NEWS, connect_older_worker, connection_with
+from contrib.test_celery_broker import NEWS, connection_with
 from paxos import MisuseError, blocking
 from paxos.contrib.celery import _tasks
 from paxos.contrib.celery._client import SharedClient
@@ -85,12 +85,6 @@ def test_large_headers_are_stored_in_parts(connect):
     publish(worker, "body", headers={"stamp": LARGE})
     message = get(worker)
     assert (message.payload, message.headers) == ("body", {"stamp": LARGE})
-
-
-def test_a_large_task_is_refused_while_a_worker_would_discard_it(paxos_cluster, connect):
-    connect_older_worker(paxos_cluster)
-    with pytest.raises(MisuseError, match=r"0\.5\.0"):
-        publish(connect("sender"), LARGE, **AS_TASK)
 
 
 @pytest.mark.parametrize("queue", [NEWS, REPLIES, EVENTS], ids=lambda queue: queue.name)

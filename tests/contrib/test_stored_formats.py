@@ -1,4 +1,4 @@
-"""What the backends keep in a cluster, where workers of different releases share it.
+"""What the backends keep in a cluster, which later releases must still read.
 
 Each fixture is a dump that a release wrote: 0.5.0 for number 1, 0.6.0 for 2 to 4, and 0.7.0 for 5.
 """
@@ -16,9 +16,9 @@ from limits import parse, strategies
 
 from cli.test_objects import cluster, node, paxos
 from contrib.test_celery_backend import callbacks, finish, repair, take_requests
+from paxos._history.celery import delete_unowned_bodies
 from paxos.contrib import limits
 from paxos.contrib.celery import PaxosBackend, _messages, _worker
-from paxos.contrib.celery._store import Binding
 from paxos.contrib.limits import PaxosStorage
 
 __all__ = ["cluster", "node", "paxos"]
@@ -172,14 +172,6 @@ def test_a_stored_event_keeps_its_age(cluster, monkeypatch):
     assert _messages.age_of(_messages.peek(event.item)) == pytest.approx(60)
 
 
-@pytest.mark.parametrize(("suffix", "is_older"), [("", True), ("#subscriber-1f2e", False)])
-def test_the_control_binding_of_a_worker_shows_its_release(connection, suffix, is_older):
-    store = connection.default_channel.store
-    queue = f"celery@web.celery.pidbox{suffix}"
-    store.bindings.set(f"celery.pidbox\n\n{queue}\n3d4c", Binding("", None, queue))
-    assert store.has_older_workers() == is_older
-
-
 @pytest.mark.parametrize(
     ("name", "outage", "is_corrected"),
     [("corrected", 0, False), ("corrected", 3600, True), ("interrupted", 0, True)],
@@ -196,7 +188,8 @@ def test_a_stored_clock_marker_shows_whether_delays_need_correction(
 
 
 def test_a_stored_partial_upload_is_not_deleted_as_an_orphan(loaded_store):
-    loaded_store.delete_orphaned_bodies("celery#large")
+    chunks = loaded_store.large_bodies("celery#large").chunks
+    delete_unowned_bodies(chunks, lambda: loaded_store.may_need_bodies("celery#large"))
     assert list(loaded_store.large_bodies("celery#large").chunks) == [f"{UPLOAD_KEY}:0"]
 
 

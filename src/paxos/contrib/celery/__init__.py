@@ -27,7 +27,6 @@ from paxos.contrib.celery._backend import PaxosBackend
 from paxos.contrib.celery._broker import PaxosTransport
 from paxos.contrib.celery._client import use_reserve
 from paxos.contrib.celery._options import checked_url
-from paxos.contrib.celery._store import Binding as Binding
 from paxos.contrib.celery._tasks import prepare_child, track_completion
 from paxos.contrib.celery._worker import note_late_acknowledgment, prepare_worker
 

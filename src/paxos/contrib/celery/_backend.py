@@ -35,7 +35,7 @@ from paxos.contrib.celery._options import (
     warn_of_unused,
 )
 from paxos.contrib.celery._store import CeleryStore
-from paxos.contrib.celery._values import MAX_BYTES, check_size
+from paxos.contrib.celery._values import check_size
 from paxos.contrib.celery._waiting import ResultWatcher
 
 T = TypeVar("T")
@@ -182,7 +182,7 @@ class PaxosBackend(KeyValueStoreBackend):
         meta["task_id"] = bytes_to_str(task_id)
         if CALLED_ERRBACKS.get():
             meta[CALLED_ERRBACKS.name] = list(CALLED_ERRBACKS.get())
-        data = self._encode_meta(meta)
+        data = _as_bytes(self.encode(meta))
         if len(data) > self._max_bytes:
             self._check_result(result, traceback)
         ttl = self.expires
@@ -192,17 +192,6 @@ class PaxosBackend(KeyValueStoreBackend):
         stored = self._with_retry_policy(partial(self._set_state, key, data, ttl or None))
         self._last_unfinished = {} if state in states.READY_STATES else {key: stored}
         return result
-
-    def _encode_meta(self, meta: _Meta) -> bytes:
-        data = _as_bytes(self.encode(meta))
-        if len(data) > MAX_BYTES and meta["children"]:  # as after sending a large chord
-            shorter = _as_bytes(self.encode(meta | {"children": []}))
-            if len(shorter) <= MAX_BYTES:  # every release can read this
-                log.warning(
-                    "the result of %s is too large, so its `children` are omitted", meta["task_id"]
-                )
-                return shorter
-        return data
 
     def _set_state(self, key: str, data: bytes, ttl: float | None) -> bytes:
         """Store a task's state, and return the value for its key."""
@@ -331,9 +320,6 @@ class PaxosBackend(KeyValueStoreBackend):
 
     def apply_chord(self, header_result_args: Any, body: Any, **options: Any) -> None:
         """Prepare for the tasks of a chord."""
-        if self._while_sending(self._chords.must_poll):
-            super().apply_chord(header_result_args, body, **options)
-            return
         group_id, results = header_result_args
         self._while_sending(partial(self._chords.start, group_id, results, body))
 

@@ -18,7 +18,7 @@ from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
 from kombu.utils import json
 
-from paxos import FaultError, MisuseError, PaxosError, blocking
+from paxos import FaultError, PaxosError, blocking
 from paxos.contrib.celery import _messages as messages
 from paxos.contrib.celery._finished import MessageID, finished_messages
 from paxos.contrib.celery._messages import Payload
@@ -165,19 +165,11 @@ class Channel(virtual.Channel):
 
     def _put(self, queue: str, message: Payload, **_: Any) -> None:
         text = json.dumps(message)
-        is_large = len(text) > MAX_BYTES
         size = messages.size_of(message, text)
-        is_exempt = (is_large or size > self._max_bytes) and self._grows_with_workflow(message)
-        if not is_exempt:
+        if size > self._max_bytes and not self._grows_with_workflow(message):
             check_size(f"this message for the queue {queue!r}", size, self._max_bytes)
-            if is_large and self.store.has_older_workers():
-                raise MisuseError(
-                    f"this message for the queue {queue!r} takes {len(text)} bytes when encoded, "
-                    f"but the limit is {MAX_BYTES} while a worker of release 0.5.0 is connected"
-                )
-        priority = self._get_message_priority(message)
-        name = self.store.level_for(queue, priority, is_large=is_large and is_exempt)
-        if is_large:
+        name = self.store.level_for(queue, self._get_message_priority(message))
+        if len(text) > MAX_BYTES:
             self._put_in_parts(queue, name, message)
         else:
             self.store.queue(name).put(text, delay=messages.delay_of(message))
@@ -198,8 +190,6 @@ class Channel(virtual.Channel):
             return False
         if messages.IS_CALLBACK.get():
             return True
-        if self.store.has_older_workers():  # there may be no worker that can read it
-            return False
         body: Any = self.Message(message, channel=self, accept=[message["content-type"]]).decode()
         match body:
             case [_, _, dict() as later_steps]:

@@ -82,10 +82,6 @@ class Chords:
         store: CeleryStore = self._backend._store  # it is replaced after a fatal error
         return store
 
-    def must_poll(self) -> bool:
-        """Whether some worker would not count the tasks of a chord."""
-        return self._store.has_older_workers()
-
     def state_of(self, group_id: str) -> ChordState:
         """Return the stored state of a chord."""
         return ChordState(self._store, str(group_id))
@@ -132,8 +128,7 @@ class Chords:
     def repair(self) -> Iterator[None]:
         """End the chords that no task will end. This yields after each, to allow for a pause.
 
-        A task can store its result without being counted: its worker may die in between, or may run
-        release 0.5.0.
+        A task can store its result without being counted: its worker may die in between.
         """
         previous = self._counts
         self._counts = {}

@@ -11,7 +11,7 @@ from paxos.contrib.celery._values import MAX_BYTES, UPLOAD_TTL, LargeValues, Upl
 _REFERENCE: Final = b"\xc1paxos-parts:1:"
 """The prefix of a reference, with the version of its format.
 
-Its first byte is invalid in UTF-8, MessagePack and pickle, so an older reader gets an error.
+Its first byte is invalid in UTF-8, MessagePack and pickle, so no result starts with it.
 """
 
 

@@ -1,19 +1,19 @@
 """The broker's objects in a cluster.
 
-One of kombu's queues is stored as several: one for each level of priority, one for each subscriber
-to its broadcasts, and one for large workflows, which a worker of 0.5.0 would discard.
+One of kombu's queues is stored as several: one for each level of priority, and one for each
+subscriber to its broadcasts.
 """
 
 import os
-import time
 from collections import defaultdict
 from collections.abc import Generator, Iterable
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from typing import Final, NamedTuple
 from uuid import uuid4
 
 from paxos import blocking
+from paxos._history.celery import former_levels
 from paxos.contrib.celery._client import acquire_client
 from paxos.contrib.celery._messages import LARGE_BODY, is_transient, peek
 from paxos.contrib.celery._options import Options, priority_steps
@@ -26,10 +26,6 @@ CONTROL: Final = ".pidbox"
 _EVENTS: Final = "celeryev."
 _SUBSCRIBER: Final = "#subscriber-"
 _PRIORITY: Final = "#priority-"
-_LARGE: Final = "#large"
-
-_WORKER_CHECK_PERIOD: Final = 1.0
-"""Seconds for which the result of `has_older_workers` is cached."""
 
 _MAX_LISTED: Final = 10_000
 """The length of the longest queue that is searched for references to large bodies."""
@@ -76,8 +72,6 @@ class CeleryStore:
 
         self._owner = uuid4().hex
         self._process = os.getpid()
-        self._has_older_workers = False
-        self._next_worker_check = 0.0
 
     # Queues.
 
@@ -89,16 +83,15 @@ class CeleryStore:
         """Return the stored queues of a queue, in the order of delivery."""
         if _is_private(name):
             return [name]
-        return [name + _LARGE, name, *(f"{name}{_PRIORITY}{step}" for step in self.steps[1:])]
+        lower = [f"{name}{_PRIORITY}{step}" for step in self.steps[1:]]
+        return [*former_levels(name), name, *lower]
 
-    def level_for(self, name: str, priority: int, *, is_large: bool) -> str:
+    def level_for(self, name: str, priority: int) -> str:
         """Return the stored queue for a message with this priority."""
         if _is_private(name):
             return name
         step = max(step for step in self.steps if step <= priority)
-        if step != self.steps[0] and not self.has_older_workers():
-            return f"{name}{_PRIORITY}{step}"
-        return name + _LARGE if is_large else name
+        return name if step == self.steps[0] else f"{name}{_PRIORITY}{step}"
 
     def large_bodies(self, name: str) -> LargeValues:
         """Return the bodies that do not fit into the messages of a stored queue."""
@@ -148,17 +141,8 @@ class CeleryStore:
         stats = self.queue(name).stats()
         return stats.ready + stats.delayed + stats.in_progress
 
-    def delete_orphaned_bodies(self, name: str) -> None:
-        """Delete all bodies of an empty queue. Those of release 0.6.0 have no recorded owner."""
-        chunks = self.large_bodies(name).chunks
-        if not chunks.size() or self._may_need_bodies(name):
-            return
-        keys = list(chunks)
-        if not self._may_need_bodies(name):  # an upload may have begun before the listing
-            for key in keys:
-                chunks.pop(key)
-
-    def _may_need_bodies(self, name: str) -> bool:
+    def may_need_bodies(self, name: str) -> bool:
+        """Whether a stored queue has any message, or may be about to get a large one."""
         if self._uploads.running.size():  # first: an upload ends after its message is queued
             return True
         return self._count(name) > 0
@@ -203,13 +187,6 @@ class CeleryStore:
         """Stop getting the broadcasts for a queue."""
         copy = self.subscriptions.pop(queue, None)
         self._end_bindings([key for key, bound in self._own_bindings.items() if bound == copy])
-
-    def has_older_workers(self) -> bool:
-        """Whether a worker of 0.5.0 is connected. It knows neither priorities nor native chords."""
-        if time.monotonic() >= self._next_worker_check:
-            self._has_older_workers = any(map(_belongs_to_older_worker, self.bindings))
-            self._next_worker_check = time.monotonic() + _WORKER_CHECK_PERIOD
-        return self._has_older_workers
 
     def _is_temporary(self, queue: str) -> bool:
         return queue in self.declared_temporary or _SUBSCRIBER in queue
@@ -262,20 +239,12 @@ class CeleryStore:
             for queue, job in waiting:
                 if is_transient(peek(job.item)):
                     queue.cancel(job)
-            with suppress(blocking.RefusedError):  # a node runs an earlier release
-                if all(queue.delete_if_empty() for queue in queues):
-                    if name.startswith(_EVENTS):  # no task's body can be on its way
-                        self.large_bodies(name).chunks.delete()
-                    self._temporary.discard(name)
+            if all(queue.delete_if_empty() for queue in queues):
+                if name.startswith(_EVENTS):  # no task's body can be on its way
+                    self.large_bodies(name).chunks.delete()
+                self._temporary.discard(name)
 
 
 def _is_private(queue: str) -> bool:
     """Whether the messages of a stored queue are meant for one connection only."""
     return queue.endswith(CONTROL) or _SUBSCRIBER in queue
-
-
-def _belongs_to_older_worker(binding_key: str) -> bool:
-    """Whether a live connection gets remote control commands without a subscription."""
-    exchange, *_, queue, owner = binding_key.split("\n")
-    is_control = exchange.endswith(CONTROL) and not exchange.startswith("reply.")
-    return is_control and bool(owner) and _SUBSCRIBER not in queue

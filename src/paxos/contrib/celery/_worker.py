@@ -17,6 +17,7 @@ from typing import Any, Final
 from celery import bootsteps
 
 from paxos import blocking
+from paxos._history.celery import delete_unowned_bodies, report_unprefixed_tasks
 from paxos.contrib.celery._backend import PaxosBackend
 from paxos.contrib.celery._channel import Channel
 from paxos.contrib.celery._client import CONNECTION_ERRORS
@@ -99,29 +100,19 @@ class Maintenance(bootsteps.StartStopStep):
         store: CeleryStore = consumer.channel.store
         for queue in consumer.queues:
             if store.global_prefix and queue.name not in self._reported:
-                self._report_unprefixed_tasks(store, queue.name)
+                stored = store.queue(queue.name).name
+                if report_unprefixed_tasks(store.cluster, stored, store.global_prefix):
+                    self._reported.add(queue.name)
             for name in consumer.channel.sources(queue.name):
                 yield from correct_delays(store, name)
-                store.delete_orphaned_bodies(name)
+                chunks = store.large_bodies(name).chunks
+                delete_unowned_bodies(chunks, partial(store.may_need_bodies, name))
                 yield
         start = time.monotonic()
         if start >= self._next_orphan_search:
             store.delete_orphans()
             elapsed = time.monotonic() - start
             self._next_orphan_search = start + _ORPHAN_REST_FACTOR * elapsed
-
-    def _report_unprefixed_tasks(self, store: CeleryStore, name: str) -> None:
-        unprefixed = store.queue(name).name.removeprefix(store.global_prefix)
-        stats = store.cluster.queue[str](unprefixed).stats()
-        if stats.ready or stats.delayed:
-            self._reported.add(name)
-            log.warning(
-                "%d tasks wait in %r, outside this worker's `global_keyprefix`, which release "
-                "0.5.0 ignored: if they are yours, run a worker without that option in "
-                "`broker_transport_options` until they are done",
-                stats.ready + stats.delayed,
-                unprefixed,
-            )
 
 
 def _run_rounds(
