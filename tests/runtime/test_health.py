@@ -13,6 +13,7 @@ from contextlib import AsyncExitStack, ExitStack, suppress
 from pathlib import Path
 
 import pytest
+from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
 from docs.pages import code_in, tables
@@ -217,6 +218,35 @@ async def test_metrics_reflect_what_has_happened(three: LogLoopback) -> None:
         assert follower["paxos_leader_changes_total"] == 1
 
 
+@pytest.mark.parametrize(
+    "header",
+    [
+        "Host: a",
+        "Accept: text/plain;version=0.0.4",
+        "Accept: */*",
+        "X-Accept: application/openmetrics-text",
+        "Accept: application/openmetrics-text;version=1.0.0\n.0",
+    ],
+)
+@in_event_loop
+async def test_the_classic_format_is_the_default(one: LogLoopback, header: str) -> None:
+    async with one.serve("A"):
+        answer = await say(one, f"GET /metrics HTTP/1.1\r\n{header}\r\n\r\n".encode())
+    assert b"\r\nContent-Type: text/plain; version=0.0.4; charset=utf-8\r\n" in answer
+
+
+@in_event_loop
+async def test_a_scraper_that_asks_for_openmetrics_can_parse_them(three: LogLoopback) -> None:
+    accept = b"accept: image/png\r\nACCEPT: application/openmetrics-text;version=1.0.0"
+    async with three.serving("ABC") as servers:
+        await until(lambda: all(map(is_ready, servers.values())))
+        answer = await say(three, b"GET /metrics HTTP/1.1\r\n" + accept + b"\r\n\r\n")
+    head, _, body = answer.decode().partition("\r\n\r\n")
+    assert "Content-Type: application/openmetrics-text; version=1.0.0" in head
+    families = openmetrics.text_string_to_metric_families(body)
+    assert "paxos_commit_duration_seconds" in [family.name for family in families]
+
+
 @in_event_loop
 async def test_a_member_that_is_down_is_reported(three: LogLoopback) -> None:
     async with three.serving("AB") as servers:
@@ -259,7 +289,7 @@ async def test_a_scrape_is_cheap_for_a_busy_leader(one: LogLoopback) -> None:
         metrics = Metrics(servers["A"], servers["A"]._monitors, one.data_dir("A"))
         began = time.thread_time()
         for _ in range(20):
-            await metrics.page()
+            await metrics.page(accept="")
         assert (time.thread_time() - began) / 20 < 15 / 100
 
 

@@ -4,7 +4,7 @@
 |---|---|
 | `/livez` | 200 while the event loop is running, unless the node has failed |
 | `/readyz` | 200 if the node is ready to serve clients: see `LogServer.not_ready_reason` |
-| `/metrics` | the node's metrics, in the Prometheus text format |
+| `/metrics` | the node's metrics, in the Prometheus format that the scraper accepts |
 """
 
 from __future__ import annotations
@@ -44,6 +44,9 @@ REQUEST_LINE = re.compile(
     r"(?P<path>[^?\s]*)(?:\?\S*)? HTTP/1\."
 )
 """A request whose target is a path, an absolute URL, or `*`: see RFC 9112, section 3.2."""
+
+ACCEPT_HEADER = re.compile(r"\r\naccept:([\t -~]*)(?=\r\n)", re.IGNORECASE)
+"""It matches only printable text, because the response may repeat a part of it."""
 
 OPTIONS_PATHS = {"/": "/readyz", "*": "/livez"}
 """The pages that answer an OPTIONS request. HAProxy checks with `OPTIONS /` by default."""
@@ -87,25 +90,25 @@ class Health:
             return "the node is starting"
         return self.failure or self._server.not_ready_reason()
 
-    async def page(self, path: str) -> Page:
-        """Return the page at this path."""
+    async def page(self, path: str, accept: str = "") -> Page:
+        """Return the page at this path, given the request's `Accept` header."""
         match path:
             case "/livez":
                 return _status_page(self.failure)
             case "/readyz":
                 return _status_page(self.not_ready_reason)
             case "/metrics":
-                return await self._metrics_page()
+                return await self._metrics_page(accept)
             case _:
                 return 404, TEXT, b"not found: try /livez, /readyz or /metrics\n"
 
-    async def _metrics_page(self) -> Page:
+    async def _metrics_page(self, accept: str) -> Page:
         if self._make_metrics is None or self.failure:
             return _status_page(self.not_ready_reason)
         if self._metrics is not None:
-            content_type, body = await self._metrics.page()
+            content_type, body = await self._metrics.page(accept)
         elif self._is_bootstrapping:
-            content_type, body = self._make_metrics.page_while_starting()
+            content_type, body = self._make_metrics.page_while_starting(accept)
         else:
             return _status_page(self.not_ready_reason)
         return 200, content_type, body
@@ -169,7 +172,7 @@ async def _listen(
 class _Pages:
     """A minimal HTTP server: one request per connection, with a timeout."""
 
-    def __init__(self, page: Callable[[str], Awaitable[Page]]) -> None:
+    def __init__(self, page: Callable[[str, str], Awaitable[Page]]) -> None:
         self._page = page
         self._open: dict[asyncio.StreamWriter, None] = {}
         """Open connections, the oldest first."""
@@ -208,18 +211,19 @@ class _Pages:
 
     async def _answer(self, reader: asyncio.StreamReader) -> bytes:
         try:
-            head = await reader.readuntil(b"\r\n\r\n")
+            head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
         except asyncio.LimitOverrunError:
             return encode_page((431, TEXT, b"this request is too long\n"))
-        request = REQUEST_LINE.match(head.decode("latin-1"))
+        request = REQUEST_LINE.match(head)
         if request is None:
             return encode_page((400, TEXT, b"this is not an HTTP request\n"))
         method = request["method"]
         path = request["path"] or "/"
+        accept = ",".join(ACCEPT_HEADER.findall(head))
         if method == "OPTIONS":
-            page = await self._page(OPTIONS_PATHS.get(path, path))
+            page = await self._page(OPTIONS_PATHS.get(path, path), accept)
             return encode_page(page, with_allow=True)
         if method not in {"GET", "HEAD"}:
             return encode_page((405, TEXT, b"use GET\n"), with_allow=True)
-        page = await self._page(path)
+        page = await self._page(path, accept)
         return encode_page(page, with_body=method == "GET")

@@ -18,7 +18,7 @@ from prometheus_client.core import (
     HistogramMetricFamily,
     Metric,
 )
-from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
+from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
 from paxos.engine.rpc import Declined, NotLeader, Overloaded, Unclear
@@ -57,14 +57,14 @@ class Metrics(Collector):
         self._registry.register(self)
         ProcessCollector(registry=self._registry)
 
-    async def page(self) -> tuple[str, bytes]:
-        """Return the content type and body of `/metrics`."""
+    async def page(self, accept: str) -> tuple[str, bytes]:
+        """Return the content type and body of `/metrics`, given the request's `Accept` header."""
         await self._disk.refresh()
         self._queues = await longest_queues(self._server.replica)
-        return CONTENT_TYPE_LATEST, generate_latest(self._registry)
+        return _encode(self._registry, accept)
 
     @staticmethod
-    def page_while_starting() -> tuple[str, bytes]:
+    def page_while_starting(accept: str) -> tuple[str, bytes]:
         """Return `/metrics` for a node that waits for the other initial members.
 
         Without any metric, an alert could not tell that the target is a node at all.
@@ -72,7 +72,7 @@ class Metrics(Collector):
         registry = CollectorRegistry()
         registry.register(_Starting())
         ProcessCollector(registry=registry)
-        return CONTENT_TYPE_LATEST, generate_latest(registry)
+        return _encode(registry, accept)
 
     def describe(self) -> Iterator[Metric]:
         """Return nothing, so that registration does not trigger a collection."""
@@ -307,6 +307,11 @@ class _Starting(Collector):
     def collect(self) -> Iterator[Metric]:
         """Read all metrics."""
         return _lifecycle(is_starting=True, is_ready=False)
+
+
+def _encode(registry: CollectorRegistry, accept: str) -> tuple[str, bytes]:
+    encode, content_type = choose_encoder(accept)
+    return content_type, encode(registry)
 
 
 def _lifecycle(*, is_starting: bool, is_ready: bool) -> Iterator[Metric]:
