@@ -34,7 +34,7 @@ from paxos.engine._divergence.record import (
     encode_page,
     result_of,
 )
-from paxos.engine.rpc import Offer
+from paxos.engine.wire_peers import Offer
 from paxos.log import Commands
 from paxos.state_machine import Replica
 from paxos.state_machine._checksums import checksums_of

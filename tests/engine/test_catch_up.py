@@ -7,7 +7,8 @@ from paxos import FaultError, Proposal, ProposalID
 from paxos.engine.catch_up import LARGE_PAGE_BYTES, REREAD_DELAY, STALL_TIMEOUT, CatchUp, catch_up
 from paxos.engine.events import JobDone, Outputs, Restore
 from paxos.engine.requests import PendingRequests
-from paxos.engine.rpc import AskForSnapshot, Offer, Piece, Want
+from paxos.engine.rpc import AskForSnapshot
+from paxos.engine.wire_peers import Offer, Piece, Want
 from paxos.log.entries import Commands, NoOp
 from paxos.log.events import Installed
 from paxos.state_machine.replica import Replica

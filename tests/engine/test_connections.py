@@ -27,6 +27,7 @@ from paxos.engine.handshakes import (
 from paxos.engine.identity import KNOWS_ORIGINS, ClusterPin, NodeInfo, identify
 from paxos.engine.long_poll import when_changed
 from paxos.engine.rollback_detection import SAVE_INTERVAL, PeerDisks, encode_position
+from paxos.engine.wire_peers import Piece
 from paxos.errors import FaultError
 from paxos.log.entries import Commands
 from paxos.log.messages import Learn
@@ -101,7 +102,7 @@ class Node(PeerWorld):
         self.saves = []
 
     def receive_report(self, run, synced):
-        self.gate.inputs(self.peer, [rpc.Piece(0, 0, encode_position(run, 0, synced))])
+        self.gate.inputs(self.peer, [Piece(0, 0, encode_position(run, 0, synced))])
 
     def now(self):
         return 0.0

@@ -4,7 +4,7 @@ import pytest
 
 from paxos.codec.decision import MAX_NUMBER
 from paxos.engine._extensions import OfferKind, PieceKind, kind_of
-from paxos.engine.rpc import Offer, Piece
+from paxos.engine.wire_peers import Offer, Piece
 from paxos.runtime._peers.reachability import encode_report
 
 

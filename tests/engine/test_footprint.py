@@ -8,7 +8,7 @@ from paxos.engine._capacity.footprint import Footprint, Free, disk_room, memory_
 from paxos.engine._capacity.headroom import DISK, MEMORY, Headroom, decode_headroom, encode_headroom
 from paxos.engine._capacity.quota import quota_for
 from paxos.engine._deferred import MAX_DEFERRED_BYTES, DeferredMessages
-from paxos.engine.rpc import Offer
+from paxos.engine.wire_peers import Offer
 from paxos.log import Limits
 from paxos.log.entries import NO_CONFIGURATIONS, Commands
 from paxos.log.messages import AcceptIn, Decisions

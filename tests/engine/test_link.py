@@ -9,7 +9,7 @@ from paxos import Heartbeat, ProposalID, Timing
 from paxos.codec.decision import MalformedError
 from paxos.engine import link
 from paxos.engine.link import FIRST_PROBE, PROBE, Reassembler, SendQueue
-from paxos.engine.rpc import Piece, Want
+from paxos.engine.wire_peers import Piece, Want
 from paxos.heartbeat import NEVER
 from paxos.log.entries import NO_OP
 from paxos.log.messages import AcceptIn, ChosenBelow, Decisions, PromiseFrom

@@ -11,16 +11,8 @@ from paxos.engine import catch_up
 from paxos.engine.catch_up import CatchUp
 from paxos.engine.events import CallBatch, Called, JobDone, Outputs, PartReceived, Restore, Stop
 from paxos.engine.requests import PendingRequests
-from paxos.engine.rpc import (
-    Answered,
-    Ask,
-    AskForTransfer,
-    NotLeader,
-    Offer,
-    Piece,
-    Submit,
-    Want,
-)
+from paxos.engine.rpc import Answered, Ask, AskForTransfer, NotLeader, Submit
+from paxos.engine.wire_peers import Offer, Piece, Want
 from paxos.log.messages import Decisions, Learn
 from paxos.messages import Stopped
 from paxos.state_machine import command, query, snapshots

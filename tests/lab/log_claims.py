@@ -9,7 +9,7 @@ from itertools import combinations
 from msgspec.structs import astuple
 
 from lab.claims import CLAIMS, B, Check, Facts, N, V, commanded, hears_a_leader, names, saves
-from paxos.engine import rpc
+from paxos.engine.wire_peers import Offer, Piece, Want
 from paxos.log import messages as log
 from paxos.log.events import EntryChosen, MembersChanged
 from paxos.messages import LeadershipAcquired, LeadershipLost, Nack
@@ -179,7 +179,7 @@ def has_sent(f: Facts, node: str, kind: type, end: str) -> bool:
 S = r"(\d+)"
 """A slot."""
 
-SNAPSHOT_MESSAGES = {"offers its": rpc.Offer, "asks for the": rpc.Want, "sends its": rpc.Piece}
+SNAPSHOT_MESSAGES = {"offers its": Offer, "asks for the": Want, "sends its": Piece}
 
 LOG_CLAIMS: dict[str, Check] = {
     f"{N} asks, for every slot from {S} on: may I begin ballot {B}?": lambda f, n, s, b: has(

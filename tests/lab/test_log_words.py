@@ -7,7 +7,7 @@ from typing import get_args
 import pytest
 
 from codec.samples import LOG_MESSAGES as SAMPLES
-from paxos.engine.rpc import Offer, Part, Piece, Want
+from paxos.engine.wire_peers import Offer, Part, Piece, Want
 from paxos.lab._text.log_words import say, says
 from paxos.log.messages import LOG_MESSAGES
 

@@ -6,6 +6,7 @@ import math
 
 from paxos.engine import rpc
 from paxos.engine.access import Grant, Role
+from paxos.engine.wire_peers import Offer, Part, Piece, Want
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime.protocol import FRAME
 from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, SessionID, Verdict
@@ -59,10 +60,10 @@ REPLIES: dict[str, rpc.LogReply] = {
     "snapshot part": rpc.SnapshotPart(7, "Ledger", b"a description", b"data"),
 }
 
-PARTS: dict[str, rpc.Part] = {
-    "offer": rpc.Offer(20, 1000, b"a manifest"),
-    "want": rpc.Want(20, 512),
-    "piece": rpc.Piece(20, 512, b"data"),
+PARTS: dict[str, Part] = {
+    "offer": Offer(20, 1000, b"a manifest"),
+    "want": Want(20, 512),
+    "piece": Piece(20, 512, b"data"),
 }
 
 

@@ -17,6 +17,7 @@ from paxos.codec.compatibility import COMPARISON
 from paxos.codec.decision import MalformedError
 from paxos.engine import rpc
 from paxos.engine.access import Grant, Role
+from paxos.engine.wire_protocol import Refused
 from paxos.errors import FaultError
 from paxos.log import Member
 from paxos.objects import connect
@@ -29,7 +30,6 @@ from paxos.runtime import (
     serve_log,
 )
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime.protocol import Refused
 from paxos.state_machine._typed.versions import version_of
 from paxos.state_machine.sessions import ActivateVersion, ClientRequest, encode_request
 from runtime.access_kit import Issued, Secured, accepts_tokens, has_revoked, make_leader

@@ -14,10 +14,11 @@ import pytest
 
 from paxos import FaultError, MisuseError, PaxosError, Quorums
 from paxos.codec import MalformedError
+from paxos.engine.wire_protocol import Refused
 from paxos.runtime import Address, Cluster, RefusedError, UnreachableError, protocol
 from paxos.runtime.cluster_file import LARGEST_VALUE_BYTES
 from paxos.runtime.decision import client
-from paxos.runtime.protocol import ChosenOutcome, ConnectionClosedError, Happened, Refused, Status
+from paxos.runtime.protocol import ChosenOutcome, ConnectionClosedError, Happened, Status
 from runtime.event_loop import TOO_LONG, in_event_loop, in_real_time, on_real_sockets
 from runtime.loopback import HOST
 

@@ -12,7 +12,7 @@ from paxos.codec.compatibility import STALE_DIRECTORY_TEXT
 from paxos.durable.errors import NoHandleError
 from paxos.durable.write_ahead_log import WriteAheadLog, inspect
 from paxos.engine.rollback_detection import PeerDisks, encode_position
-from paxos.engine.rpc import Piece
+from paxos.engine.wire_peers import Piece
 from paxos.log.events import Append
 from paxos.log.reads import Lease
 from paxos.runtime._driver import disk_thread

@@ -30,16 +30,11 @@ from paxos import (
     ProposalID,
 )
 from paxos.codec import ENVELOPE_OVERHEAD, MAX_NUMBER, encode_envelope
+from paxos.engine.wire_protocol import Refused
 from paxos.runtime import NodeServer, RefusedError, inspect_store, protocol
 from paxos.runtime._net import listen, log_protocol
 from paxos.runtime.decision import client
-from paxos.runtime.protocol import (
-    ClientHandshake,
-    ConnectionClosedError,
-    Decide,
-    PeerHandshake,
-    Refused,
-)
+from paxos.runtime.protocol import ClientHandshake, ConnectionClosedError, Decide, PeerHandshake
 from runtime.event_loop import TOO_LONG, connection, in_event_loop, on_real_sockets, until
 from runtime.loopback import Loopback
 from variants import first_quick

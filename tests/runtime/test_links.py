@@ -14,11 +14,12 @@ import uvloop
 
 from paxos import Timing
 from paxos.engine.link import ACKNOWLEDGMENT, FIRST_PROBE, SendQueue
+from paxos.engine.wire_protocol import Refused
 from paxos.log.messages import Decisions
 from paxos.runtime import Address, protocol
 from paxos.runtime._net import outbound
 from paxos.runtime._net.outbound import Link
-from paxos.runtime.protocol import PeerHandshake, Refused
+from paxos.runtime.protocol import PeerHandshake
 from runtime.event_loop import TOO_LONG, on_real_sockets, turns, until
 
 HANDSHAKE = protocol.encode(PeerHandshake("shop", "A", "first"))

@@ -14,6 +14,7 @@ from paxos.engine import rpc
 from paxos.engine.events import Called, PartReceived
 from paxos.engine.log_service import LogService
 from paxos.engine.requests import Query
+from paxos.engine.wire_peers import Want
 from paxos.errors import FaultError, MisuseError
 from paxos.log.events import LeadershipLost
 from paxos.runtime import (
@@ -129,7 +130,7 @@ async def test_a_stopping_node_leaves_no_unawaited_coroutine(
 ) -> None:
     """Python would complain, long after, of a coroutine that nobody has awaited."""
     async with log_of_three.serve("A") as server:  # which stops in the turn in which this comes
-        asyncio.get_running_loop().call_soon(server.world.feed, PartReceived("B", rpc.Want(1, 0)))
+        asyncio.get_running_loop().call_soon(server.world.feed, PartReceived("B", Want(1, 0)))
 
 
 @in_event_loop

@@ -18,6 +18,7 @@ from hypothesis import strategies as st
 
 from paxos.codec import MalformedError
 from paxos.engine import rpc
+from paxos.engine.wire_peers import Part
 from paxos.runtime._net import log_protocol as wire
 from runtime.log_samples import CALLS, HANDSHAKES, PARTS, REPLIES, body, written
 
@@ -105,7 +106,7 @@ def test_unbounded_nesting_is_malformed() -> None:
 
 
 def test_the_fixture_has_one_of_each_kind() -> None:
-    kinds = get_args(wire.LogHandshake | rpc.LogCall | rpc.LogReply | rpc.Part)
+    kinds = get_args(wire.LogHandshake | rpc.LogCall | rpc.LogReply | Part)
     samples = HANDSHAKES | CALLS | REPLIES | PARTS
     assert {type(each) for each in samples.values()} == set(kinds)
     assert FROZEN.keys() == written().keys()

@@ -12,6 +12,7 @@ from paxos.codec.decision import MAX_NUMBER
 from paxos.codec.log import Encoder
 from paxos.engine import rpc
 from paxos.engine._peers.affiliation import Affiliation, marker_of
+from paxos.engine.wire_peers import Piece
 from paxos.log.messages import Learn
 from paxos.messages import Envelope, Identity
 from paxos.runtime import RefusedError, protocol, serve_log
@@ -64,7 +65,7 @@ BAD = {
     "a peer's frame of no kind": PEER + protocol.frame(b"\7"),
     "a broken envelope": PEER + protocol.frame(wire.ENVELOPE + b"\x90"),
     "a broken part": PEER + protocol.frame(wire.PIECE + b"\x90"),
-    "a broken affiliation": PEER + wire.encode_part(rpc.Piece(MAX_NUMBER, 3, b"\x90")),
+    "a broken affiliation": PEER + wire.encode_part(Piece(MAX_NUMBER, 3, b"\x90")),
     "a peer for another": PEER
     + protocol.frame(
         wire.ENVELOPE

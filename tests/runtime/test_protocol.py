@@ -15,6 +15,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from paxos.codec import MAX_NAME_LENGTH, MAX_NUMBER, MAX_VALUE_BYTES, MalformedError
+from paxos.engine.wire_protocol import Refused
 from paxos.runtime import protocol
 from paxos.runtime.protocol import (
     AskStatus,
@@ -24,7 +25,6 @@ from paxos.runtime.protocol import (
     Decide,
     Happened,
     PeerHandshake,
-    Refused,
     Status,
     Watch,
 )

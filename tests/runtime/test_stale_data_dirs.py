@@ -12,7 +12,7 @@ import pytest
 
 from paxos.durable.write_ahead_log import inspect
 from paxos.engine.rollback_detection import encode_position
-from paxos.engine.rpc import Piece
+from paxos.engine.wire_peers import Piece
 from paxos.runtime import UnreachableError, create_store
 from paxos.runtime._net.log_protocol import LogPeerHandshake
 from runtime.event_loop import in_event_loop, turns, until

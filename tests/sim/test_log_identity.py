@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from paxos.engine.identity import cluster_id_of
-from paxos.engine.rollback_detection import DiskPosition, Lineage, PeerDisks
+from paxos.engine.rollback_detection import PeerDisks
+from paxos.engine.wire_peers import DiskPosition, Lineage
 from paxos.proof.rules.breakage import Breakage
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.player import Player

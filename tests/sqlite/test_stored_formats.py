@@ -9,7 +9,7 @@ from msgspec import msgpack
 
 from paxos.engine._database_checks import _Answer, _Conversions, _messages, _Question
 from paxos.engine._extensions import OfferKind
-from paxos.engine.rpc import Offer
+from paxos.engine.wire_peers import Offer
 from paxos.objects import join, with_objects
 from paxos.runtime import restore
 from paxos.runtime._data_dir.earlier_database import files_to_keep, keep_database

@@ -45,8 +45,6 @@ A release sends and understands each row from the one that introduced it.
 | `COMPARISON` | 0.11.0 | it applies the marker, but reads no state | `engine._divergence.markers` |
 """
 
-import re
-from collections.abc import Iterable
 from typing import Final
 
 # Queries that the library answers itself. No query of a typed machine starts with a zero byte.
@@ -79,63 +77,3 @@ COMPARISON: Final = b"\0compare all states"
 
 Like `ACKNOWLEDGMENT`, it changes no state in any release. A leader before 0.11.0 declines it.
 """
-
-# Refusals that the refused node acts on. A refusal has no field but its text.
-
-STALE_DIRECTORY_TEXT: Final = "is an older copy, and lacks what it promised since"
-
-OTHER_CLUSTER_PREFIX: Final = "two clusters have the same name: "
-"""Starts the refusal of a peer that belongs to another cluster."""
-
-
-def lost_disk(node_id: str) -> str:
-    """Return the refusal of a peer that has connected with another incarnation."""
-    return f"{node_id} has lost its disk, or runs twice: replace it"
-
-
-def is_lost_disk(refusal: str, node_id: str) -> bool:
-    """Whether a refusal says that this node had another incarnation before."""
-    return refusal.endswith(lost_disk(node_id))
-
-
-def stale_directory(node_id: str) -> str:
-    """Return the refusal of a peer that runs from an old copy of its data directory."""
-    return (
-        f"the data directory of {node_id} {STALE_DIRECTORY_TEXT}. Replace this node as if it had "
-        "lost its disk"
-    )
-
-
-def is_stale_directory(refusal: str) -> bool:
-    """Whether a refusal says that the data directory is stale. Releases word the rest otherwise."""
-    return STALE_DIRECTORY_TEXT in refusal
-
-
-def cluster_named_in(refusal: str) -> str | None:
-    """Return the cluster of a node that refused a handshake for naming another one."""
-    match = re.search(r"this is cluster (\S+), not \S+$", refusal)
-    return None if match is None else match[1]
-
-
-class OlderPeers:
-    """The peers that ran a release before 0.4.0 when they last connected."""
-
-    def __init__(self, their_limit: int, own_limit: int) -> None:
-        """The limits are the `value_bytes` that they and this node get from the same file."""
-        self._their_limit = their_limit
-        self._own_limit = own_limit
-        self.node_ids: set[str] = set()
-
-    def connected(self, node_id: str) -> None:
-        """Count a peer as older until it sends `KNOWS_ORIGINS`, which follows its handshake."""
-        self.node_ids.add(node_id)
-
-    def knows_origins(self, node_id: str) -> None:
-        """Record that a peer has sent `KNOWS_ORIGINS`."""
-        self.node_ids.discard(node_id)
-
-    def too_old_for(self, command_bytes: int, members: Iterable[str]) -> set[str]:
-        """Return the members whose release alone keeps the cluster from accepting a command."""
-        if self._their_limit < command_bytes <= self._own_limit:
-            return self.node_ids.intersection(members)
-        return set()

@@ -2,8 +2,6 @@
 
 from typing import Final
 
-from paxos.codec.compatibility import is_stale_directory, lost_disk
-
 RESTORE: Final = (
     "If too many disks are lost, stop all nodes, and restore the cluster from a backup or from the "
     "remaining data directories, with `paxos backup --data-dir` and `paxos restore`"
@@ -15,10 +13,3 @@ NEEDS_QUORUM: Final = f"Changing the members needs a quorum. {RESTORE}"
 TWO_MEMBERS: Final = (
     "a cluster of two members survives no failure: it stops if either one does. Add a third"
 )
-
-
-def explain_refusal(reason: str) -> str:
-    """Return a refusal as it is logged. Peers match its text, so it cannot say more itself."""
-    if reason.endswith(lost_disk("")) or is_stale_directory(reason):
-        return f"{reason}. {NEEDS_QUORUM}"
-    return reason

@@ -10,16 +10,18 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from hashlib import blake2b
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
-from msgspec import Struct, msgpack
-
-from paxos.codec.decision import UNREADABLE, Number
-from paxos.codec.decoders import msgpack_decoder
-from paxos.engine._extensions import OfferKind
 from paxos.engine._migration_trials import MAX_REASON_LENGTH, MigrationTrials, failure_reply
+from paxos.engine._preface import newest_objects
 from paxos.engine.events import Client, Note, Outputs
-from paxos.engine.rpc import UNIQUE_NUMBERS, Answered, Declined, LogReply, Offer, Overloaded, Submit
+from paxos.engine.rpc import UNIQUE_NUMBERS, Answered, Declined, LogReply, Overloaded, Submit
+from paxos.engine.wire_peers import (
+    CheckScripts,
+    Conversions,
+    DatabaseMessage,
+    ScriptsChecked,
+)
 from paxos.errors import MisuseError
 from paxos.log.log import Log
 from paxos.state_machine._composite import own_machine
@@ -32,7 +34,6 @@ from paxos.state_machine._disk.migrations import (
 from paxos.state_machine._disk.scripted import ScriptedStorage
 from paxos.state_machine._disk.stored import disk_machine_in
 from paxos.state_machine._heap_checks import objects_version_of
-from paxos.state_machine._revised_rules import REVISED_RULES, VERSION_8
 from paxos.state_machine._typed.versions import knows, parts_of, version_of
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import ActivateVersion, Verdict, encode_request
@@ -48,36 +49,12 @@ REPORT_INTERVAL: Final = 1.0
 
 _SUCCESSES: Final = (Verdict.ACTIVATED, Verdict.ANSWERED)
 
-_REVISED: Final = version_of(REVISED_RULES, 1)
-
-
-class _Question(Struct, array_like=True, frozen=True, tag="question"):
-    number: Number
-    checksums: tuple[bytes, ...]
-    """Those of the leader's scripts, from the first version to the requested one."""
-
-
-class _Answer(Struct, array_like=True, tag="answer"):
-    question: _Question
-    objection: str
-
-
-class _Conversions(Struct, array_like=True, tag="conversions"):
-    by_type: dict[str, str]
-
-
-_Message: TypeAlias = _Question | _Answer | _Conversions
-_messages: msgpack.Decoder[_Message] = msgpack_decoder(_Message)
-
 
 @dataclass
 class _Check:
     client: Client
     version: int
-    rules: int
-    """The version of the objects to activate first. All members support it."""
-
-    question: _Question
+    question: CheckScripts
     awaited: list[str]
     ask_at: float
     attempts: int = 0
@@ -132,41 +109,39 @@ class DatabaseChecks:
 
     def begin(self, client: Client, number: int, version: int, now: float) -> None:
         """Start an activation that all nodes support, and that migrates. Call `advance` next."""
-        if not self._all_know(_REVISED):
+        if not self._all_have_objects():
             self._trials.begin(client, number, version)
             return
         _, own_version = parts_of(version)
-        question = _Question(number, self._checksums(own_version))
+        question = CheckScripts(number, self._checksums(own_version))
         if len(self._checks) >= MAX_CHECKS:
             self._out.replies.append((client, Overloaded(number)))
         elif objection := self._objection(question):
             self._decline(client, number, objection)
         else:
-            rules = VERSION_8 if self._all_know(version_of(VERSION_8, 1)) else REVISED_RULES
             peers = sorted(self._connected)
-            self._checks.append(_Check(client, version, rules, question, peers, now))
+            self._checks.append(_Check(client, version, question, peers, now))
 
-    def _all_know(self, version: int) -> bool:
-        supported = (self._replica.machine.version, *self._connected.values())
-        return all(knows(each, version) for each in supported)
+    def _all_have_objects(self) -> bool:
+        """Whether no node runs the bare class, whose log cannot carry scripts."""
+        versions = (self._replica.machine.version, *self._connected.values())
+        return all(knows(version, version_of(1, 1)) for version in versions)
 
-    def _has_rules(self, check: _Check) -> bool:
-        return objects_version_of(self._replica.machine, self._replica.origin) >= check.rules
+    def _has_newest_rules(self) -> bool:
+        """Whether the log follows the newest version of the objects, which has rules for SQL."""
+        newest, _ = parts_of(self._replica.machine.version)
+        return objects_version_of(self._replica.machine, self._replica.origin) >= newest
 
-    def receive(self, sender: str, offer: Offer) -> None:
-        """Handle a peer's message. One of a later release is ignored."""
+    def receive(self, sender: str, message: DatabaseMessage) -> None:
+        """Handle a peer's message."""
         if not self.exists:
             return
-        try:
-            message = _messages.decode(offer.description)
-        except UNREADABLE:
-            return
         match message:
-            case _Question():
-                self._send(sender, _Answer(message, self._objection(message)))
-            case _Answer():
+            case CheckScripts():
+                self._send(sender, ScriptsChecked(message, self._objection(message)))
+            case ScriptsChecked():
                 self._on_answer(sender, message)
-            case _Conversions():
+            case Conversions():
                 self._uncompared[sender] = message.by_type
 
     def forget(self, node_id: str) -> None:
@@ -179,7 +154,7 @@ class DatabaseChecks:
     ) -> Iterator[tuple[Client, Submit]]:
         """Send what is due, and yield the requests to propose. Heartbeats cause enough calls."""
         for check in self._checks.copy():
-            if not check.awaited and self._has_rules(check):
+            if not check.awaited and self._has_newest_rules():
                 yield from self._finish(check)
             elif now >= check.ask_at:
                 check.ask_at = now + timeout * 2**check.attempts
@@ -199,12 +174,11 @@ class DatabaseChecks:
         check.attempts += 1
         for node_id in check.awaited:
             self._send(node_id, check.question)
-        rules = version_of(check.rules, 1)
-        if not self._has_rules(check) and self._all_know(rules):
-            request = encode_request(ActivateVersion(rules, 0))
+        if not self._has_newest_rules() and self._all_have_objects():
+            request = encode_request(ActivateVersion(newest_objects(self._replica), 0))
             yield _Requester(None, self._replica), Submit(0, request)
 
-    def _on_answer(self, sender: str, answer: _Answer) -> None:
+    def _on_answer(self, sender: str, answer: ScriptsChecked) -> None:
         for check in self._checks.copy():
             if check.question != answer.question or sender not in check.awaited:
                 continue
@@ -232,7 +206,7 @@ class DatabaseChecks:
         else:  # each node runs its own scripts, as in a new cluster
             self._trials.begin(check.client, number, check.version)
 
-    def _objection(self, question: _Question) -> str:
+    def _objection(self, question: CheckScripts) -> str:
         version = len(question.checksums)
         if version > own_machine(self._replica.machine).version:
             return f"migration {version} is missing: deploy the same code on all nodes"
@@ -254,7 +228,7 @@ class DatabaseChecks:
         for node_id in self._connected:
             if self._reported.get(node_id) != own:
                 self._reported[node_id] = own
-                self._send(node_id, _Conversions(own))
+                self._send(node_id, Conversions(own))
         for node_id, theirs in self._uncompared.items():
             for name in sorted(own.keys() & theirs.keys()):
                 conversion = theirs.pop(name)
@@ -266,9 +240,8 @@ class DatabaseChecks:
                     )
                     self._out.notes.append(Note(text, MisuseError(text)))
 
-    def _send(self, node_id: str, message: _Message) -> None:
-        if knows(self._connected.get(node_id, 0), _REVISED):
-            self._out.parts.append((node_id, OfferKind.DATABASE.wrap(msgpack.encode(message))))
+    def _send(self, node_id: str, message: DatabaseMessage) -> None:
+        self._out.parts.append((node_id, message))
 
     def _decline(self, client: Client, number: int, reason: str) -> None:
         self._out.replies.append((client, Declined(number, reason[:MAX_REASON_LENGTH])))

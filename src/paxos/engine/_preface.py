@@ -1,7 +1,7 @@
-"""The commands that a leader puts before each batch, for `Timers`, an `Outbox` or a database.
+"""The commands that a leader puts before each batch.
 
-They activate the version that these features need, and record the time. So every command sees a
-fresh time, but an idle cluster writes nothing.
+They activate the current version of the shared objects, and record the time for `Timers`, an
+`Outbox` or a database. So every command sees a fresh time, but an idle cluster writes nothing.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from paxos.engine.budget import stopped_clock
 from paxos.state_machine._composite import Composite, own_machine
-from paxos.state_machine._typed.versions import knows, parts_of, version_of
+from paxos.state_machine._typed.versions import parts_of, version_of
 from paxos.state_machine.sessions import ActivateVersion, ClientRequest, encode_request
 
 if TYPE_CHECKING:  # clients must not load the replica
@@ -46,6 +46,30 @@ def needs_first_entry(replica: Replica[Any]) -> bool:
     return first_version(replica, peer_versions=()) > 1
 
 
+def newest_objects(replica: Replica[Any]) -> int:
+    """Return the version that activates the shared objects of this node's code, and nothing else."""
+    objects, _ = parts_of(replica.machine.version)
+    return version_of(objects, 1)
+
+
+def activation(replica: Replica[Any], may_activate: Callable[[int], bool]) -> list[bytes]:
+    """Return the request that activates the current version of the objects, if that is due.
+
+    All nodes with this protocol number have that version, so the leader asks nobody. But in a log
+    without objects, a member may run a bare class: `may_activate` says whether none does.
+    """
+    machine: object = replica.machine
+    if not isinstance(machine, Composite):
+        return []
+    if machine.has_objects:
+        is_due = machine.objects.active_version < machine.objects.version
+    else:
+        is_due = bool(machine.required_version) and may_activate(newest_objects(replica))
+    if not is_due:
+        return []
+    return [encode_request(ActivateVersion(newest_objects(replica), 0))]
+
+
 class Preface:
     """Decides on these commands. No client waits for them, and it is safe to lose any."""
 
@@ -60,17 +84,12 @@ class Preface:
 
         `may_activate` says whether all nodes know a version.
         """
+        requests = activation(replica, may_activate)
         machine: object = replica.machine
         if not isinstance(machine, Composite) or not machine.required_version:
+            return requests
+        if not machine.has_objects and not requests:  # nothing could record the time
             return []
-        requests: list[bytes] = []
-        if not knows(replica.machine.active_version, machine.required_version):
-            if not may_activate(machine.required_version):
-                return []
-            supported, _ = parts_of(replica.machine.version)
-            newest = version_of(supported, 1)
-            version = newest if may_activate(newest) else machine.required_version
-            requests.append(encode_request(ActivateVersion(version, 0)))
         now = self.unix_time()
         if is_full and now < machine.recorded_time() + MAX_TIME_AGE:
             return requests

@@ -1,20 +1,14 @@
 """Keeps one wrong clock out of the log, whose recorded time never decreases. No I/O.
 
-Each node reports its wall clock with its handshake, and then regularly to the peers that did the
-same. A report ages by the monotonic clock, so it stays useful while its sender is down.
+Each node reports its wall clock after its handshake, and then regularly. A report ages by the
+monotonic clock, so it stays useful while its sender is down.
 """
 
 from collections.abc import Iterable
-from contextlib import suppress
-from typing import Annotated, Final
+from typing import Final
 
-from msgspec import Meta, msgpack
-
-from paxos.codec.decision import UNREADABLE
-from paxos.codec.decoders import msgpack_decoder
-from paxos.engine._extensions import OfferKind
 from paxos.engine.budget import Clock
-from paxos.engine.rpc import Offer
+from paxos.engine.wire_peers import ClockReport
 from paxos.log.entries import MAX_MEMBERS
 
 MAX_SKEW: Final = 10.0
@@ -22,7 +16,7 @@ MAX_SKEW: Final = 10.0
 
 MAX_PEERS: Final = 4 * MAX_MEMBERS
 
-_readings = msgpack_decoder(Annotated[float, Meta(gt=0, lt=1e12)])
+LATEST_TIME: Final = 1e12
 
 
 class WallClocks:
@@ -31,22 +25,18 @@ class WallClocks:
     def __init__(self, own: Clock, max_skew: float = MAX_SKEW) -> None:
         self.own = own
         self.max_skew = max_skew
-        self.listeners: dict[str, None] = {}
-        """The peers that have sent a report on their present connection."""
-
         self._offsets: dict[str, float] = {}
         """Each peer's Unix time minus this node's monotonic time, the oldest report first."""
 
-    def report(self) -> Offer:
+    def report(self) -> ClockReport:
         """Return this node's report."""
-        return OfferKind.CLOCK.wrap(msgpack.encode(float(self.own())))
+        return ClockReport(float(self.own()))
 
-    def record(self, peer: str, report: Offer, now: float) -> None:
+    def record(self, peer: str, report: ClockReport, now: float) -> None:
         """Record a peer's report. An impossible time counts as unknown."""
         self._offsets.pop(peer, None)
-        with suppress(*UNREADABLE):
-            self._offsets[peer] = _readings.decode(report.description) - now
-            self.listeners[peer] = None
+        if 0 < report.unix_time < LATEST_TIME:
+            self._offsets[peer] = report.unix_time - now
         if len(self._offsets) > MAX_PEERS:
             del self._offsets[next(iter(self._offsets))]
 

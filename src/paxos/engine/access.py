@@ -13,13 +13,9 @@ from typing import Annotated, Final, assert_never
 from msgspec import Meta, Struct
 
 from paxos.engine import rpc
-from paxos.engine._extensions import OfferKind
 from paxos.engine._timeouts import stretched
 from paxos.state_machine._typed.versions import parts_of, version_of
 from paxos.timing import Timing
-
-ENFORCES_ROLES: Final = OfferKind.FEATURE.wrap(b"roles")
-"""A marker that a node with access control sends with its handshake. Others ignore it."""
 
 STARTUP_PERIOD: Final = 2.0
 """Seconds in which all running members connect to a node that has just started."""
@@ -128,13 +124,9 @@ class AccessPolicy:
         """Give the members more time to connect if `window` was raised."""
         self._startup_period = stretched(STARTUP_PERIOD, timing)
 
-    def peer_connected(self, node_id: str) -> None:
-        """Record a peer's handshake. It enforces no roles until it says so."""
-        self._enforces[node_id] = False
-
-    def peer_enforces_roles(self, node_id: str) -> None:
-        """Record that a peer has sent `ENFORCES_ROLES`."""
-        self._enforces[node_id] = True
+    def peer_connected(self, node_id: str, *, enforces_roles: bool) -> None:
+        """Record what a peer's handshake says."""
+        self._enforces[node_id] = enforces_roles
 
     def not_enforcing(self, nodes: Iterable[str]) -> list[str]:
         """Return those of these nodes that are known not to enforce roles."""

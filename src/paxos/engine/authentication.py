@@ -11,6 +11,7 @@ from paxos.engine.handshakes import (
     LogClientHandshake,
     LogRelayHandshake,
 )
+from paxos.engine.wire_protocol import RefusalError, RefusalKind
 
 
 class Credentials(NamedTuple):
@@ -33,6 +34,13 @@ def require_name(certificate_name: str, node_id: str) -> None:
             f"its certificate is for {certificate_name or 'no name'}: give {node_id} one with the "
             f"common name {node_id}"
         )
+
+
+def require_cluster(name: str, handshake: AnyHandshake) -> None:
+    """Raise `RefusalError` unless the handshake names this cluster."""
+    if handshake.cluster != name:
+        reason = f"this is cluster {name}, not {handshake.cluster}"
+        raise RefusalError(reason, RefusalKind.OTHER_NAME, cluster=name)
 
 
 class Authenticator:
@@ -75,8 +83,7 @@ class Authenticator:
         return LogRelayHandshake(self._cluster, grant)  # or the leader would see this node's rights
 
     def _check_cluster(self, handshake: AnyHandshake) -> None:
-        if handshake.cluster != self._cluster:
-            raise MalformedError(f"this is cluster {self._cluster}, not {handshake.cluster}")
+        require_cluster(self._cluster, handshake)
 
     def _check_certificate(self, credentials: Credentials) -> None:
         if self._policy is not None and credentials.is_anonymous:  # it would have all rights

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import dataclasses
-from typing import Any, Self, TypeAlias
+from typing import Annotated, Any, Self, TypeAlias
+
+from msgspec import Meta
 
 from paxos.codec.decision import MalformedError, Name, Number, Wire
 from paxos.engine import rpc
@@ -73,6 +75,15 @@ class LogPeerHandshake(Wire, tag="log peer", frozen=True):
     common: SharedSettings
     version: Number
     """The highest command version that the sender's code supports."""
+
+    enforces_roles: bool = False
+    """Whether the sender has access control."""
+
+    cluster_id: Annotated[str, Meta(max_length=16)] = ""
+    """This field and the following ones show which cluster it belongs to: see `Affiliation`."""
+
+    is_id_chosen: bool = False
+    members: tuple[tuple[Name, rpc.Incarnation], ...] = ()
 
 
 class LogClientHandshake(Wire, tag="log client", frozen=True):

@@ -1,10 +1,7 @@
 """Cluster identity: distinguishes a cluster from an earlier one with the same name. No I/O.
 
-The first leader of a new cluster writes an `Origin` into the log, before any command. If a node of
-an earlier release takes part, there is no origin, and the cluster ID is derived from the name.
-
-Earlier releases close the connection on an unknown message, so this protocol uses messages that
-they ignore: an empty snapshot offer, and a query.
+The first leader of a new cluster writes an `Origin` into the log, before any command. A log that has
+none derives its cluster ID from its name.
 """
 
 from __future__ import annotations
@@ -20,7 +17,6 @@ from msgspec import Struct
 from paxos.codec import compatibility
 from paxos.codec.decision import UNREADABLE, MalformedError
 from paxos.codec.decoders import msgpack_decoder
-from paxos.engine._extensions import OfferKind
 from paxos.engine._preface import Preface, first_version, needs_first_entry
 from paxos.engine.access import AccessStatus
 from paxos.engine.rpc import Answered, Ask, LogCall, LogReply
@@ -48,9 +44,6 @@ one.
 
 _MAX_OBJECTS_VERSION: Final = 15
 """An encoded origin has four bits for the version of shared objects."""
-
-KNOWS_ORIGINS: Final = OfferKind.FEATURE.wrap()
-"""A marker, sent to each peer with the handshake, that shows support for `Origin`."""
 
 IDENTIFY: Final = compatibility.IDENTIFY_PREFIX
 
@@ -213,11 +206,6 @@ class Disputes:
         self.until: dict[str, float] = {}
         """The peers that have refused this node, and when each refusal expires."""
 
-    def refused(self, peer: str, reason: str, until: float) -> None:
-        """Record that a peer has refused this node, and when that refusal expires."""
-        if compatibility.is_lost_disk(reason, self._own):
-            self.record(peer, until)
-
     def record(self, peer: str, until: float) -> None:
         """Record that a peer knows another data directory of this node."""
         self.until[peer] = until
@@ -240,8 +228,8 @@ class Disputes:
 class FirstEntry:
     """Proposes the first entry of a cluster, which records its origin and activates objects.
 
-    A node of an earlier release would stop at that entry. So the leader waits for all members, or
-    for one election timeout if a client is waiting, and proposes nothing if it meets such a node.
+    The entry depends on the code of the members, so the leader waits for all of them, or for one
+    election timeout if a client is waiting.
     """
 
     def __init__(
@@ -252,9 +240,6 @@ class FirstEntry:
         preface: Preface | None = None,
     ) -> None:
         """`connected` maps each connected node to the highest command version that it supports."""
-        self.upgraded_peers = set[str]()
-        """The connected nodes that have sent `KNOWS_ORIGINS`."""
-
         self._preface = preface or Preface()
         self._origin = origin
         self._machine = machine
@@ -272,10 +257,6 @@ class FirstEntry:
         connected = self._connected
         node = self._machine.node
         if origin is None or not node.heartbeats.leads:
-            return False
-        # A peer that has not sent `KNOWS_ORIGINS` may run an earlier release.
-        has_older_peer = any(name not in self.upgraded_peers for name in connected)
-        if has_older_peer:
             return False
         are_all_connected = {node.node_id, *connected}.issuperset(node.log.voters)
         is_due = are_all_connected or now >= elected_at + node.heartbeats.timeout
@@ -320,10 +301,9 @@ class FirstEntry:
             objects = min(objects, supported)
         packed = BOOTSTRAP + objects * MAX_POSITION + origin.position
         requests = [ActivateVersion(packed, origin.cluster_id)]
-        active_objects, _ = parts_of(replica.machine.active_version)
-        if objects and active_objects:  # the state already has objects
-            requests.append(ActivateVersion(version_of(objects, 1), 0))
-        preface = self._preface.commands(replica, partial(knows, version_of(objects, 1)))
+        preface: list[bytes] = []
+        if objects:
+            preface = self._preface.commands(replica, partial(knows, version_of(objects, 1)))
         commands = [*map(encode_request, requests), *preface]
         version = first_version(replica, self._connected.values())
         if version > 1:  # last, because a migration may read the time

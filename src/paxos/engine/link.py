@@ -6,8 +6,7 @@ instead. They are cut into fragments, and a `DelayWindow` limits how many bytes 
 other messages overtake them, except `ChosenBelow`.
 
 To measure the pipe, the sender adds *probes*, and the receiver acknowledges each one on the same
-connection. The first probe is a message that earlier releases ignore. A peer that does not
-acknowledge it gets whole messages, without a limit.
+connection.
 
 Paxos tolerates lost and reordered messages, so a full queue drops its oldest ones.
 """
@@ -16,13 +15,10 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from msgspec.msgpack import encode
-
 from paxos.codec.decision import MalformedError
-from paxos.engine._extensions import OfferKind
 from paxos.engine._timeouts import for_round_trip, stretched
 from paxos.engine.delay_window import DelayWindow
-from paxos.engine.rpc import Piece
+from paxos.engine.wire_peers import Piece
 from paxos.heartbeat import NEVER, Timing
 from paxos.immutable import Immutable
 from paxos.log.messages import AcceptedIn, AcceptIn, ChosenBelow, Decisions, PromiseFrom
@@ -35,10 +31,7 @@ FRAGMENT: Final = b"\2"
 LAST_FRAGMENT: Final = b"\3"
 PROBE: Final = b"\4"
 PROMISE_FRAGMENT: Final = b"\5"
-"""The first byte of each frame between the nodes of a log. Earlier releases know the first two."""
-
-FIRST_PROBE: Final = PART + encode(OfferKind.FIRST_PROBE.wrap())
-"""A probe that earlier releases ignore."""
+"""The first byte of each frame between nodes. The envelopes of a single decision have no prefix."""
 
 ACKNOWLEDGMENT: Final = b"\4"
 """The reply to a probe."""
@@ -60,8 +53,8 @@ PROBES_PER_WINDOW: Final = 2
 PROBE_INTERVAL: Final = 1.0
 """Seconds between the probes of an idle link."""
 
-FIRST_PROBE_TIMEOUT: Final = 1.0
-"""Seconds for which a large entry waits to learn whether the peer accepts fragments."""
+MAX_INITIAL_ROUND_TRIP: Final = 1.0
+"""Seconds of a link's round trip that count toward its initial window."""
 
 PROBE_TIMEOUT: Final = 5.0
 """Seconds without an acknowledgment after which a fast, idle connection counts as dead."""
@@ -70,7 +63,7 @@ COLLAPSED_RATE: Final = MIN_RATE // 4
 """The data ahead of a probe extends its timeout, as if it moved at this many bytes per second."""
 
 MAX_WRITE_BYTES: Final = 256 << 10
-"""The bytes of entries in one write. A single entry for an earlier release may be larger."""
+"""The bytes of entries in one write."""
 
 MAX_CONTROL_MESSAGES: Final = 1024
 """The limit on queued messages without entries, enough for a minute of heartbeats."""
@@ -146,8 +139,8 @@ class SendQueue:
     something has changed, and at `deadline`.
     """
 
-    def __init__(self, timing: Timing, now: float, *, probes: bool = True) -> None:
-        """Start a connection at `now`. `probes` is false for a protocol that has none."""
+    def __init__(self, timing: Timing, now: float) -> None:
+        """Start a connection at `now`."""
         self.round_trip = 0.0
         """The round-trip time of the latest probe, in seconds."""
 
@@ -179,16 +172,7 @@ class SendQueue:
         self._probes: deque[Probe] = deque()
         self._probe_at = NEVER
         self._acknowledged_at = now
-        self._unpaced_bytes = 0
-        """The bytes that were sent before the first acknowledgment, until the second one."""
-
-        self._undecided_until = -NEVER
-        """Until then, the peer may still turn out to accept fragments."""
-
-        if probes:
-            self._control.append(FIRST_PROBE)
-            self._probes.append(Probe(now, load=0, covers=0))
-            self._undecided_until = now + FIRST_PROBE_TIMEOUT
+        self._control.append(self._probe(now))
 
     @property
     def is_empty(self) -> bool:
@@ -207,8 +191,6 @@ class SendQueue:
     @property
     def deadline(self) -> float:
         """When `take` must be called, even if nothing else has changed."""
-        if self._undecided_until > -NEVER:
-            return self._undecided_until
         return self._probe_at
 
     def dead_at(self, factor: int = 1) -> float:
@@ -220,9 +202,8 @@ class SendQueue:
         if not self._probes:
             return NEVER
         oldest = self._probes[0]
-        bytes_ahead = 0 if self._window is None else oldest.covers + self._unpaced_bytes
         timeout = for_round_trip(stretched(PROBE_TIMEOUT, self._timing), self.round_trip)
-        timeout += bytes_ahead / COLLAPSED_RATE
+        timeout += oldest.covers / COLLAPSED_RATE
         return max(oldest.sent_at, self._acknowledged_at) + factor * timeout
 
     def put(self, message: object, encode: Callable[[], bytes], now: float) -> None:
@@ -264,12 +245,8 @@ class SendQueue:
         """Return the bodies of the next write. Call it again until it returns none."""
         bodies = [*self._control]
         self._control.clear()
-        if now >= self._undecided_until:
-            self._undecided_until = -NEVER
-        if self._window is None:
-            self._take_whole(bodies, now)
-        else:
-            self._take_within(self._window.size(now), bodies, now)
+        window = INITIAL_WINDOW if self._window is None else self._window.size(now)
+        self._take_within(window, bodies, now)
         if now >= self._probe_at:
             bodies.append(self._probe(now))
         return bodies
@@ -286,13 +263,10 @@ class SendQueue:
         self._set_round_trip(now - probe.sent_at)
         self._acknowledged_at = now
         self._in_flight -= probe.covers
-        initial = INITIAL_WINDOW + int(MIN_RATE * min(self.round_trip, FIRST_PROBE_TIMEOUT))
-        if self._window is None:  # the first acknowledgment: the peer accepts fragments
+        initial = INITIAL_WINDOW + int(MIN_RATE * min(self.round_trip, MAX_INITIAL_ROUND_TRIP))
+        if self._window is None:
             target = TARGET_DELAY_TIMEOUTS * self._timing.window
             self._window = DelayWindow(target=target, minimum=MIN_WINDOW, initial=initial)
-            self._undecided_until = -NEVER
-        else:
-            self._unpaced_bytes = 0
         # The fastest probe counts, because the first may have waited for a peer that was starting.
         self._window.lower_initial(initial)
         self._window.observe(probe.load, self.round_trip, now)
@@ -334,20 +308,6 @@ class SendQueue:
             dropped = self._entries.popleft()
             self._entry_bytes -= len(dropped.body)
             self._queued_keys.discard(dropped.key)
-
-    def _take_whole(self, bodies: list[bytes], now: float) -> None:
-        """Take messages for a peer that is not known to accept fragments."""
-        written = 0
-        while written < MAX_WRITE_BYTES:
-            message = self._next_message(now)
-            if message is None:
-                return
-            if len(message.body) > INITIAL_WINDOW and now < self._undecided_until:
-                return
-            bodies.append(message.body)
-            written += len(message.body)
-            self._unpaced_bytes += len(message.body)
-            self._finish(message, now)
 
     def _take_within(self, window: float, bodies: list[bytes], now: float) -> None:
         """Take messages and fragments while the window has room."""
@@ -450,7 +410,7 @@ class Reassembler:
                 if kind == LAST_FRAGMENT:
                     yield bytes(self._fragments)
                     self._fragments.clear()
-            elif body in (PROBE, FIRST_PROBE):
+            elif body == PROBE:
                 self._probes += 1
             else:
                 yield body

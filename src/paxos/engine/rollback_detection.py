@@ -17,18 +17,17 @@ their lengths.
 """
 
 from contextlib import suppress
-from typing import Annotated, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
-from msgspec import Meta, Struct
 
-from paxos.codec import compatibility
-from paxos.codec.decision import MAX_NUMBER, UNREADABLE, MalformedError, Number, Wire, decoded
+from paxos._history.peer_disks import in_current_form
+from paxos.codec.decision import MAX_NUMBER, UNREADABLE, MalformedError, Number, Wire
 from paxos.codec.decoders import msgpack_decoder
 from paxos.codec.log import MAX_MEMBERS
 from paxos.engine._advice import NEEDS_QUORUM
-from paxos.engine._extensions import PieceKind, kind_of
-from paxos.engine.rpc import Piece
+from paxos.engine.wire_peers import DiskPosition, DiskReport, Lineage
+from paxos.engine.wire_protocol import RefusalError, RefusalKind
 from paxos.errors import FaultError
 from paxos.store.disk_tasks import SavePeerPositions
 
@@ -52,48 +51,28 @@ class StaleDataError(FaultError):
         )
 
 
-class DiskPosition(Wire, frozen=True):
-    """The range of batches that one process run has synced: after `began`, up to `synced`."""
-
-    run: Number
-    began: Number
-    synced: Number
-
-
 class _Known(DiskPosition, frozen=True):
     """The newest batches that are recorded for a peer."""
 
     least: Number = 0
-    """A field that 0.3.0 wrote. It is ignored, because a copy that never voted could raise it."""
+    """Part of the stored format, but ignored, because a copy that never voted could raise it."""
 
 
 GONE = _Known(0, MAX_NUMBER, MAX_NUMBER, MAX_NUMBER)
-"""Marks a disk that is permanently refused: this node's own if stale, or one that 0.2.0 refused."""
+"""Marks a disk that is permanently refused, such as this node's own if it is stale."""
 
-Lineage: TypeAlias = tuple[DiskPosition, ...]
 _Records: TypeAlias = dict[tuple[str, str], _Known]
 
 
-class _Report(Struct, frozen=True):
-    """A node's report to one peer."""
-
-    lineage: Annotated[Lineage, Meta(min_length=1)]
-    recorded: dict[str, _Known] = {}
-    """What the sender has recorded for the recipient, by incarnation."""
-
-
 class _Saved(Wire, frozen=True):
-    """The contents of the file `peer-disks`. Up to 0.3.0, it held only the records."""
+    """The contents of the file `peer-disks`."""
 
     records: _Records
     lineage: Lineage
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_reports: msgspec.msgpack.Decoder[_Report | tuple[int, int, int]] = msgpack_decoder(
-    _Report | tuple[Number, Number, Number]
-)
-_saved: msgspec.msgpack.Decoder[_Saved | _Records] = msgpack_decoder(_Saved | _Records)
+_saved = msgpack_decoder(_Saved)
 
 
 class PeerDisks:
@@ -106,11 +85,9 @@ class PeerDisks:
 
         `own` has the ID and the incarnation of this node.
         """
-        saved: _Saved | _Records = {}
+        saved = _Saved(records={}, lineage=())
         with suppress(*UNREADABLE):
-            saved = _saved.decode(data)
-        if not isinstance(saved, _Saved):
-            saved = _Saved(records=saved, lineage=())
+            saved = _saved.decode(in_current_form(data))
         self._known = saved.records
         self._lineage = saved.lineage
         self._own = own
@@ -143,42 +120,26 @@ class PeerDisks:
         """
         self._lineage = (DiskPosition(ANONYMOUS, self._position.began, self._position.began),)
 
-    def report(self, node_id: str, synced: int) -> tuple[Piece, Piece]:
-        """Return the two messages that describe this directory, with `synced` batches, to a peer.
-
-        Releases up to 0.3.0 ignore the first one, and later releases ignore the second.
-        """
-        recorded: dict[str, _Known] = {}
+    def report(self, node_id: str, synced: int) -> DiskReport:
+        """Describe this directory, with `synced` batches, to a peer."""
+        recorded: dict[str, DiskPosition] = {}
         for (peer, incarnation), known in self._known.items():
-            if peer == node_id:
-                recorded = {incarnation: known}  # only the one that has reported last
-        report = _Report(self._lineage_at(synced), recorded)
-        position = encode_position(self._position.run, self._position.began, synced)
-        return (
-            PieceKind.DISK_REPORT.wrap(_encode(report)),
-            PieceKind.POSITION_FOR_OLD_PEER.wrap(position),
-        )
+            if peer == node_id:  # only the one that has reported last
+                recorded = {incarnation: DiskPosition(known.run, known.began, known.synced)}
+        return DiskReport(self._lineage_at(synced), recorded)
 
-    def receive(self, node_id: str, incarnation: str, piece: Piece, synced: int) -> None:
-        """Pass a message to `check` if it is a report."""
-        if kind_of(piece) in {PieceKind.DISK_REPORT, PieceKind.POSITION_FROM_OLD_PEER}:
-            self.check(node_id, incarnation, piece.data, synced)
-
-    def check(self, node_id: str, incarnation: str, report: bytes, synced: int = 0) -> None:
+    def check(self, node_id: str, incarnation: str, report: DiskReport, synced: int = 0) -> None:
         """Record a peer's report, or raise `MalformedError` with the reason to refuse the peer.
 
         `synced` is the number of batches in this node's own directory.
         """
-        peer_report = decoded(_reports.decode, report)
-        if not isinstance(peer_report, _Report):  # the format of 0.3.0
-            peer_report = _Report((DiskPosition(*peer_report),))
         # Remove and reinsert the record, so that the dict stays ordered by the latest report.
         record = self._known.pop((node_id, incarnation), None)
-        if self._is_superseded(record, peer_report.lineage):
+        if self._is_superseded(record, report.lineage):
             record = None
-        is_stale = self._lacks(peer_report.lineage, record)
+        is_stale = self._lacks(report.lineage, record)
         if not is_stale:
-            record = self._advanced(peer_report.lineage, record)
+            record = self._advanced(report.lineage, record)
         if record is not None:
             self._known[node_id, incarnation] = record
         if len(self._known) > MAX_MEMBERS:
@@ -186,25 +147,28 @@ class PeerDisks:
         if not is_stale:
             return
         own_id, own_incarnation = self._own
-        if self._may_accuse(peer_report.recorded.get(own_incarnation), synced):
-            raise MalformedError(compatibility.stale_directory(node_id))
+        if self._may_accuse(report.recorded.get(own_incarnation), synced):
+            raise RefusalError(
+                f"the data directory of {node_id} is an older copy, and lacks what it promised "
+                f"since. Replace this node as if it had lost its disk. {NEEDS_QUORUM}",
+                RefusalKind.STALE_DIRECTORY,
+            )
         raise MalformedError(
             f"the data directories of {node_id} and {own_id} have diverged. Stop the "
             "node that runs from a copy"
         )
 
-    def refused(self, reason: str) -> SavePeerPositions | None:
+    def refused(self, kind: RefusalKind) -> SavePeerPositions | None:
         """Handle a peer's refusal. If it says that this node is stale, return a task to save it."""
-        if self.is_outdated or not compatibility.is_stale_directory(reason):
+        if self.is_outdated or kind is not RefusalKind.STALE_DIRECTORY:
             return None
         self.is_outdated = True
         return SavePeerPositions(self.encode())
 
     def encode(self) -> bytes:
         """Encode the state that must survive a restart."""
-        if self.is_outdated:  # in the old format, so that no release lets this directory vote
-            return _encode(self._known | {self._own: GONE})
-        return _encode(_Saved(self._known, self._lineage))
+        records = self._known | {self._own: GONE} if self.is_outdated else self._known
+        return _encode(_Saved(records, self._lineage))
 
     def due_save(self, now: float) -> SavePeerPositions | None:
         """Return the task that saves the peer positions, or None before `next_save`."""
@@ -267,8 +231,3 @@ class PeerDisks:
         if self.is_outdated or not self.is_member:
             return False
         return not self._lacks(self._lineage_at(synced), recorded)
-
-
-def encode_position(run: int, began: int, synced: int) -> bytes:
-    """Encode a report in the format of 0.3.0, which has only the current run."""
-    return _encode(DiskPosition(run, began, synced))

@@ -1,4 +1,4 @@
-"""The requests and replies of log clients, and the snapshot messages between nodes.
+"""The requests and replies of log clients.
 
 In format version 1, each message is an array that starts with a tag. The client numbers each
 request, and the reply repeats the number.
@@ -203,29 +203,6 @@ class LogStatus(Wire, tag="log state", frozen=True):
     """The active command version, as of the last entry that this node has applied."""
 
 
-class Offer(Wire, tag="offer", frozen=True):
-    """Offers a snapshot, because the sender has trimmed the entries that the recipient lacks."""
-
-    chosen_below: Number
-    size: Number
-    description: Value
-
-
-class Want(Wire, tag="want", frozen=True):
-    """Requests the offered snapshot from this offset on."""
-
-    chosen_below: Number
-    offset: Number
-
-
-class Piece(Wire, tag="piece", frozen=True):
-    """A part of the snapshot. The messages in `_extensions` also use this form."""
-
-    chosen_below: Number
-    offset: Number
-    data: Value
-
-
 LogCall: TypeAlias = (
     Submit
     | TimedSubmit
@@ -249,4 +226,3 @@ LogReply: TypeAlias = (
     | LogStatus
     | SnapshotPart
 )
-Part: TypeAlias = Offer | Want | Piece

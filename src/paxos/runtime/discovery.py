@@ -2,12 +2,11 @@
 
 import asyncio
 import ssl
-from contextlib import suppress
 
-from paxos.codec.compatibility import cluster_named_in
 from paxos.engine._timeouts import stretched
 from paxos.engine.rpc import AskLogStatus
-from paxos.errors import FaultError
+from paxos.engine.wire_protocol import ProtocolMismatchError, RefusalKind, Refused
+from paxos.errors import FaultError, MisuseError
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.dial import CONNECT_TIMEOUT, close, open_streams, reason_of
 from paxos.runtime._net.listen import listen, stop_listening
@@ -15,7 +14,7 @@ from paxos.runtime._net.outbound import LAST_RETRY
 from paxos.runtime.address import Address
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.errors import UnreachableError
-from paxos.runtime.protocol import Refused, encode, read_frame
+from paxos.runtime.protocol import encode, read_frame
 
 REDIAL_TIME = 2 * LAST_RETRY
 """Seconds in which a node tries each address of a lost member twice."""
@@ -49,10 +48,9 @@ async def cluster_name_at(
         raise UnreachableError(f"cannot reach {address}: {error}") from error
     if not isinstance(reply, Refused):
         return guess
-    name = cluster_named_in(reply.reason)
-    if name is None:
+    if reply.kind is not RefusalKind.OTHER_NAME:
         raise UnreachableError(f"{address} refused the connection: {reply.reason}")
-    return name
+    return reply.cluster
 
 
 async def cluster_expecting(
@@ -72,18 +70,23 @@ async def cluster_expecting(
         The name of a cluster whose member has tried to reach this node, or None.
 
     Raises:
-        MisuseError: The address cannot be used.
+        MisuseError: The address cannot be used, or another release has tried to reach it.
     """
     found: asyncio.Future[str] = asyncio.get_running_loop().create_future()
     writers = set[asyncio.StreamWriter]()
 
     async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writers.add(writer)
-        with suppress(OSError, FaultError):
+        try:
             handshake = wire.decode_handshake(await read_frame(reader, wire.HANDSHAKE_BYTES))
             recipient = handshake.recipient if isinstance(handshake, wire.LogPeerHandshake) else ""
             if recipient == node_id and not found.done():
                 found.set_result(handshake.cluster)
+        except ProtocolMismatchError as error:  # it may be a member of this node's cluster
+            if not found.done():
+                found.set_exception(MisuseError(f"{node_id} was dialed, and {error}"))
+        except (OSError, FaultError):
+            pass
         writer.transport.abort()
         writers.remove(writer)
 

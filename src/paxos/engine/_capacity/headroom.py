@@ -9,12 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from msgspec import Struct, msgpack
+from msgspec import Struct
 
-from paxos.codec.decision import UNREADABLE, MalformedError, Number
-from paxos.codec.decoders import msgpack_decoder
-from paxos.engine._extensions import OfferKind
-from paxos.engine.rpc import Offer
+from paxos.codec.decision import Number
+from paxos.engine.wire_peers import HeadroomReport
 from paxos.heartbeat import NEVER
 
 SMALL_STATE: Final = 8 << 20
@@ -61,7 +59,7 @@ class Free(NamedTuple):
     """The disk space of the machine's own storage, including its journal."""
 
 
-class Headroom(Struct, frozen=True, omit_defaults=True):
+class Headroom(Struct, frozen=True):
     """What a member reports. All figures are in bytes."""
 
     objects: Number
@@ -77,8 +75,6 @@ class Headroom(Struct, frozen=True, omit_defaults=True):
 
     measured: Headroom | None = None
     """The same without the growth that is only assumed, if a snapshot can soon tell which is right.
-
-    Earlier releases ignore this field.
     """
 
     def limit(self, resource: str) -> int:
@@ -106,20 +102,18 @@ MEMORY: Final = "memory"
 DISK: Final = "disk"
 RESOURCES: Final[tuple[str, ...]] = (MEMORY, DISK)
 
-_reports = msgpack_decoder(Headroom)
+
+def report_of(headroom: Headroom) -> HeadroomReport:
+    """Return the message that tells a peer about this headroom."""
+    measured = None if headroom.measured is None else report_of(headroom.measured)
+    return HeadroomReport(headroom.objects, headroom.state, headroom.room, measured)
 
 
-def encode_headroom(headroom: Headroom) -> Offer:
-    """Return the message that carries a report."""
-    return OfferKind.HEADROOM.wrap(msgpack.encode(headroom))
-
-
-def decode_headroom(offer: Offer) -> Headroom:
-    """Decode a report. Raises `MalformedError`."""
-    try:
-        return _reports.decode(offer.description)
-    except UNREADABLE as error:
-        raise MalformedError(f"invalid headroom report: {error}") from error
+def headroom_in(report: HeadroomReport) -> Headroom:
+    """Return the headroom that a peer has reported."""
+    measured = report.measured
+    inner = None if measured is None else Headroom(measured.objects, measured.state, measured.room)
+    return Headroom(report.objects, report.state, report.room, inner)
 
 
 class _Received(NamedTuple):
@@ -140,9 +134,6 @@ class HeadroomTable:
     def __init__(self) -> None:
         self.own: Headroom | None = None
         """None until this node has measured it."""
-
-        self.listeners: dict[str, None] = {}
-        """The peers whose release understands these reports."""
 
         self.admitted = 0
         """The total bytes of admitted requests, which estimate the growth of a user's machine."""

@@ -33,6 +33,15 @@ class AddressBook:
         self._foreign: set[str] = set()
         """Those at which the latest attempt has reached a node of another cluster."""
 
+        self._mismatched: set[str] = set()
+        """Those at which it has reached a node with another protocol number."""
+
+    @property
+    def has_other_protocol(self) -> bool:
+        """Whether most nodes have another protocol number. A single one may have been forgotten."""
+        configured = set(self._configured.values())
+        return 2 * len(self._mismatched & configured) > len(configured)
+
     @property
     def is_taken_over(self) -> bool:
         """Whether another cluster has most configured addresses, and none leads to the client's.
@@ -47,17 +56,23 @@ class AddressBook:
         """Record an attempt to connect."""
         self._tried.add(address)
         self._foreign.discard(address)
+        self._mismatched.discard(address)
 
     def reached_own_cluster(self) -> None:
         """Record that a node of the client's cluster has answered."""
         self._tried.clear()
         self._foreign.clear()
+        self._mismatched.clear()
 
     def reached_other_cluster(self, address: str) -> None:
         """Record that a node of another cluster has this address."""
         self._tried.add(address)
         self._foreign.add(address)
         self.unreachable[address] = "a node of another cluster has that address"
+
+    def reached_other_protocol(self, address: str) -> None:
+        """Record that a node with another protocol number has this address."""
+        self._mismatched.add(address)
 
     def after(self, current: str) -> str:
         """Record that the current address has failed, and return the one to try next.

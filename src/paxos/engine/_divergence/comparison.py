@@ -25,15 +25,11 @@ from paxos.engine._divergence.verdict import (
     earliest_of,
     is_within,
 )
-from paxos.engine._extensions import OfferKind
 from paxos.engine._terms import MAX_TERMS
-from paxos.engine.rpc import Offer
+from paxos.engine.wire_peers import Digests
 from paxos.quorum import Quorums
 from paxos.state_machine._checksums import Checksums
 from paxos.state_machine._composite import OBJECTS, OWN
-
-COMPARES_DIGESTS: Final = OfferKind.DIGESTS.wrap()
-"""A marker that follows a handshake. Only a peer that has sent it gets reports."""
 
 DIGEST_BYTES: Final = 8
 MAX_HISTORY: Final = 1 << 16
@@ -67,9 +63,6 @@ class FirstRun(Struct, frozen=True, omit_defaults=True):
 
     code: Number | None = None
     """A checksum of the fingerprints of its commands."""
-
-    inherited: Annotated[tuple[Span, ...], Meta(max_length=1024)] = ()
-    """For 0.9.0 only: the slots for which it must not take the sender for the leader."""
 
     led: Annotated[tuple[Span, ...], Meta(max_length=MAX_TERMS)] = ()
     """The slots that were new while it led, in any process."""
@@ -173,15 +166,15 @@ class DigestReport(Struct, frozen=True):
 _reports = msgpack_decoder(DigestReport)
 
 
-def encode_report(report: DigestReport) -> Offer:
+def encode_report(report: DigestReport) -> Digests:
     """Return the message that carries a report."""
-    return OfferKind.DIGESTS.wrap(msgpack.encode(report))
+    return Digests(msgpack.encode(report))
 
 
-def decode_report(offer: Offer) -> DigestReport:
+def decode_report(message: Digests) -> DigestReport:
     """Decode a report. Raises `MalformedError`."""
     try:
-        return _reports.decode(offer.description)
+        return _reports.decode(message.report)
     except UNREADABLE as error:
         raise MalformedError(f"invalid report of digests: {error}") from error
 

@@ -5,12 +5,11 @@ the first vote:
 
 1. The peer sends its handshake. `engine.authentication` checks its cluster's name and its
    certificate, as for a client.
-2. The peer sends its *affiliation*: the random values that show which cluster it belongs to
-   (`affiliation`). A peer of an earlier release sends none, and is asked for its status instead.
+2. The handshake has the peer's *affiliation*: the random values that show which cluster it belongs
+   to (`affiliation`).
 3. `PeerGate.screen` (`gate`) compares that with this node's own affiliation (`cluster_guard`), by
    the tables in `rules`. A joining node has none until it has saved a *binding*: its choice of a
-   cluster, from the answers of the nodes in its cluster file. `screen` first runs on the handshake
-   alone, so a known incarnation can admit a peer before its affiliation is read.
+   cluster, from the answers of the nodes in its cluster file.
 4. `PeerGate.admit` checks the peer's incarnation and settings again, by the same tables, and the
    service learns that the peer is connected.
 5. The peer reports its *lineage*: which run of its node wrote which part of its write-ahead log.

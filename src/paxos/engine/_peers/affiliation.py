@@ -1,4 +1,4 @@
-"""What shows which cluster a node belongs to, and how it is sent and stored. No I/O.
+"""What shows which cluster a node belongs to, and how it is stored. No I/O.
 
 A cluster's name proves nothing, because settings are copied. Only random values do: the ID that the
 first entry of its log has chosen, and the incarnations of its data directories.
@@ -12,10 +12,10 @@ from msgspec.msgpack import Encoder
 
 from paxos.codec.decision import Name, decoded
 from paxos.codec.decoders import msgpack_decoder
-from paxos.engine._extensions import PieceKind
 from paxos.engine._peers.succession import PeerStatus
+from paxos.engine.handshakes import LogPeerHandshake
 from paxos.engine.identity import id_from_name
-from paxos.engine.rpc import Incarnation, Piece
+from paxos.engine.rpc import Incarnation
 from paxos.log.entries import is_joiner
 
 
@@ -33,14 +33,19 @@ class Affiliation(Struct, frozen=True):
     """Empty until the node knows the first command of its cluster."""
 
     is_id_chosen: bool = False
-    """Whether the ID is random. A cluster from before 0.4.0 derives it from its name."""
+    """Whether the ID is random. A cluster without an origin derives it from its name."""
 
     members: tuple[tuple[Name, Incarnation], ...] = ()
     """The members that it knows of. After `paxos init`, their incarnations are empty at first."""
 
     @classmethod
+    def from_handshake(cls, peer: LogPeerHandshake) -> Self:
+        """Return the affiliation that a peer has announced."""
+        return cls(peer.node_id, peer.incarnation, peer.cluster_id, peer.is_id_chosen, peer.members)
+
+    @classmethod
     def from_status(cls, peer: PeerStatus, cluster_name: str) -> Self:
-        """Derive the affiliation of a node of any release from its status."""
+        """Derive the affiliation of a node from its status."""
         status = peer.status
         is_id_chosen = is_chosen_id(peer.cluster_id, cluster_name)
         members = tuple((node_id, incarnation) for node_id, incarnation, _ in status.members)
@@ -113,8 +118,3 @@ _decoder = msgpack_decoder(Affiliation)
 def decode_affiliation(data: bytes) -> Affiliation:
     """Decode an affiliation, or raise `MalformedError`."""
     return decoded(_decoder.decode, data)
-
-
-def marker_of(affiliation: Affiliation) -> Piece:
-    """Return the message that directly follows a node's handshake."""
-    return PieceKind.AFFILIATION.wrap(encode_affiliation(affiliation))

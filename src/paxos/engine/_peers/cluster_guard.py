@@ -7,37 +7,33 @@ cluster as its *binding*, and only then accepts a peer.
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, ClassVar, Final
 
-from paxos.engine._extensions import PieceKind, kind_of
-from paxos.engine._peers.affiliation import Affiliation, decode_affiliation
+from paxos.engine._peers.affiliation import Affiliation
 from paxos.engine._peers.rules import (
     RELATION_RULES,
     Pair,
     Relation,
     RelationRule,
-    Source,
     describe_cluster,
     relation_of,
 )
 from paxos.engine._timeouts import DEFAULT_TIMING, stretched
 from paxos.engine.bootstrap import Voter
-from paxos.engine.handshakes import LogPeerHandshake
-from paxos.engine.identity import KNOWS_ORIGINS, cluster_id_of
+from paxos.engine.identity import cluster_id_of
 from paxos.engine.log_service import LogService
-from paxos.engine.rpc import Piece
 from paxos.heartbeat import NEVER
-from paxos.log.entries import MAX_MEMBERS, is_joiner
+from paxos.log.entries import is_joiner
 from paxos.messages import NO_PROPOSAL
 from paxos.timing import Timing
 
 STATUS_LIFETIME: Final = 5.0
-"""Seconds for which a status describes a peer. A peer that must wait dials again every second."""
+"""Seconds for which a status describes a peer."""
 
 SURVEY_TIMEOUT: Final = 0.5
 """Seconds after the first answer in which the other nodes can still outvote it."""
 
 
 class ClusterGuard:
-    """Knows the affiliation of this node, and finds out those of its peers."""
+    """Knows the affiliation of this node, and compares it with those of its peers."""
 
     rules: ClassVar[tuple[RelationRule, ...]] = RELATION_RULES
 
@@ -49,8 +45,6 @@ class ClusterGuard:
         """Whether a binding is on its way to the disk."""
 
         self._service = service
-        self._statuses: dict[tuple[str, str], tuple[Affiliation, float]] = {}
-        """What each data directory has reported in its status, and when that expires."""
 
     @property
     def own(self) -> Affiliation:
@@ -87,29 +81,6 @@ class ClusterGuard:
     def relation(self, pair: Pair) -> Relation:
         """Return whether a peer belongs to this node's cluster."""
         return Relation.UNKNOWN if self.is_saving else relation_of(pair, self.rules)
-
-    def record_status(self, peer: Affiliation, now: float) -> None:
-        """Remember a peer's status, in case its release sends no affiliation."""
-        key = peer.node_id, peer.incarnation
-        self._statuses.pop(key, None)
-        lifetime = stretched(STATUS_LIFETIME, self._service.node.heartbeats.timing)
-        self._statuses[key] = peer, now + lifetime
-        if len(self._statuses) > 2 * MAX_MEMBERS:
-            del self._statuses[next(iter(self._statuses))]  # the oldest
-
-    def identify(self, peer: LogPeerHandshake, first_message: object, now: float) -> Pair:
-        """Return the affiliations on a new connection. `first_message` is None until it arrives."""
-        if isinstance(first_message, Piece) and kind_of(first_message) is PieceKind.AFFILIATION:
-            return Pair(self.own, decode_affiliation(first_message.data), Source.MARKER)
-        unidentified = Affiliation(peer.node_id, peer.incarnation)
-        if first_message is None:
-            return Pair(self.own, unidentified, Source.HANDSHAKE)
-        key = peer.node_id, peer.incarnation
-        reported, expires_at = self._statuses.get(key, (unidentified, now))
-        if now < expires_at:
-            return Pair(self.own, reported, Source.STATUS)
-        source = Source.HANDSHAKE if first_message == KNOWS_ORIGINS else Source.OLD_HANDSHAKE
-        return Pair(self.own, unidentified, source)
 
 
 def _majority_cluster(nodes: Iterable[Affiliation]) -> list[Affiliation]:
@@ -200,8 +171,8 @@ class Survey:
         is_blank = not (own.is_bound or own.cluster_id)
         if is_blank and all(_could_add(node, own) for node in cluster):
             return ""
-        # A node that joined before 0.6.0 looks like an initial member. Require a majority, because
-        # another cluster may have reused one address.
+        # A joiner's incarnation may lack its mark, and look like an initial member's. Require a
+        # majority, because another cluster may have reused one address.
         has_majority = 2 * len(cluster) > len(self._initial)
         is_alone = own.member_ids == {own.node_id}
         if not (has_majority or is_alone):

@@ -36,15 +36,15 @@ class DisputeTracker:
         """Whether no dispute is recorded, not even one that has expired."""
         return not (self._refusals.until or self._foreign.until)
 
-    def record_refusal(self, node_id: str, reason: str, now: float) -> None:
-        """Record that a peer has refused this node's connection."""
-        self._refusals.refused(node_id, reason, now + self._lifetime)
+    def record_refusal(self, node_id: str, now: float) -> None:
+        """Record that a peer has refused this node, because it knows another data directory."""
+        self._refusals.record(node_id, now + self._lifetime)
 
     def record_handshake(self, facts: Facts, now: float) -> None:
         """Record a foreign peer that may be in the cluster of this node's lost data directory."""
         if facts.relation is not Relation.FOREIGN:
             return
-        own, peer, _ = facts.pair
+        own, peer = facts.pair
         is_for_this_node = facts.handshake.recipient == own.node_id
         claims_this_node = is_for_this_node and peer.is_member and peer.knows_another(own)
         # Once this node has met a member, no other node with that ID can be that member.

@@ -10,11 +10,10 @@ first waits for its next sync.
 
 from collections.abc import Iterable
 
-from paxos.engine._extensions import PieceKind, kind_of
-from paxos.engine.rpc import Piece
+from paxos.engine.wire_peers import DiskMessage, LastReport, WantLastReport
 
 EXCHANGE_TIMEOUT = 0.5
-"""The longest wait, in seconds. A peer may be frozen, or run a release that does not answer."""
+"""The longest wait, in seconds. A peer may be frozen."""
 
 
 class LastReports:
@@ -26,23 +25,22 @@ class LastReports:
         self._answers: dict[str, int] = {}
         """For each peer, the first slot that it does not know to be chosen."""
 
-    def after_report_to(self, node_id: str, chosen_below: int) -> list[Piece]:
+    def after_report_to(self, node_id: str, chosen_below: int) -> list[DiskMessage]:
         """Return the messages that follow a report to this peer."""
-        pieces: list[Piece] = []
+        messages: list[DiskMessage] = []
         if node_id in self._asked_by:
-            pieces.append(PieceKind.LAST_REPORT.wrap(chosen_below.to_bytes(8)))
+            messages.append(LastReport(chosen_below))
         if self.is_stopping and node_id not in self._answers:
-            pieces.append(PieceKind.ASK_FOR_REPORT.wrap())
-        return pieces
+            messages.append(WantLastReport())
+        return messages
 
-    def receive(self, node_id: str, piece: Piece) -> bool:
-        """Handle a message about a peer's disk. Return whether to report immediately."""
-        kind = kind_of(piece)
-        if kind is PieceKind.ASK_FOR_REPORT and node_id not in self._asked_by:
+    def receive(self, node_id: str, message: WantLastReport | LastReport) -> bool:
+        """Handle a peer's request or answer. Return whether to report immediately."""
+        if isinstance(message, WantLastReport) and node_id not in self._asked_by:
             self._asked_by.add(node_id)
             return True
-        if kind is PieceKind.LAST_REPORT and self.is_stopping:
-            self._answers[node_id] = int.from_bytes(piece.data)
+        if isinstance(message, LastReport) and self.is_stopping:
+            self._answers[node_id] = message.chosen_below
         return False
 
     def forget(self, node_id: str) -> None:

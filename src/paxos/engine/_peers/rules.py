@@ -13,10 +13,9 @@ that applies decides. A connection carries messages in one direction, and its re
 | blank after `paxos init` | only the IDs of the initial members | `initialized-together` |
 | joining | nothing, until it has saved a binding | `own-unbound`, `peer-unbound` |
 | a member, or removed | the cluster ID | `same-id`, `other-id` |
-| in a cluster from before 0.4.0 | the incarnations of the members | `shared-directory` |
+| in a cluster without an origin | the incarnations of the members | `shared-directory` |
 | replaced under its node ID | an outdated incarnation | `replaced`, `successor`, `lost-disk` |
-| stale | fewer writes than it once reported | `stale` |
-| of an earlier release | no affiliation, only a status | `unidentified`, `older-unbound` |
+| stale | fewer writes than it once reported | no row: see `rollback_detection` |
 
 Before that, the `Authenticator` checks what applies to clients too: the name and the certificate.
 """
@@ -26,9 +25,10 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from paxos.codec.compatibility import OTHER_CLUSTER_PREFIX, lost_disk
+from paxos.engine._advice import NEEDS_QUORUM
 from paxos.engine._peers.affiliation import Affiliation
 from paxos.engine.handshakes import LogPeerHandshake
+from paxos.engine.wire_protocol import RefusalKind
 from paxos.log.entries import is_joiner
 
 # Do two nodes belong to the same cluster?
@@ -47,26 +47,11 @@ class Relation(Enum):
     FOREIGN = auto()
 
 
-class Source(Enum):
-    """Where a peer's affiliation comes from."""
-
-    MARKER = auto()
-    STATUS = auto()
-    """The peer runs a release before 0.7.0, and has answered a status request."""
-
-    HANDSHAKE = auto()
-    """Only its node ID and its incarnation are known so far."""
-
-    OLD_HANDSHAKE = auto()
-    """Likewise, and it runs a release before 0.4.0, which has no cluster IDs."""
-
-
 class Pair(NamedTuple):
     """The affiliations of this node and a peer."""
 
     own: Affiliation
     peer: Affiliation
-    source: Source = Source.MARKER
 
     def has_chosen_ids(self) -> bool:
         """Whether both nodes know a random cluster ID."""
@@ -84,11 +69,6 @@ class Pair(NamedTuple):
         if _lacks_member_of(self.own, self.peer) or _lacks_member_of(self.peer, self.own):
             return False
         return _fits(self.own, self.peer) or _fits(self.peer, self.own)
-
-    def is_older_and_unbound(self) -> bool:
-        """Whether the peer is in no other cluster so far, but its release cannot bind it."""
-        is_unbound = not self.peer.is_bound and self.peer.cluster_id in ("", self.own.cluster_id)
-        return self.source is Source.STATUS and is_unbound
 
 
 def _lacks_member_of(blank: Affiliation, other: Affiliation) -> bool:
@@ -125,18 +105,6 @@ RELATION_RULES: Final[tuple[RelationRule, ...]] = (
         Relation.SAME,
         lambda pair: bool(pair.own.directories & pair.peer.directories),
     ),
-    # While it waited, the leader could write a first entry that such a node cannot apply.
-    RelationRule(
-        "initialized-before-ids",
-        Relation.PRESUMED_SAME,
-        lambda pair: pair.source is Source.OLD_HANDSHAKE and pair.own.expects(pair.peer),
-    ),
-    RelationRule(
-        "unidentified",
-        Relation.UNKNOWN,
-        lambda pair: pair.source in (Source.HANDSHAKE, Source.OLD_HANDSHAKE),
-    ),
-    RelationRule("older-unbound", Relation.PRESUMED_SAME, Pair.is_older_and_unbound),
     # Otherwise it could be added here, and then bind itself to another cluster.
     RelationRule("peer-unbound", Relation.UNKNOWN, lambda pair: pair.peer.is_unbound_joiner),
     RelationRule("initialized-together", Relation.PRESUMED_SAME, Pair.is_initialized_together),
@@ -185,9 +153,6 @@ class Facts(NamedTuple):
     differences: str = ""
     """The `SharedSettings` that differ."""
 
-    staleness: str = ""
-    """The refusal that rollback detection has derived from the peer's latest report."""
-
     @property
     def own_id(self) -> str:
         """This node's ID."""
@@ -208,17 +173,22 @@ def describe_cluster(node: Affiliation) -> str:
     return f"cluster {node.cluster_id}"
 
 
+def lost_disk(node_id: str) -> str:
+    """Return the refusal of a peer that has connected with another incarnation."""
+    return f"{node_id} has lost its disk, or runs twice: replace it. {NEEDS_QUORUM}"
+
+
 def _other_cluster(facts: Facts) -> str:
-    own, peer, _ = facts.pair
+    own, peer = facts.pair
     reason = (
-        f"{OTHER_CLUSTER_PREFIX}{peer.node_id} at {facts.handshake.address} belongs to "
+        f"two clusters have the same name: {peer.node_id} at {facts.handshake.address} belongs to "
         f"{describe_cluster(peer)}, and {own.node_id} to {describe_cluster(own)}. Correct the "
         "address, or stop the misplaced node. To move a node, remove it from its cluster, move its "
         "data directory aside, and let it join with an empty data directory"
     )
     if not facts.pair.has_other_id():
         reason += ". They count as two clusters because they have no member in common"
-    if own.knows_another(peer):  # releases before 0.7.0 act on this ending
+    if own.knows_another(peer):
         return f"{reason}. If there should be only one cluster, {lost_disk(peer.node_id)}"
     return reason
 
@@ -233,8 +203,6 @@ def _other_settings(facts: Facts) -> str:
 
 def _other_directory(facts: Facts) -> str:
     peer_id = facts.peer_id
-    if not facts.is_member:
-        return f"{facts.own_id} is catching up, and knows another {peer_id}"
     if facts.predecessor:
         return lost_disk(peer_id)
     return (
@@ -254,8 +222,12 @@ class PeerRule:
     reason: Callable[[Facts], str] = lambda _: ""
     """Returns what the operator is told."""
 
+    kind: RefusalKind = RefusalKind.OTHER
+    """What the peer is told."""
 
-LOST_DISK: Final = "lost-disk"
+
+OTHER_DIRECTORY: Final = ("other-directory", "lost-disk")
+"""The rows for a peer that the log knows under another incarnation."""
 
 PEER_RULES: Final[tuple[PeerRule, ...]] = (
     PeerRule(
@@ -284,12 +256,10 @@ PEER_RULES: Final[tuple[PeerRule, ...]] = (
         Passes.NOTHING,
         lambda facts: facts.relation is Relation.FOREIGN,
         _other_cluster,
+        RefusalKind.OTHER_CLUSTER,
     ),
     PeerRule(
         "unknown-cluster", Passes.NOTHING_YET, lambda facts: facts.relation is Relation.UNKNOWN
-    ),
-    PeerRule(
-        "stale", Passes.NOTHING, lambda facts: bool(facts.staleness), lambda facts: facts.staleness
     ),
     PeerRule(
         "successor",
@@ -297,7 +267,17 @@ PEER_RULES: Final[tuple[PeerRule, ...]] = (
         lambda facts: facts.predecessor is not None and facts.is_successor,
     ),
     PeerRule(
-        LOST_DISK, Passes.NOTHING, lambda facts: facts.predecessor is not None, _other_directory
+        "other-directory",
+        Passes.NOTHING,
+        lambda facts: facts.predecessor is not None and not facts.is_member,
+        lambda facts: f"{facts.own_id} is catching up, and knows another {facts.peer_id}",
+    ),
+    PeerRule(
+        "lost-disk",
+        Passes.NOTHING,
+        lambda facts: facts.predecessor is not None,
+        _other_directory,
+        RefusalKind.LOST_DISK,
     ),
     PeerRule("same-cluster", Passes.EVERYTHING, lambda _: True),
 )

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from paxos.engine import rpc as calls
+from paxos.engine.wire_peers import Offer, Piece, Want
 from paxos.lab._model.explored import READ
 from paxos.lab._model.tally import Candidate, Choice, proposal_in
 from paxos.lab._text.captions import (
@@ -37,7 +38,7 @@ PRECEDENCE: tuple[type[Any], ...] = (
     *(LeadershipLost, LeadershipAcquired, MembersChanged, EntryChosen, Replied),
     *(log.PrepareFrom, log.PromiseFrom, log.AcceptIn, log.AcceptedIn, Nack),
     *(log.ReadFrom, log.Confirmed, log.Learn, log.Decisions),
-    *(calls.Offer, calls.Want, calls.Piece),
+    *(Offer, Want, Piece),
 )
 """The events and messages that a caption can be about, most important first."""
 
@@ -249,13 +250,13 @@ def _message_caption(facts: StepFacts, message: Any) -> Caption | None:
 
 def _catch_up_caption(node: str, message: Any) -> Caption | None:
     match message:
-        case calls.Offer(end):
+        case Offer(end):
             text = f"{node} offers its snapshot of all slots below {end}."
             return Caption(text, NOTABLE, mark="offers snapshot")
-        case calls.Want(end):
+        case Want(end):
             text = f"{node} asks for the snapshot of all slots below {end}."
             return Caption(text, NOTABLE, mark="wants it")
-        case calls.Piece(end) if end:
+        case Piece(end) if end:
             text = f"{node} sends its snapshot of all slots below {end}."
             return Caption(text, NOTABLE, mark="sends snapshot")
         case log.Learn(slot):

@@ -7,6 +7,7 @@ from typing import Any
 
 from paxos.codec.decision import MalformedError
 from paxos.engine import rpc as calls
+from paxos.engine.wire_peers import Offer, Piece, Want
 from paxos.log import messages as log
 from paxos.messages import (
     NOTHING_ACCEPTED,
@@ -187,13 +188,13 @@ def says(message: Any) -> str:  # noqa: C901, PLR0912 - one case for each messag
             return f"Is {id} still the highest?"
         case log.Confirmed(id):
             return f"Yes, {id} is still the highest."
-        case calls.Offer(slot):
+        case Offer(slot):
             return f"I have a snapshot up to slot {slot - 1}."
-        case calls.Want():
+        case Want():
             return "Send me the snapshot."
-        case calls.Piece(0):  # not part of a snapshot: rollback detection reports a position
+        case Piece(0):  # not part of a snapshot: rollback detection reports a position
             return "I have saved more."
-        case calls.Piece(slot):
+        case Piece(slot):
             return f"Snapshot up to slot {slot - 1}."
         case _:
             return str(message)

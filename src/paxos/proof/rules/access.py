@@ -6,14 +6,18 @@ The rules are described in the Markdown file of the same name.
 
 from collections.abc import Collection
 
+from msgspec.structs import replace
+
 from paxos.engine._peers.gate import PeerGate
-from paxos.engine.access import ENFORCES_ROLES, AccessPolicy, Grant, Role
+from paxos.engine.access import AccessPolicy, Grant, Role
 from paxos.engine.authentication import Authenticator, Credentials
+from paxos.engine.events import PeerConnected
 from paxos.engine.handshakes import (
     AnyPeerHandshake,
     LogClientHandshake,
+    LogPeerHandshake,
 )
-from paxos.engine.rpc import LogCall, Part
+from paxos.engine.rpc import LogCall
 
 
 class IgnoresRoles(AccessPolicy):
@@ -48,9 +52,8 @@ class AcceptsTokensUnchecked(Authenticator):
 class AssumesRoles(PeerGate):
     """Assumes that every peer enforces roles."""
 
-    def _record_marker(self, node_id: str, part: Part) -> None:
-        super()._record_marker(node_id, part)
-        super()._record_marker(node_id, ENFORCES_ROLES)
+    def admit(self, peer: LogPeerHandshake) -> PeerConnected:
+        return super().admit(replace(peer, enforces_roles=True))
 
 
 class AcceptsAnonymousTLS(Authenticator):

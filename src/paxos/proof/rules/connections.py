@@ -7,7 +7,7 @@ The rules are described in the Markdown file of the same name.
 from collections.abc import Iterable
 
 from paxos.engine._peers.gate import PeerGate, PeerMessage
-from paxos.engine._peers.rules import LOST_DISK, PEER_RULES, PeerRule
+from paxos.engine._peers.rules import OTHER_DIRECTORY, PEER_RULES, PeerRule
 from paxos.engine.authentication import Authenticator
 from paxos.engine.client_gate import ClientGate
 from paxos.engine.connection_limit import ConnectedClient, ConnectionLimit, Need
@@ -18,9 +18,9 @@ from paxos.engine.rpc import LogCall
 from paxos.messages import Envelope
 
 
-def peer_rules_without(name: str) -> tuple[PeerRule, ...]:
-    """Return the table of a `PeerGate` without one row."""
-    return tuple(rule for rule in PEER_RULES if rule.name != name)
+def peer_rules_without(*names: str) -> tuple[PeerRule, ...]:
+    """Return the table of a `PeerGate` without these rows."""
+    return tuple(rule for rule in PEER_RULES if rule.name not in names)
 
 
 class IgnoresClusterName(Authenticator):
@@ -45,7 +45,7 @@ class AcceptsOwnID(PeerGate):
 class IgnoresIncarnation(PeerGate):
     """Accepts a peer that has lost its disk."""
 
-    rules = peer_rules_without(LOST_DISK)
+    rules = peer_rules_without(*OTHER_DIRECTORY)
 
 
 class IgnoresSettings(PeerGate):

@@ -9,7 +9,9 @@ from dataclasses import replace
 from typing import Self
 
 from paxos.codec.decision import MalformedError
-from paxos.engine.rollback_detection import GONE, DiskPosition, Lineage, PeerDisks
+from paxos.engine.rollback_detection import GONE, PeerDisks
+from paxos.engine.wire_peers import DiskPosition, DiskReport, Lineage
+from paxos.engine.wire_protocol import RefusalKind
 from paxos.log.entries import Change, Configuration
 from paxos.log.events import LogStep, MembersChanged, Removed
 from paxos.log.log_node import LogNode
@@ -150,7 +152,7 @@ class PipelinesChanges(AnyProposer):
 class AcceptsStalePeers(PeerDisks):
     """Accepts a peer that runs from a stale data directory."""
 
-    def check(self, node_id: str, incarnation: str, report: bytes, synced: int = 0) -> None:
+    def check(self, node_id: str, incarnation: str, report: DiskReport, synced: int = 0) -> None:
         with suppress(MalformedError):
             super().check(node_id, incarnation, report, synced)
 
@@ -158,14 +160,14 @@ class AcceptsStalePeers(PeerDisks):
 class VotesWhileStale(PeerDisks):
     """Keeps voting although a peer reports that its data directory is stale."""
 
-    def refused(self, reason: str) -> SavePeerPositions | None:
+    def refused(self, kind: RefusalKind) -> SavePeerPositions | None:
         return None
 
 
 class RejectsOriginalOfCopy(PeerDisks):
     """Rejects a peer's original data directory too, once it has rejected a copy."""
 
-    def check(self, node_id: str, incarnation: str, report: bytes, synced: int = 0) -> None:
+    def check(self, node_id: str, incarnation: str, report: DiskReport, synced: int = 0) -> None:
         try:
             super().check(node_id, incarnation, report, synced)
         except MalformedError:
@@ -197,6 +199,6 @@ class ReportsPeerWhileStale(PeerDisks):
 class ReportsPeerBeforeJoining(PeerDisks):
     """Reports a peer as stale although it is not a member itself."""
 
-    def check(self, node_id: str, incarnation: str, report: bytes, synced: int = 0) -> None:
+    def check(self, node_id: str, incarnation: str, report: DiskReport, synced: int = 0) -> None:
         self.is_member = True
         super().check(node_id, incarnation, report, synced)

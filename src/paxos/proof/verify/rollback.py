@@ -25,6 +25,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from paxos.codec.decision import MalformedError
 from paxos.engine.rollback_detection import PeerDisks
+from paxos.engine.wire_protocol import refusal_for
 from paxos.immutable import Immutable
 from paxos.proof.verify.memory import Numbered, Walk, WalkResult
 
@@ -198,15 +199,15 @@ class RollbackModel:
         # A directory's name starts with the ID of its node.
         sender_id = sender.name[0]
         peer_id = peer.name[0]
-        refusal = ""
+        report = sender_detector.report(peer_id, len(sender.batches))
+        is_refused = False
+        retirement = None
         try:
-            for piece in sender_detector.report(peer_id, len(sender.batches)):
-                # Copies keep the incarnation of their original, so all use the same: "disk".
-                peer_detector.receive(sender_id, "disk", piece, len(peer.batches))
+            # Copies keep the incarnation of their original, so all use the same: "disk".
+            peer_detector.check(sender_id, "disk", report, len(peer.batches))
         except MalformedError as error:
-            refusal = str(error)
-        retirement = sender_detector.refused(refusal)
-        is_refused = bool(refusal)
+            is_refused = True
+            retirement = sender_detector.refused(refusal_for(error).kind)
         retires = retirement is not None
         violation = self._violation(sender, peer, is_refused, retires)
         if violation:

@@ -2,7 +2,7 @@
 
 A bootstrapping node listens on its regular address. It replies to other initial members with its
 `BootstrapRecord`, and to clients with what it is waiting for. A node that has finished replies with
-its members, through the regular status request, so earlier releases work too.
+its members, through the regular status request.
 """
 
 from __future__ import annotations
@@ -16,7 +16,9 @@ from typing import Final, TypeAlias
 from paxos.codec.decision import Number, Wire
 from paxos.engine import rpc
 from paxos.engine._timeouts import stretched
+from paxos.engine.authentication import require_cluster
 from paxos.engine.bootstrap import Answer, BootstrapRecord, Voter
+from paxos.engine.wire_protocol import ProtocolMismatchError, RefusalError, Refused, refusal_for
 from paxos.errors import FaultError, PaxosError
 from paxos.log.entries import Member, is_joiner
 from paxos.runtime._net import log_protocol as wire
@@ -31,7 +33,7 @@ from paxos.runtime._net.listen import (
     warn_if_open,
 )
 from paxos.runtime.cluster_file import Address, Cluster
-from paxos.runtime.protocol import OtherProtocolError, Refused, decoder, encode, read_frame
+from paxos.runtime.protocol import OtherProtocolError, decoder, encode, read_frame
 from paxos.runtime.tls import TLS
 from paxos.runtime.tokens import grant_of
 
@@ -155,6 +157,8 @@ class BootstrapServer:
             if fault.name == "HTTP":
                 advice = advice_for(fault.name, self._cluster, self._record().node_id)
                 writer.write(refusal(advice))
+        except (ProtocolMismatchError, RefusalError) as fault:
+            writer.write(encode(refusal_for(fault)))
         except (OSError, PaxosError):
             pass  # the other side will retry
         finally:
@@ -165,10 +169,7 @@ class BootstrapServer:
         handshake = wire.decode_handshake(await read_frame(reader, wire.HANDSHAKE_BYTES))
         if isinstance(handshake, wire.LogPeerHandshake):
             return  # that node has finished, and will reconnect
-        if handshake.cluster != self._cluster.name:
-            reason = f"this is cluster {self._cluster.name}, not {handshake.cluster}"
-            writer.write(encode(Refused(reason)))
-            return
+        require_cluster(self._cluster.name, handshake)
         if grant_of(writer.transport) is not None:
             writer.write(encode(Refused("tokens are accepted only once the cluster has started")))
             return

@@ -63,8 +63,7 @@ class ClockExchange:
         if 0 <= time - self._reported_time < REPORT_INTERVAL:
             return
         self._reported_time = time
-        for peer in self._clocks.listeners:
-            self._world.peers.send_control(peer, wire.part_body(self._clocks.report()))
+        self._world.peers.send_to_all(wire.part_body(self._clocks.report()))
 
     def _check_own_clock(self) -> None:
         seconds = self._clocks.own() - self.time_to_record()

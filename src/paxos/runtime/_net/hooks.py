@@ -9,6 +9,7 @@ from typing import Any, Generic, TypeAlias, TypeVar
 from paxos.engine import handshakes
 from paxos.engine.events import LinkEvent
 from paxos.engine.link import SendQueue
+from paxos.engine.wire_protocol import RefusalKind
 from paxos.messages import Envelope
 from paxos.runtime._net.access_control import AccessControl
 from paxos.runtime._net.connection import Connection
@@ -82,9 +83,6 @@ class ServerHooks(Generic[D, E]):
     release: Callable[[], None] = lambda: None
     """Called after the node has stopped or failed, to cancel timers that would keep it alive."""
 
-    screen: Callable[[Any, bytes | None], bool] = lambda _handshake, _first_frame: True
-    """Precedes `admit`. If it returns False, it is called again with the peer's first frame."""
-
     work: Callable[[DiskTask], object] = lambda _task: None
     """Performs a task for the service. Runs on the disk thread."""
 
@@ -106,8 +104,8 @@ class ServerHooks(Generic[D, E]):
     on_link_event: Callable[[LinkEvent], object] = lambda _event: None
     """Called with what a connection has found out about a peer."""
 
-    refused: Callable[[str, str], object] = lambda _node_id, _reason: None
-    """Called with a peer's ID and reason when that peer rejects this node."""
+    refused: Callable[[str, RefusalKind], object] = lambda _node_id, _kind: None
+    """Called with a peer's ID when that peer rejects this node."""
 
     access: AccessControl | None = None
     """The node's access control, if it accepts tokens."""

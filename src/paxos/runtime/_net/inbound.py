@@ -173,10 +173,6 @@ class Connections:
         """Log why a connection is being closed."""
         self._refusals.log(who, reason)
 
-    def probed_by(self, node_id: str) -> None:
-        """Record that a peer has sent a probe."""
-        self._peers.probed_by(node_id)
-
     def closed(self, connection: Connection) -> None:
         """Forget a connection."""
         self._open.pop(connection, None)
@@ -211,7 +207,7 @@ class Connections:
         return self.hooks.peer_bytes
 
     def admit_peer(self, connection: Connection, handshake: PeerHandshake) -> None:
-        """Make this the connection of a peer that has passed `admit` and the `screen` hook."""
+        """Make this the connection of a peer that has passed `admit`."""
         self.hooks.admit(handshake)
         older = self._from_peer.get(handshake.node_id)
         self._from_peer[handshake.node_id] = connection

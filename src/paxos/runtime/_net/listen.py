@@ -17,7 +17,6 @@ from typing import TypeAlias
 from weakref import WeakSet
 
 from paxos._forks import delaying_forks, keep_from_children
-from paxos.engine._advice import explain_refusal
 from paxos.engine._timeouts import DEFAULT_TIMING, stretched
 from paxos.errors import MisuseError
 from paxos.runtime._net.descriptors import sockets_at
@@ -146,7 +145,7 @@ class Refusals:
         self._logged.add(who)
         more = f" ({self._suppressed} more were refused earlier)" if self._suppressed else ""
         self._suppressed = 0
-        log.warning("%s refuses %s: %s%s", self._node_id, who, explain_refusal(reason), more)
+        log.warning("%s refuses %s: %s%s", self._node_id, who, reason, more)
 
 
 Start: TypeAlias = Callable[[asyncio.Server], Awaitable[None]]

@@ -1,6 +1,6 @@
 """The wire protocol of a replicated log. It uses the framing of `paxos.runtime.protocol`.
 
-After `LogPeerHandshake`, every frame is an envelope, a snapshot message, a fragment or a probe,
+After `LogPeerHandshake`, every frame is an envelope, another message, a fragment or a probe,
 distinguished by its first byte: see `paxos.engine.link`. After `LogClientHandshake`, a client sends
 any number of requests. Each reply carries the number of its request, and replies may arrive in any
 order.
@@ -15,14 +15,16 @@ from msgspec.msgpack import Encoder
 
 from paxos.codec.log_limits import MAX_MESSAGE_BYTES
 from paxos.engine import handshakes, link, rpc
+from paxos.engine.wire_peers import Part, PeerReport
+from paxos.engine.wire_protocol import Refused
 from paxos.log.entries import MAX_MEMBERS
 from paxos.runtime import protocol
-from paxos.runtime.protocol import Refused, decoder, frame
+from paxos.runtime.protocol import decoder, frame
 from paxos.state_machine.sessions import REQUEST_OVERHEAD, DetailedOutcome
 
 ENVELOPE: Final = link.ENVELOPE
 PIECE: Final = link.PART
-"""The first byte of a peer frame, which marks it as an envelope or a snapshot message."""
+"""The first byte of a peer frame, which marks it as an envelope or another message."""
 
 CALL_OVERHEAD: Final = REQUEST_OVERHEAD + 64
 """The maximum size of a request, excluding its command or query."""
@@ -51,13 +53,13 @@ encode = protocol.encode
 """The parts of this protocol that other modules define."""
 
 
-def part_body(part: rpc.Part) -> bytes:
-    """Encode a snapshot message as the body of a peer frame."""
+def part_body(part: Part | PeerReport) -> bytes:
+    """Encode a message that is not an envelope as the body of a peer frame."""
     return PIECE + _encode(part)
 
 
-def encode_part(part: rpc.Part) -> bytes:
-    """Encode a snapshot message as a peer frame."""
+def encode_part(part: Part | PeerReport) -> bytes:
+    """Encode a message that is not an envelope as a peer frame."""
     return frame(part_body(part))
 
 
@@ -65,7 +67,7 @@ def encode_part(part: rpc.Part) -> bytes:
 decode_handshake: Callable[[bytes], LogHandshake] = decoder(LogHandshake)
 decode_call: Callable[[bytes], rpc.LogCall] = decoder(rpc.LogCall)
 decode_reply: Callable[[bytes], rpc.LogReply | Refused] = decoder(rpc.LogReply | Refused)
-decode_part: Callable[[bytes], rpc.Part] = decoder(rpc.Part)
+decode_part: Callable[[bytes], Part | PeerReport] = decoder(Part | PeerReport)
 
 
 class _DetailedAnswer(rpc.Answered, tag="answered", frozen=True):

@@ -19,10 +19,10 @@ from random import SystemRandom
 from typing import Any, Final
 
 from paxos.codec.decision import ENVELOPE_OVERHEAD, MalformedError
-from paxos.engine._advice import explain_refusal
 from paxos.engine._timeouts import DEFAULT_TIMING, stretched
 from paxos.engine.events import CatchUpMessage, LinkEvent, ProbeAcknowledged, PromiseInTransit
 from paxos.engine.link import ACKNOWLEDGMENT, MAX_WRITE_BYTES, PROBE_TIMEOUT, SendQueue
+from paxos.engine.wire_protocol import ProtocolMismatchError, RefusalKind, Refused
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.log.messages import Decisions
@@ -107,9 +107,6 @@ class Peers:
         self._connected_to_us: set[str] = set()
         """Nodes that are connected to this one."""
 
-        self._without_probes: set[str] = set()
-        """Those of them that have sent no probe. An early release acknowledges none either."""
-
         self._is_disconnected = False
         """Whether `disconnect_all` or `stop` was called, so that no link may be created."""
 
@@ -180,14 +177,9 @@ class Peers:
             # Non-members may share an ID. Only the last to connect is heard, so reply to that one.
             self._unlink(node_id)
         self._connected_to_us.add(node_id)
-        self._without_probes.add(node_id)
         self._link(node_id)
         if node_id in self._links:
             self._links[node_id].wake()
-
-    def probed_by(self, node_id: str) -> None:
-        """Record that a peer has sent a probe, which shows that it also acknowledges them."""
-        self._without_probes.discard(node_id)
 
     def avoid(self, node_id: str, address: str) -> None:
         """Try the member's other addresses, because its predecessor runs at this one.
@@ -213,7 +205,6 @@ class Peers:
     def left(self, node_id: str) -> None:
         """Record that a peer has disconnected from this node."""
         self._connected_to_us.discard(node_id)
-        self._without_probes.discard(node_id)
         if node_id not in self._members:
             self._unlink(node_id)
 
@@ -245,6 +236,11 @@ class Peers:
         """Send a small message ahead of any entries, if the peer is connected."""
         if recipient in self._links:
             self._links[recipient].send_control(body)
+
+    def send_to_all(self, body: bytes) -> None:
+        """Like `send_control`, for every peer."""
+        for link in self._links.values():
+            link.send_control(body)
 
     def report_disk_soon(self) -> None:
         """Schedule a rollback detection report to all peers.
@@ -300,7 +296,6 @@ class Peers:
             link.first_messages = partial(self._hooks.disk_report, node_id)
             link.refused = partial(self._hooks.refused, node_id)
             link.host_failed = self._hooks.host_failed
-            link.ignores_probes = lambda: node_id in self._without_probes
             self._links[node_id] = link
             self._running[node_id] = self._tasks.create_task(link.run())
         self._links[node_id].reach_at(addresses)
@@ -355,17 +350,14 @@ class Link:
         self.first_messages: Callable[[], Sequence[bytes]] = lambda: ()
         """Returns the messages that follow the handshake on each connection."""
 
-        self.refused: Callable[[str], object] = lambda _reason: None
-        """Called with the reason when the peer refuses the connection."""
+        self.refused: Callable[[RefusalKind], object] = lambda _kind: None
+        """Called when the peer refuses the connection."""
 
         self.report: Callable[[LinkEvent], object] = lambda _event: None
         """Called with what the link has found out about the peer."""
 
         self.host_failed: Callable[[str], object] = lambda _reason: None
         """Called with the reason when this host lacks the resources to dial."""
-
-        self.ignores_probes: Callable[[], bool] = lambda: False
-        """Returns whether the peer runs a release from before probes."""
 
         self._timeout_factor = 1
         self._is_silent = False
@@ -422,7 +414,7 @@ class Link:
     @property
     def is_connected(self) -> bool:
         """Whether the link is connected. After a silent connection, the peer must answer first."""
-        return self.queue is not None and (not self._is_silent or self.ignores_probes())
+        return self.queue is not None and not self._is_silent
 
     @property
     def address(self) -> Address:
@@ -535,8 +527,6 @@ class Link:
         self.try_next_address()
 
     def _time_left(self, queue: SendQueue) -> float:
-        if self.ignores_probes():
-            return NEVER
         return queue.dead_at(self._timeout_factor) - self._loop.time()
 
     async def _listen(self, reader: asyncio.StreamReader, queue: SendQueue) -> None:
@@ -554,14 +544,17 @@ class Link:
                 self.flush()
                 self.report(ProbeAcknowledged(self._peer, sent_at))
             match protocol.decode_reply(body):
-                case protocol.Refused(reason):
-                    self._problem = f"the peer rejected this node: {explain_refusal(reason)}"
+                case Refused(reason, kind):
+                    self._problem = f"the peer rejected this node: {reason}"
                     self._warn(str(self))
                     self._addresses.rotate(-1)  # another node may listen there now
-                    self.refused(reason)
+                    self.refused(kind)
                 case _:
                     self._problem = "the peer sent an unexpected reply"
                     self._warn(str(self))
+        except ProtocolMismatchError as fault:
+            self._problem = str(fault)
+            self._warn(str(self))
         except FaultError as fault:
             log.debug("the link to %s ended: %s", self._peer, fault)
         self._loop.call_soon(self._blocked.set)  # so that `_use` notices

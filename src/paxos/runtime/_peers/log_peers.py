@@ -6,13 +6,12 @@ from typing import Any
 
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import decode_envelope
-from paxos.engine._divergence.comparison import COMPARES_DIGESTS
 from paxos.engine._divergence.monitor import Monitor
 from paxos.engine._peers.gate import PeerGate, PeerMessage, PeerWorld
 from paxos.engine._peers.last_reports import EXCHANGE_TIMEOUT
 from paxos.engine._wall_clocks import WallClocks
 from paxos.engine.log_service import LogService
-from paxos.engine.rpc import Offer
+from paxos.engine.wire_peers import ClockReport, Digests, Unreachable
 from paxos.messages import CheckedEnvelope
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._net import log_protocol as wire
@@ -37,10 +36,7 @@ class LogPeers(PeerWorld):
     ) -> None:
         self._clocks = clocks
         self.gate = new_gate(self)
-        self.current_peers: set[str] = set()
-        """The connected peers whose release is 0.9.0 or later, as their clock reports show."""
-
-        self.on_unreachable: Callable[[str, Offer], None] = lambda _sender, _report: None
+        self.on_unreachable: Callable[[str, Unreachable], None] = lambda _sender, _report: None
         self._own_address = own_address
 
     def start(self, world: AsyncioWorld[Any, Any], queries: PeerQueries, monitor: Monitor) -> None:
@@ -73,27 +69,20 @@ class LogPeers(PeerWorld):
     # Server hooks.
 
     def handshake_to(self, node_id: str) -> bytes:
-        """Return the handshake for a peer, followed by the markers of what this node supports."""
+        """Return the handshake for a peer, followed by this node's wall clock."""
         handshake = self.gate.handshake_to(node_id, self._own_address)
-        markers = [wire.encode_part(marker) for marker in [*self.gate.markers(), COMPARES_DIGESTS]]
-        markers.append(wire.encode_part(self._clocks.report()))
-        return wire.encode(handshake) + b"".join(markers)
+        return wire.encode(handshake) + wire.encode_part(self._clocks.report())
 
     def disk_report(self, node_id: str) -> list[bytes]:
         """Return the messages that describe this node's disk to a peer."""
-        return [wire.part_body(piece) for piece in self.gate.report_to(node_id)]
-
-    def screen(self, peer: wire.LogPeerHandshake, first_frame: bytes | None) -> bool:
-        """Return whether a peer may be admitted now: see `PeerGate.screen`."""
-        return self.gate.screen(peer, None if first_frame is None else _decode(first_frame))
+        return [wire.part_body(message) for message in self.gate.report_to(node_id)]
 
     def admit(self, peer: wire.LogPeerHandshake) -> None:
         """Accept a peer's handshake, or raise `MalformedError` with the reason to refuse it."""
+        self.gate.screen(peer)
         self.gate.check(peer)
         self._world.peers.meet(peer.node_id, peer.address)  # may refuse too, so record it later
         self._world.feed_soon(self.gate.admit(peer))
-        self._clocks.listeners.pop(peer.node_id, None)
-        self.current_peers.discard(peer.node_id)
         self._monitor.on_handshake(peer.node_id)
 
     def on_frames(self, peer: wire.LogPeerHandshake, bodies: Iterable[bytes]) -> None:
@@ -106,8 +95,6 @@ class LogPeers(PeerWorld):
     def lost(self, connection: Connection) -> None:
         """Report the end of a connection, if it came from a peer."""
         if connection.peer is not None:
-            self._clocks.listeners.pop(connection.peer.node_id, None)
-            self.current_peers.discard(connection.peer.node_id)
             self._world.feed_soon(self.gate.lost(connection.peer.node_id))
 
     # The `PeerWorld` interface.
@@ -122,15 +109,14 @@ class LogPeers(PeerWorld):
     def report_disk(self) -> None:
         self._world.peers.report_disk()
 
-    def compare_digests(self, node_id: str, message: Offer) -> None:
+    def compare_digests(self, node_id: str, message: Digests) -> None:
         if not self._world.is_closed:
             self._monitor.receive(node_id, message)
 
-    def compare_clocks(self, node_id: str, report: Offer) -> None:
-        self.current_peers.add(node_id)
+    def compare_clocks(self, node_id: str, report: ClockReport) -> None:
         self._clocks.record(node_id, report, self.now())
 
-    def reported_unreachable(self, node_id: str, report: Offer) -> None:
+    def reported_unreachable(self, node_id: str, report: Unreachable) -> None:
         self.on_unreachable(node_id, report)
 
     def save_positions(self, task: SavePeerPositions) -> None:
@@ -148,4 +134,4 @@ def _decode(body: bytes) -> PeerMessage:
         return decode_envelope(body[1:], envelope_type=CheckedEnvelope)
     if kind == wire.PIECE:
         return wire.decode_part(body[1:])
-    raise MalformedError("unexpected frame: not an envelope or a snapshot part")
+    raise MalformedError("unexpected frame: not an envelope or another message of a peer")

@@ -5,14 +5,13 @@ connect too, and report a failure. That counts only if the follower itself gets 
 nodes that are all blocked would take turns forever. `HostHealth` decides what follows from it.
 """
 
-from collections.abc import Container
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from paxos.engine._extensions import OfferKind
 from paxos.engine._timeouts import NetworkTimeout, stretched
 from paxos.engine.events import ReportedUnreachable
-from paxos.engine.rpc import Offer
+from paxos.engine.wire_peers import Unreachable
 from paxos.heartbeat import NEVER
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._net import log_protocol as wire
@@ -25,26 +24,19 @@ MIN_REDIRECT_GAP: Final = 1.0
 MAX_REDIRECT_GAP: Final = 15.0
 """Two redirects to one leader start a check if they are this many seconds apart."""
 
-_HAS_NEW_CLIENT: Final = b"\x01"
-
-
-def encode_report(*, has_new_client: bool) -> bytes:
-    """Return a follower's report, which says whether a new connection has just reached it."""
-    return wire.part_body(OfferKind.UNREACHABLE.wrap(_HAS_NEW_CLIENT if has_new_client else b""))
-
 
 class Reachability:
-    """Sends and checks the reports. `listeners` are the peers that understand a report."""
+    """Sends and checks the reports."""
 
     def __init__(
         self,
         world: AsyncioWorld[Any, Any],
         queries: PeerQueries,
-        listeners: Container[str],
+        is_connected: Callable[[str], bool],
     ) -> None:
         self._world = world
         self._queries = queries
-        self._listeners = listeners
+        self._is_connected = is_connected
         self._leader = ""
         self._redirected_at = -NEVER
 
@@ -52,24 +44,24 @@ class Reachability:
         """Record that this node has sent or relayed a client to the leader."""
         now = self._world.now()
         gap = now - self._redirected_at if leader == self._leader else NEVER
-        if gap < MIN_REDIRECT_GAP or leader not in self._listeners:
+        if gap < MIN_REDIRECT_GAP or not self._is_connected(leader):
             return
         has_new_client = self._world.last_client_at > self._redirected_at
         self._leader = leader
         self._redirected_at = now
         if gap <= stretched(MAX_REDIRECT_GAP, self._world.peers.timing):
-            report = encode_report(has_new_client=has_new_client)
+            report = wire.part_body(Unreachable(has_new_client))
             self._world.background.start(self, partial(self._check_leader, leader, report))
 
-    def record_report(self, sender: str, report: Offer) -> None:
+    def record_report(self, sender: str, report: Unreachable) -> None:
         """Handle a peer's report that it cannot connect to this node."""
-        if report.description == _HAS_NEW_CLIENT:
+        if report.has_new_client:
             self._accept_report(sender)
         else:
             self._world.background.start(self, partial(self._check_sender, sender))
 
     async def _check_leader(self, leader: str, report: bytes) -> None:
-        if not await self._reaches(leader) and leader in self._listeners:
+        if not await self._reaches(leader) and self._is_connected(leader):
             self._world.peers.send_control(leader, report)
 
     async def _check_sender(self, sender: str) -> None:

@@ -8,6 +8,7 @@ import ssl
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
+from paxos.engine.wire_protocol import ProtocolMismatchError, Refused
 from paxos.heartbeat import NEVER
 from paxos.runtime import protocol
 from paxos.runtime._net.dial import close, open_streams, reason_of
@@ -88,8 +89,11 @@ async def _call(
 
 
 async def _reply(reader: asyncio.StreamReader, cluster: Cluster) -> protocol.Reply:
-    body = await protocol.read_frame(reader, protocol.largest_frame(cluster.value_bytes))
+    try:
+        body = await protocol.read_frame(reader, protocol.largest_frame(cluster.value_bytes))
+    except ProtocolMismatchError as error:
+        raise RefusedError(str(error)) from error
     reply = protocol.decode_reply(body)
-    if isinstance(reply, protocol.Refused):
+    if isinstance(reply, Refused):
         raise RefusedError(reply.reason)
     return reply

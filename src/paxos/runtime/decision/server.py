@@ -125,7 +125,7 @@ class NodeServer:
             save=save,
             handshake_to=lambda _: handshake,
             encode=encode_envelope,
-            new_send_queue=partial(SendQueue, cluster.timing, probes=False),
+            new_send_queue=partial(SendQueue, cluster.timing),
             disk_report=lambda _: (),  # only a log has rollback detection
             decode_handshake=protocol.decode_handshake,
             hint='this node makes one decision: does its cluster.toml say mode = "log"?',

@@ -7,10 +7,11 @@ from msgspec.structs import replace
 
 from paxos.engine import rpc as calls
 from paxos.engine._peers.gate import PeerGate
-from paxos.engine._peers.rules import LOST_DISK
+from paxos.engine._peers.rules import OTHER_DIRECTORY
 from paxos.engine.events import Client, PeerConnected
 from paxos.engine.handshakes import LogPeerHandshake
 from paxos.engine.log_service import LogService
+from paxos.engine.wire_peers import DiskReport
 from paxos.heartbeat import Heartbeats
 from paxos.log.proposer import LogProposer, ProposerStep
 from paxos.log.slots import Slots
@@ -28,12 +29,12 @@ class LenientGate(PeerGate):
     It leaves incarnations to the log, and saves the peers' positions after a refusal too.
     """
 
-    rules = peer_rules_without(LOST_DISK)
+    rules = peer_rules_without(*OTHER_DIRECTORY)
 
     def admit(self, peer: LogPeerHandshake) -> PeerConnected:
         return replace(super().admit(peer), incarnation="")
 
-    def _compare_disks(self, peer: LogPeerHandshake, report: calls.Piece) -> None:
+    def _compare_disks(self, peer: LogPeerHandshake, report: DiskReport) -> None:
         try:
             super()._compare_disks(peer, report)
         finally:

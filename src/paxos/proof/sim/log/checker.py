@@ -9,11 +9,11 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Any, cast
 
-from paxos.codec.compatibility import is_stale_directory
 from paxos.durable.errors import StorageError
 from paxos.engine import rpc as calls
 from paxos.engine.events import Restore
 from paxos.engine.long_poll import MARK as WATCHED
+from paxos.engine.wire_protocol import RefusalKind
 from paxos.heartbeat import MAX_LAG
 from paxos.log.entries import Commands
 from paxos.log.events import EntryChosen, LogEvent, Removed
@@ -186,7 +186,7 @@ class LogChecker(Checker):
             self._verdicts.report("durable-first", sentence)
         if isinstance(message, HeartbeatAnswer):
             self._leaders.check_disk(node_id, f"{node_id} answers a heartbeat")
-        if isinstance(message, Refusal) and not is_stale_directory(message.reason):
+        if isinstance(message, Refusal) and message.kind is not RefusalKind.STALE_DIRECTORY:
             return  # a stale node may refuse a connection, as long as it does not accuse the peer
         if sender in self._stale:
             self._from_stale[id(envelope)] = envelope

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from typing import Any
 
 from paxos import __version__
-from paxos.codec.compatibility import OlderPeers
 from paxos.engine._peers.gate import PeerGate, PeerWorld
 from paxos.engine.access import AccessPolicy, Grant
 from paxos.engine.authentication import Authenticator, Credentials
@@ -61,8 +60,7 @@ class Gates(PeerWorld):
             policy.revoke([REVOKED_TOKEN])
         self.authenticator = part(Authenticator)(CLUSTER_NAME, server.node_id, policy)
         gate_class = part(PeerGate) if cluster.features.handshakes else LenientGate
-        older = OlderPeers(their_limit=0, own_limit=0)  # all nodes accept the same sizes
-        self.peers = gate_class(self, service, store, disks, older, policy)
+        self.peers = gate_class(self, service, store, disks, policy)
         self.limit = part(ConnectionLimit)(connection_limit, self._peer_count, server.now)
         self.clients = part(ClientGate)(policy, self.limit, self._describe)
 

@@ -13,23 +13,23 @@ from typing import Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from paxos.codec.compatibility import is_stale_directory
 from paxos.codec.decision import MalformedError
 from paxos.durable import Owner
 from paxos.durable.errors import FullError
 from paxos.durable.segments import SECRET_BYTES
 from paxos.engine import events as outbox
-from paxos.engine import rpc as calls
 from paxos.engine._capacity.headroom import Free
 from paxos.engine._peers.gate import IncarnationError
 from paxos.engine.authentication import Credentials, require_name
 from paxos.engine.catch_up import catch_up
 from paxos.engine.defaults import LARGEST_COMMAND_BYTES
 from paxos.engine.handshakes import LogPeerHandshake
-from paxos.engine.identity import KNOWS_ORIGINS, new_origin
+from paxos.engine.identity import new_origin
 from paxos.engine.log_service import LogService
-from paxos.engine.rollback_detection import PeerDisks, encode_position
+from paxos.engine.rollback_detection import PeerDisks
 from paxos.engine.thrifty import Thrifty
+from paxos.engine.wire_peers import DiskPosition, DiskReport, Part, Piece
+from paxos.engine.wire_protocol import RefusalKind, refusal_for
 from paxos.immutable import Immutable
 from paxos.log.entries import Configurations, Entry, Limits
 from paxos.log.log import Log
@@ -116,10 +116,10 @@ class Refusal(Immutable):
     """Notifies a process that its messages are rejected, and why."""
 
     generation: int
-    reason: str
+    kind: RefusalKind
 
 
-REPORT = calls.Piece(0, 0, b"")
+REPORT = Piece(0, 0, b"")
 """An empty message whose only purpose is to carry the sender's disk position."""
 
 
@@ -131,13 +131,6 @@ class Position(NamedTuple):
 
     memory: LogMemory
     synced: int
-
-
-class Preamble(Immutable):
-    """What a node sends first on each connection to a peer."""
-
-    handshake: LogPeerHandshake
-    markers: tuple[calls.Part, ...]
 
 
 def certificate_of(name: str) -> Credentials:
@@ -171,7 +164,7 @@ class LogNodes(Nodes):
         """How many clients the connection limit leaves room for at each node."""
 
         self._gates: dict[str, Gates] = {}
-        self._preambles = trace.Values[tuple[Identity, str], Preamble]()
+        self._handshakes = trace.Values[tuple[Identity, str], LogPeerHandshake]()
 
     def gates_of(self, server: Server) -> Gates:
         """Return the gates of a running node's process."""
@@ -200,8 +193,9 @@ class LogNodes(Nodes):
     def leave(self, server: Server, envelope: AnyEnvelope) -> None:
         self._sent[_kind_of(envelope)].appendleft(envelope)
         route = envelope.sender, envelope.recipient
-        if route not in self._preambles:  # the sender may be down when its message arrives
-            self._preambles[route] = self._preamble(server, envelope.recipient)
+        if route not in self._handshakes:  # the sender may be down when its message arrives
+            gate = self.gates_of(server).peers
+            self._handshakes[route] = gate.handshake_to(envelope.recipient, server.node_id)
         memory = store_of(server)
         position = Position(len(server.backups), memory, memory.archive.store.synced)
         self._positions[server.identity, server.copy] = position
@@ -235,9 +229,9 @@ class LogNodes(Nodes):
                 server.watch(trace.Lost(envelope))
                 return
             server.watch(trace.Arrived(envelope))
-            if is_stale_directory(message.reason):
+            if message.kind is RefusalKind.STALE_DIRECTORY:
                 process.is_refused = True
-            yield outbox.RefusedByNode(sender, message.reason)
+            yield outbox.RefusedByNode(sender, message.kind)
             return
 
         gates = self.gates_of(server)
@@ -247,7 +241,7 @@ class LogNodes(Nodes):
             server.watch(trace.Lost(envelope))
             if not isinstance(error, IncarnationError):
                 server.watch(CopyRefused(server.node_id, sender))
-            refusal = Refusal(self._position_of(envelope).start, str(error))
+            refusal = Refusal(self._position_of(envelope).start, refusal_for(error).kind)
             server.send([Envelope(server.identity, sender, refusal)])
             if sender in process.connected:
                 process.connected.discard(sender)
@@ -280,30 +274,21 @@ class LogNodes(Nodes):
                 if member.node_id != server.node_id:
                     yield Envelope(server.identity, member.node_id, REPORT)
 
-    def _preamble(self, server: Server, recipient: str) -> Preamble:
-        gate = self.gates_of(server).peers
-        markers = gate.markers()
-        if not self._own.origins:
-            markers.remove(KNOWS_ORIGINS)
-        return Preamble(gate.handshake_to(recipient, server.node_id), tuple(markers))
-
     def _pass_gates(
         self, gates: Gates, process: SimulatedProcess, envelope: AnyEnvelope
     ) -> list[object]:
-        """Present the sender's position, its preamble if the connection is new, and the message."""
-        preamble = self._preambles[envelope.sender, envelope.recipient]
-        peer = preamble.handshake
+        """Present the sender's position, its handshake if the connection is new, and the message."""
+        peer = self._handshakes[envelope.sender, envelope.recipient]
         if self._own.notes:
             position = self._position_of(envelope)
-            gates.peers.inputs(peer, position.memory.reports_to(peer.recipient, position.synced))
+            gates.peers.inputs(peer, [position.memory.report_to(peer.recipient, position.synced)])
             gates.reported_at = gates.now()
         inputs: list[object] = []
         if peer.node_id not in process.connected:
             gates.authenticate(peer, certificate_of(peer.node_id))
             inputs.append(gates.peers.admit(peer))
-            inputs += gates.peers.inputs(peer, preamble.markers)
             process.connected.add(peer.node_id)
-        if not isinstance(envelope.message, calls.Part):
+        if not isinstance(envelope.message, Part):
             inputs += gates.peers.inputs(peer, [envelope])
         elif envelope.message is not REPORT:
             inputs += gates.peers.inputs(peer, [envelope.message])
@@ -365,12 +350,11 @@ class LogMemory:
         except FullError:
             disks.start_failed()
 
-    def reports_to(self, node_id: str, synced: int) -> tuple[calls.Piece, ...]:
-        """Return the messages that describe this disk, with `synced` batches, to a peer."""
+    def report_to(self, node_id: str, synced: int) -> DiskReport:
+        """Describe this disk, with `synced` batches, to a peer."""
         if self.peer_disks is not None and self.cluster.lineages:
             return self.peer_disks.report(node_id, synced)
-        position = encode_position(self._run, self.archive.store.began, synced)
-        return (calls.Piece(0, 0, position),)
+        return DiskReport((DiskPosition(self._run, self.archive.store.began, synced),))
 
     @property
     def state(self) -> LogState[bytes]:

@@ -13,8 +13,8 @@ from typing import Any
 from msgspec import msgpack
 
 from paxos.codec.log import MAX_MESSAGE_BYTES, encode_unchecked
-from paxos.engine import rpc
 from paxos.engine.link import ENVELOPE, PART, Reassembler, SendQueue
+from paxos.engine.wire_peers import Part
 from paxos.heartbeat import NEVER
 from paxos.proof.scenario.commands import Link
 from paxos.proof.scenario.trace import AnyEnvelope, Commanded
@@ -71,7 +71,7 @@ class Connection:
     def encode(self, envelope: AnyEnvelope) -> bytes:
         """Return the body of a message's frame."""
         message: Any = envelope.message
-        if isinstance(message, rpc.Part | Refusal):
+        if isinstance(message, Part | Refusal):
             body = PART + msgpack.encode(message)
         else:
             body = ENVELOPE + encode_unchecked(envelope)

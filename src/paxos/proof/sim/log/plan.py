@@ -12,8 +12,8 @@ from dataclasses import dataclass, replace
 from typing import Annotated, Any, TypeAlias, TypeVar, get_args, get_type_hints
 
 from paxos.engine.log_service import MAX_WAITING
-from paxos.engine.rpc import Part
 from paxos.engine.thrifty import DELAY as THRIFTY_DELAY
+from paxos.engine.wire_peers import Part
 from paxos.errors import MisuseError
 from paxos.log.entries import Limits
 from paxos.log.messages import LOG_MESSAGES
