@@ -12,9 +12,8 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
-from paxos import PaxosError, blocking
-from paxos.engine.stats import NODE_METRICS
-from paxos.runtime import create_backup, log_status, read_cluster_file
+from paxos import PaxosError
+from paxos.runtime import LogClient, create_backup, log_status, read_cluster_file
 
 MIB = 1 << 20
 NAMES = "ABC"
@@ -82,9 +81,13 @@ class LimitedNodes:
 
     def estimate(self) -> int:
         """Return a node's estimate of its objects, in bytes."""
-        with blocking.connect(self.file) as cluster:
-            metrics = cluster.ask(NODE_METRICS, stale=True, timeout=PATIENCE)
-        return int(metrics["memory:objects_bytes"])
+
+        async def ask() -> int:
+            async with LogClient(read_cluster_file(self.file)) as client:
+                metrics = await client.metrics(timeout=PATIENCE)
+            return metrics.memory.objects_bytes
+
+        return asyncio.run(ask())
 
     def take_snapshots(self) -> None:
         """Back up each node, so that it restarts from a snapshot of its whole state."""

@@ -19,7 +19,7 @@ from cli.test_tokens import PATIENT, URL, secured
 from paxos.cli import main
 from paxos.cli._status import watch as status_watch
 from paxos.cli.status import Details, problems_in_details
-from paxos.engine.trust import IDS_PER_PAGE, Trust, ask_trust
+from paxos.engine.wire_reports import IDS_PER_PAGE, Trust
 from paxos.runtime import NodeInfo, create_backup_from_dir, find_cluster, write_cluster_file
 from runtime.access_kit import paxos
 from runtime.event_loop import until, with_threads
@@ -139,18 +139,6 @@ def test_status_claims_that_all_nodes_were_compared_and_agree(changes, complaint
     details = {"A": first, "B": replace(first, **changes)}
     (problem,) = problems_in_details(find_cluster(URL), "AB", details)
     assert complaint in problem
-
-
-def test_the_trust_query_keeps_its_wire_format():
-    assert ask_trust(1000).payload == b"\0trust\0\0\x03\xe8"
-    assert Trust.__struct_fields__[:6] == (
-        "authorities",
-        "token_authorities",
-        "has_outdated_connections",
-        "revoked",
-        "unlisted",
-        "is_list_damaged",
-    )
 
 
 # `paxos tokens` and `paxos certs`.

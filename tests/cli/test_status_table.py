@@ -12,7 +12,9 @@ from paxos.cli import main
 from paxos.cli._status.table import limit_width, print_table
 from paxos.cli.output import Output
 from paxos.cli.status import Details
+from paxos.engine.wire_reports import Load
 from paxos.runtime import find_cluster, log_status
+from runtime.log_samples import METRICS
 from runtime.loopback import free_addresses
 
 
@@ -64,8 +66,8 @@ def test_the_table_fits_100_columns_and_cuts_nothing_off(file, monkeypatch, pref
     nodes = [f"{prefix}{number}" for number in range(count)]
     members = tuple((node, "", "") for node in nodes)
     status = replace(status, leads=False, leader=nodes[0], members=members, chosen_below=10**9)
-    metrics = {"queue_delay": 0.01, "refusals": 12345, "election_timeout": 1.5}
-    metrics |= {f"round_trip:{node}": 0.08 for node in nodes[1:]}
+    load = Load(0.01, 12345, 1.5, dict.fromkeys(nodes[1:], 0.08))
+    metrics = replace(METRICS, load=load)
     logs = dict.fromkeys(nodes, status) | {nodes[1]: replace(status, version=9)}
     terminal = Terminal()
     monkeypatch.setattr(sys, "stdout", terminal)

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 from rich.console import Console
 
 from cli.test_status import status
@@ -19,20 +20,22 @@ from paxos.cli import main
 from paxos.cli._status import watch as status_watch
 from paxos.cli._status.watch import Comparison, Sample, as_json, compare, table_of
 from paxos.cli.status import NoStatus
+from paxos.engine.wire_reports import Load
 from paxos.runtime import write_cluster_file
 from paxos.runtime._net.listen import free_addresses
 from runtime.event_loop import with_threads
 from runtime.log_loopback import Ledger, log_loopback
+from runtime.log_samples import METRICS
 from support.command_line import Capture
 
 DAY = 86400.0
 SILENT = NoStatus("C (h:3) does not answer", is_silent=True)
 
 
-def sample(at: float, commands: float = 0, day: float = 0, **figures: float) -> Sample:
+def sample(at: float, commands: float = 0, day: float = 0, **figures) -> Sample:
     """A sample in which C is unreachable and B lags. `day` shifts the wall clock."""
     statuses = {"A": status("A"), "B": status("B", below=4), "C": SILENT}
-    seen = {"A": {"commands": commands, **figures}, "B": {}, "C": {}}
+    seen = {"A": replace(METRICS, commands=commands, **figures)}
     return Sample(at + day * DAY, statuses, seen, at)
 
 
@@ -65,9 +68,8 @@ def test_the_save_time_is_the_mean_since_the_last_sample() -> None:
 
 
 def loaded(at: float, refusals: float) -> Sample:
-    """A sample in which A reports its load, and B runs a release that does not."""
-    load = {"queue_delay": 0.48, "election_timeout": 1.2, "round_trip:B": 0.4}
-    return sample(at, refusals=refusals, **load)
+    """A sample in which A reports its load, and B has stopped answering."""
+    return sample(at, load=Load(0.48, refusals, 1.2, {"B": 0.4}))
 
 
 def test_the_load_of_a_node_is_shown() -> None:
@@ -75,7 +77,7 @@ def test_the_load_of_a_node_is_shown() -> None:
     assert "480 ms 300/s 1200 ms B 400 ms" in " ".join(text.split())
 
 
-def test_the_load_is_null_for_a_release_that_does_not_report_it() -> None:
+def test_the_load_is_null_for_a_node_that_has_not_reported_it() -> None:
     nodes = as_json(compare(loaded(12, refusals=700), loaded(10, refusals=100)))["nodes"]
     expected = {
         "queue_delay_seconds": 0.48,
@@ -96,7 +98,7 @@ def test_lagging_and_unresponsive_nodes_are_shown() -> None:
 
 
 def test_a_removed_node_may_be_unresponsive() -> None:
-    seen = Sample(10, {"A": status("A", "AB"), "C": SILENT}, {"A": {}, "C": {}}, 10)
+    seen = Sample(10, {"A": status("A", "AB"), "C": SILENT}, {}, 10)
     assert "not a member" in shown(compare(seen, None))
 
 

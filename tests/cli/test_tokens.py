@@ -14,7 +14,7 @@ from msgspec import structs
 from paxos import MisuseError, blocking
 from paxos.cli import main
 from paxos.cli._status.access import summarize_access
-from paxos.engine.access import AccessStatus, digest_of
+from paxos.engine.wire_reports import AccessStatus
 from paxos.objects import AccessDeniedError, connect
 from paxos.runtime import NodeInfo, find_cluster, read_cluster_file, write_cluster_file
 from paxos.runtime.tls import TokenContext
@@ -312,19 +312,6 @@ def test_the_status_reports_different_lists_of_the_same_length() -> None:
         for name in "AB"
     }
     assert "revoked different tokens" in summarize_access(find_cluster(URL), "AB", infos).problem
-
-
-@pytest.mark.parametrize(("others", "has_it"), [(0, False), (1, False), (0, True), (1, True)])
-def test_the_status_reports_a_revocation_that_an_earlier_release_lacks(
-    secured: Secured, others: int, has_it: bool
-) -> None:
-    token = secured.token("reader")
-    secured.revoke(token)
-    on_node = {*["other-00000000"] * others, *[token.id] * has_it}
-    access = structs.replace(CLOSED, revoked=len(on_node), revoked_digest=digest_of(on_node))
-    infos = {"A": NodeInfo(access=access)}
-    summary = summarize_access(secured.closed.cluster, "A", infos)
-    assert ("copy that file" in summary.problem) != has_it
 
 
 def test_the_status_of_a_cluster_without_access_control_does_not_mention_it() -> None:

@@ -18,7 +18,6 @@ import pytest
 
 import paxos
 from paxos.cli.key_values import KeyValues
-from paxos.engine.stats import Stats
 from paxos.log.entries import Commands
 from paxos.objects import Counter, Dict, Queue, Set
 from paxos.objects._values.serializers import Coder
@@ -487,10 +486,6 @@ def test_metrics_keep_their_names_and_labels():
     tree = ast.parse((SOURCE / "runtime/_http/metrics.py").read_text())
     literals = {node.value for node in ast.walk(tree) if isinstance(node, ast.Constant)}
     assert {*METRICS.split(), *METRIC_LABELS.split()} - literals == set()
-
-
-def test_the_statistics_that_clients_poll_keep_their_keys():
-    assert Stats(1.0).figures().keys() >= {"commands", "saves", "save_seconds"}
 
 
 def test_rules_keep_their_ids():

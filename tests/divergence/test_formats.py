@@ -9,7 +9,6 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from divergence.banks import Bank
-from paxos.codec.compatibility import COMPARISON
 from paxos.codec.decision import MalformedError
 from paxos.engine._divergence.comparison import DigestReport, FirstRun, decode_report, encode_report
 from paxos.engine._divergence.findings import (
@@ -42,6 +41,7 @@ from paxos.state_machine._command_code import checksum_of
 from paxos.state_machine._disk.receipts import checksum_of_effect
 from paxos.state_machine._effects import CancelTimer, PutJob, SetTimer
 from paxos.state_machine._logged_calls import signatures_of, versions_of
+from paxos.state_machine._markers import COMPARISON
 from paxos.state_machine._type_checksums import meanings_in
 from paxos.state_machine.sessions import Outcome, Verdict
 

@@ -14,7 +14,6 @@ from divergence.statuses import status
 from divergence.tills import PAY, Book, SkimmingBook, SkimmingTill, Till, total
 from paxos.cli._status import comparison
 from paxos.cli.output import FAILED, OK, UNKNOWN
-from paxos.codec.compatibility import COMPARISON
 from paxos.engine._divergence import markers
 from paxos.engine._divergence.findings import Reading, Stage
 from paxos.engine._divergence.markers import Markers, Next, next_for
@@ -25,6 +24,7 @@ from paxos.log import Commands
 from paxos.runtime._data_dir.checked_replay import CheckedReplay
 from paxos.state_machine import Replica, command
 from paxos.state_machine._checksums import DATABASE, Key, checksums_of, incomparable_names
+from paxos.state_machine._markers import COMPARISON
 from paxos.state_machine.snapshots import CHUNK_BYTES, MAX_COMPARED
 from runtime.event_loop import in_event_loop, until
 

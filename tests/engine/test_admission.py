@@ -10,7 +10,7 @@ from paxos.engine.admission import INITIAL_WINDOW
 from paxos.engine.budget import SLICE
 from paxos.engine.events import Called, RefusedByNode
 from paxos.engine.fair_queue import MAX_QUEUE_DELAY, STANDING_QUEUE_DELAY
-from paxos.engine.rpc import Answered, Ask, NotLeader, Overloaded, Submit, TimedSubmit
+from paxos.engine.rpc import Answered, Ask, NotLeader, Overloaded, Submit
 from paxos.heartbeat import NEVER
 from paxos.state_machine import command
 from paxos.state_machine.errors import MachineError
@@ -23,7 +23,7 @@ BACKLOG = range(1000, 1000 + 4 * INITIAL_WINDOW // 1000)
 def submit(client, number, *, size=1, time_left=NEVER, is_urgent=False):
     payload = Ledger.add.call("x" * size).payload
     request = encode_request(ClientRequest(None, number, 0, payload))
-    return Called(client, TimedSubmit(number, request, time_left, is_urgent))
+    return Called(client, Submit(number, request, time_left, is_urgent))
 
 
 class BusyNode(Node):

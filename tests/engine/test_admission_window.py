@@ -19,7 +19,7 @@ from paxos.engine.events import Outputs
 from paxos.engine.fair_queue import MAX_QUEUE_DELAY
 from paxos.engine.long_poll import Query
 from paxos.engine.requests import REQUEST_BYTES, PendingRequests
-from paxos.engine.rpc import Done, Overloaded, Submit, TimedSubmit
+from paxos.engine.rpc import Done, Overloaded, Submit
 from paxos.heartbeat import NEVER
 from paxos.state_machine.replica import Replica
 from support.ledger import Ledger
@@ -44,7 +44,7 @@ class Leader:
     def offer(self, cost, client="busy", *, time_left=NEVER, is_urgent=False):
         number = next(self.numbers)
         request = number.to_bytes(cost - REQUEST_COST)
-        call = TimedSubmit(number, request, time_left, is_urgent)
+        call = Submit(number, request, time_left, is_urgent)
         return self.admission.offer(client, call, self.now)
 
     def offer_all(self, costs, client="busy"):

@@ -175,7 +175,6 @@ def test_a_refused_renewal_does_not_hold_up_other_renewals():
 
 def test_a_retry_that_can_reveal_an_unknown_outcome_has_no_time_limit():
     client = caller()
-    client.sends_timed_submits = True
     (sent,) = in_session(client, write(deadline=10.0))
     assert (sent.time_left, sent.is_urgent) == (10.0, False)
     client.heard(Unclear(sent.number), 0.0)

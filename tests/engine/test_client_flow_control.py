@@ -15,7 +15,6 @@ from paxos.engine.rpc import (
     Denied,
     Overloaded,
     Submit,
-    TimedSubmit,
     Unclear,
 )
 from paxos.objects._leases.lease_client import priority_of
@@ -235,17 +234,12 @@ def test_later_writes_wait_for_a_refused_one():
     assert commands_in(sent_by(client, client.deadline)) == [b"first", b"second"]
 
 
-def test_timed_submits_go_only_to_nodes_known_to_support_them():
+def test_a_command_carries_its_time_left_and_its_urgency():
     client = caller()
     in_session(client, write())
-    client.sends_timed_submits = True
     client.begin(write(priority=Priority.RENEWAL, deadline=1.25))
     (timed,) = sent_by(client, 1.0)
-    assert timed == TimedSubmit(timed.number, timed.request, time_left=0.25, is_urgent=True)
-    client.lost(1.0)
-    client.ready(2.0)
-    client.connected()
-    assert {type(call) for call in sent_by(client, 2.0)} == {Submit}
+    assert timed == Submit(timed.number, timed.request, time_left=0.25, is_urgent=True)
 
 
 def time_until_hang_up(client, status):
@@ -275,7 +269,7 @@ def test_a_partial_reply_shows_that_the_node_is_alive():
 
 def test_long_polls_are_not_limited_by_a_window():
     client = caller()
-    poll = Ask(0, when_changed(bytes(INITIAL_WINDOW), None), stale=False)
+    poll = when_changed(bytes(INITIAL_WINDOW), None)
     for _ in range(5):
         client.begin(PendingOperation(poll, changes=False))
     assert len(sent_by(client, 0.0)) == 5

@@ -16,7 +16,7 @@ from paxos.engine._client.caller import Caller, PendingOperation, Problem
 from paxos.engine._peers.gate import PeerGate, PeerWorld
 from paxos.engine.access import AccessPolicy, Grant, Role
 from paxos.engine.authentication import Authenticator, Credentials, require_name
-from paxos.engine.client_gate import ClientGate, local_answer
+from paxos.engine.client_gate import ClientGate
 from paxos.engine.connection_limit import ACTIVE_PERIOD, TOO_MANY, ConnectedClient, ConnectionLimit
 from paxos.engine.handshakes import (
     LogClientHandshake,
@@ -24,10 +24,10 @@ from paxos.engine.handshakes import (
     PeerHandshake,
     SharedSettings,
 )
-from paxos.engine.identity import KNOWS_ORIGINS, ClusterPin, NodeInfo, identify
-from paxos.engine.long_poll import when_changed
+from paxos.engine.identity import KNOWS_ORIGINS, ClusterPin, NodeInfo
 from paxos.engine.rollback_detection import SAVE_INTERVAL, PeerDisks, encode_position
 from paxos.engine.wire_peers import Piece
+from paxos.engine.rpc import Identified, Identify
 from paxos.errors import FaultError
 from paxos.log.entries import Commands
 from paxos.log.messages import Learn
@@ -37,9 +37,9 @@ from paxos.state_machine.sessions import MAX_POSITION, ActivateVersion, encode_r
 CLIENT = LogClientHandshake("shop")
 PEER = PeerHandshake("shop", "B", "of B")
 READER = Grant("web-00000001", Role.READER)
-POLL = rpc.Ask(1, when_changed(COUNT.query, None), stale=False)
+POLL = rpc.Poll(1, COUNT.query, known=b"")
 WRITE = rpc.Submit(1, b"")
-RENEWAL = rpc.TimedSubmit(1, b"", time_left=1.0, is_urgent=True)
+RENEWAL = rpc.Submit(1, b"", time_left=1.0, is_urgent=True)
 
 
 # Credentials.
@@ -232,13 +232,13 @@ def test_a_full_node_evicts_the_lowest_priority_client(call):
         assert [kind for kind in present if node.clients[kind].received] == expected
 
 
-@pytest.mark.parametrize(("call", "may_stay"), [(POLL, False), (WRITE, True), (RENEWAL, False)])
-def test_a_refused_client_stays_only_if_its_retry_may_be_urgent(call, may_stay):
+@pytest.mark.parametrize("call", [POLL, WRITE, RENEWAL])
+def test_a_refused_client_is_disconnected(call):
     limit = FullNode([]).limit
     client = Client()
     limit.admit_call(client, call)
     limit.dismiss(client)
-    assert (TOO_MANY not in client.received) == may_stay
+    assert TOO_MANY in client.received
 
 
 # Cluster IDs.
@@ -249,28 +249,28 @@ def test_a_node_disconnects_a_client_that_expects_another_cluster_id(own_id, rea
     gate = ClientGate(None, FullNode([]).limit, lambda: NodeInfo(own_id))
     client = Client()
     with pytest.raises(FaultError, match=reason):
-        gate.admit(client, identify("old"))
-    assert client.received == [local_answer(identify("old"), NodeInfo(own_id))]
+        gate.admit(client, Identify(0, "old"))
+    assert client.received == [Identified(0, NodeInfo(own_id))]
 
 
 def caller_that_heard(node):
     pin = ClusterPin("shop")
     caller = Caller({"A": "A"}, "A", pinned=False, silence=3.0, rng=Random(1), cluster=pin)
     caller.connected()
-    assert caller.ready(0.0).send[0] == identify("")
-    caller.heard(local_answer(identify(""), node), 0.0)
+    assert caller.ready(0.0).send[0] == Identify(0, "")
+    caller.heard(Identified(0, node), 0.0)
     return caller
 
 
 @pytest.mark.parametrize(
     ("node", "asks_again"),
-    [(NodeInfo("old", "1.0"), False), (NodeInfo("", "1.0"), True), (NodeInfo(), False)],
+    [(NodeInfo("old", "1.0"), False), (NodeInfo("", "1.0"), True)],
 )
 def test_a_client_asks_for_the_cluster_id_while_its_node_may_learn_one(node, asks_again):
     caller = caller_that_heard(node)
     assert caller.ready(0.0).send == []
     caller.begin(PendingOperation(add()))
-    assert (identify("") in caller.ready(0.0).send) == asks_again
+    assert (Identify(0, "") in caller.ready(0.0).send) == asks_again
 
 
 def test_a_client_writes_nothing_to_a_second_cluster():
@@ -279,6 +279,6 @@ def test_a_client_writes_nothing_to_a_second_cluster():
     write = PendingOperation(add())
     caller.begin(write)
     caller.connected()
-    assert caller.ready(0.0).send[0] == identify("old")
-    caller.heard(local_answer(identify("old"), NodeInfo("new", "1.0")), 0.0)
+    assert caller.ready(0.0).send[0] == Identify(0, "old")
+    caller.heard(Identified(0, NodeInfo("new", "1.0")), 0.0)
     assert write.problem is Problem.OTHER_CLUSTER

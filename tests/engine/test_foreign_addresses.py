@@ -7,9 +7,8 @@ import pytest
 
 from engine.test_client import members_are
 from paxos.engine._client.caller import Caller, PendingOperation, Problem
-from paxos.engine.client_gate import local_answer
-from paxos.engine.identity import ClusterPin, NodeInfo, identify
-from paxos.engine.rpc import AskForTransfer, NotLeader
+from paxos.engine.identity import ClusterPin, NodeInfo
+from paxos.engine.rpc import AskForTransfer, Identified, NotLeader
 
 OWN, FOREIGN, DOWN = "own", "foreign", "down"
 
@@ -36,7 +35,7 @@ class Client:
             return address
         self.caller.connected()
         self.caller.ready(self.now)
-        self.caller.heard(local_answer(identify(OWN), NodeInfo(hosts[address], "1.0")), self.now)
+        self.caller.heard(Identified(0, NodeInfo(hosts[address], "1.0")), self.now)
         return address
 
     def search(self, hosts):

@@ -7,17 +7,15 @@ from paxos import Tick
 from paxos.codec.compatibility import lost_disk
 from paxos.engine.events import PartReceived, PeerConnected, PeerLost
 from paxos.engine.identity import (
-    IDENTIFY,
     KNOWS_ORIGINS,
     SLOTS_A_SECOND,
     Disputes,
     cluster_id_of,
-    identify,
     is_only_origin,
     new_origin,
     why_not_grow,
 )
-from paxos.engine.rpc import Answered, Ask, AskToActivate
+from paxos.engine.rpc import Answered, AskToActivate
 from paxos.log.entries import Commands, NoOp
 from paxos.log.messages import AcceptedIn, AcceptIn
 from paxos.objects.combined import with_objects
@@ -142,10 +140,6 @@ FIRST = encode_request(ActivateVersion(BOOTSTRAP, 1))
 )
 def test_only_an_entry_with_nothing_but_an_origin_is_valid_for_any_machine(entry, expected):
     assert is_only_origin(entry) is expected
-
-
-def test_a_node_can_be_identified_without_a_quorum():
-    assert identify("abc") == Ask(0, IDENTIFY + b"abc", stale=True)
 
 
 def test_a_single_node_may_grow_only_if_its_file_names_other_nodes():

@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from paxos import Timing
 from paxos.engine import long_poll
 from paxos.engine.events import Called
-from paxos.engine.long_poll import CHANGED, UNCHANGED, when_changed
-from paxos.engine.rpc import Answered, Ask, Declined, NotLeader, Overloaded
+from paxos.engine.long_poll import when_changed
+from paxos.engine.rpc import Answered, Ask, Declined, NotLeader, Overloaded, Unchanged
 from paxos.state_machine import command, query
 from support.ledger import Ledger, Node
 
@@ -21,7 +22,7 @@ def watch(node: Node, known: int | None, call: Any = TEA) -> int:
     """Ask for another answer than this one. Return the number of the question."""
     encoded = None if known is None else bytes([known])  # as msgpack writes small numbers
     node.number += 1
-    asked = Ask(node.number, when_changed(call.payload, encoded), stale=False)
+    asked = replace(when_changed(call.payload, encoded), number=node.number)
     node.give(Called("a watcher", asked))
     return node.number
 
@@ -29,7 +30,7 @@ def watch(node: Node, known: int | None, call: Any = TEA) -> int:
 def new_answer(node: Node, number: int) -> int | None:
     """The new answer to this question, or None if there is no change yet."""
     reply = node.replies.get(number)
-    if not isinstance(reply, Answered) or reply.outcome.sequence != CHANGED:
+    if not isinstance(reply, Answered):
         return None
     return TEA.decode(reply.outcome.value())
 
@@ -56,7 +57,7 @@ def test_a_long_poll_times_out_as_unchanged() -> None:
     asked, began = watch(node, 0), node.now
     while asked not in node.replies:
         node.wait()
-    assert node.replies[asked].outcome.sequence == UNCHANGED
+    assert node.replies[asked] == Unchanged(asked)
     assert node.now - began == pytest.approx(1.5 * Timing().window)
 
 
@@ -70,7 +71,9 @@ def test_a_differently_encoded_equal_result_is_not_a_change() -> None:
 
     node = Node(Shop)
     first = node.call(Ask(0, Shop.mean.call().payload, stale=False)).outcome.answer
-    node.give(Called("a watcher", Ask(99, when_changed(Shop.mean.call().payload, first), False)))
+    node.give(
+        Called("a watcher", replace(when_changed(Shop.mean.call().payload, first), number=99))
+    )
     assert 99 not in node.replies
 
 

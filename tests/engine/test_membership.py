@@ -6,7 +6,7 @@ from engine.cluster import members
 from paxos import Timing
 from paxos.engine.events import Outputs
 from paxos.engine.membership import CHECK_TIMEOUTS, MemberChanges, why_no_quorum, why_not_activate
-from paxos.engine.rpc import AskForMembers, Declined, Done, ForceMembers, Overloaded, Unclear
+from paxos.engine.rpc import AskForMembers, Declined, Done, Overloaded, Unclear
 from paxos.heartbeat import Heartbeats
 from paxos.immutable import replace
 from paxos.log.entries import Configuration, Member
@@ -99,7 +99,7 @@ def test_each_request_gets_its_own_timeout():
 
 
 def test_a_forced_change_needs_no_quorum():
-    leader = Leader(ForceMembers(1, members("AB")))
+    leader = Leader(AskForMembers(1, members("AB"), force=True))
     leader.check(START)
     assert leader.out.orders == [ChangeMembers(configuration("AB"))]
 
@@ -114,9 +114,15 @@ def test_the_reachable_members_must_form_the_quorums_of_both_phases(sizes):
 @pytest.mark.parametrize(
     ("call", "reason"),
     [
-        (ForceMembers(1, members("ABCXY")), "first: X is not connected, Y is not connected"),
-        (ForceMembers(1, members("AB"), members("AC")), "the members were changed concurrently"),
-        (ForceMembers(1, members("AAB")), "members must be unique"),
+        (
+            AskForMembers(1, members("ABCXY"), force=True),
+            "first: X is not connected, Y is not connected",
+        ),
+        (
+            AskForMembers(1, members("AB"), members("AC"), force=True),
+            "the members were changed concurrently",
+        ),
+        (AskForMembers(1, members("AAB"), force=True), "members must be unique"),
     ],
 )
 def test_an_invalid_change_is_declined_even_if_it_is_forced(call, reason):
@@ -126,13 +132,15 @@ def test_an_invalid_change_is_declined_even_if_it_is_forced(call, reason):
 
 
 def test_a_change_of_only_the_quorum_sizes_is_proposed():
-    leader = Leader(ForceMembers(1, members("ABC"), members("ABC"), phase1=3, phase2=1))
+    leader = Leader(
+        AskForMembers(1, members("ABC"), members("ABC"), phase1=3, phase2=1, force=True)
+    )
     leader.check(START)
     assert leader.out.orders == [ChangeMembers(configuration("ABC", 3, 1))]
 
 
 def test_a_client_is_answered_once_and_only_about_its_own_change():
-    leader = Leader(ForceMembers(1, members("AB")))
+    leader = Leader(AskForMembers(1, members("AB"), force=True))
     leader.check(START)
     leader.changes.answer(configuration("AC"), Done)
     assert leader.out.replies == []
@@ -142,7 +150,9 @@ def test_a_client_is_answered_once_and_only_about_its_own_change():
 
 
 def test_giving_up_distinguishes_the_started_change_from_the_queued_ones():
-    leader = Leader(ForceMembers(1, members("AB")), ForceMembers(2, members("AC")))
+    leader = Leader(
+        AskForMembers(1, members("AB"), force=True), AskForMembers(2, members("AC"), force=True)
+    )
     leader.check(START)
     leader.changes.give_up(Unclear, Overloaded)
     assert leader.out.replies == [("client 1", Unclear(1)), ("client 2", Overloaded(2))]
@@ -166,7 +176,7 @@ def test_a_joining_node_with_old_code_prevents_an_activation():
 def test_a_reason_that_lists_many_nodes_is_truncated_to_fit_in_a_reply():
     names = [f"{number:060}" for number in range(30)]
     assert len(why_not_activate(2, names, {})) == 1000
-    newcomers = Leader(ForceMembers(1, members(names)))
+    newcomers = Leader(AskForMembers(1, members(names), force=True))
     newcomers.check(START)
     assert len(newcomers.reason()) == 1000
     unreachable = Leader(AskForMembers(1, members(names[1:])), present=configuration(names))

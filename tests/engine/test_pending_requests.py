@@ -3,12 +3,13 @@
 from itertools import count
 
 import pytest
+from msgspec.structs import replace
 
 from paxos.codec.decision import MAX_NUMBER
 from paxos.engine.budget import SLICE
 from paxos.engine.events import Outputs
 from paxos.engine.fair_queue import MAX_QUEUE_DELAY, STANDING_QUEUE_DELAY
-from paxos.engine.long_poll import Query, when_changed, with_poll_timeout
+from paxos.engine.long_poll import Query, when_changed
 from paxos.engine.poll_timeouts import MAX_POLL_TIMEOUT
 from paxos.engine.read_rounds import ReadRounds
 from paxos.engine.requests import REQUEST_BYTES, PendingRequests, read_numbers
@@ -68,6 +69,10 @@ class Node:
 
 def ask(number, payload=TEA.payload, client="a client"):
     return Query(client, number, payload)
+
+
+def wait_for_tea(number, timeout=0.0):
+    return ask(number)._replace(call=replace(NO_TEA_YET, timeout=timeout))
 
 
 def test_a_query_is_answered_as_soon_as_its_read_point_is_applied():
@@ -144,7 +149,7 @@ def test_nothing_runs_on_a_held_replica_until_it_is_released():
 
 def test_a_poll_is_not_rerun_on_a_held_replica():
     node = Node()
-    node.requests.answer(ask(1, NO_TEA_YET))
+    node.requests.answer(wait_for_tea(1))
     node.add_tea()
     node.requests.hold()
     node.requests.poll(WINDOW, 10.0)
@@ -176,7 +181,7 @@ def test_a_node_is_behind_while_entries_wait_for_the_next_tick():
 def test_slow_polls_are_rerun_over_several_ticks():
     node = Node(is_slow=True)
     for number in range(3):
-        node.requests.answer(ask(number, NO_TEA_YET))
+        node.requests.answer(wait_for_tea(number))
         node.requests.tick()
     node.add_tea()
     for answered in range(1, 4):
@@ -291,7 +296,7 @@ def test_starting_over_confirms_a_new_read_point_for_the_waiting_queries():
 
 def test_queries_are_withdrawn_once_from_every_stage():
     node = Node(is_slow=True)
-    node.requests.answer(ask(0, NO_TEA_YET))
+    node.requests.answer(wait_for_tea(0))
     for number in range(1, 4):
         node.requests.answer(ask(number))
     node.requests.answer_at(100, ask(4))
@@ -320,7 +325,7 @@ def test_queries_of_every_stage_count_toward_the_limit_and_large_ones_by_size(si
 @pytest.mark.parametrize(("slot", "ends"), [(0, False), (1, True), (None, True)])
 def test_a_held_poll_lasts_while_the_shared_reads_are_confirmed_and_applied(slot, ends):
     node = Node()
-    node.requests.answer(ask(1, with_poll_timeout(NO_TEA_YET, MAX_POLL_TIMEOUT)))
+    node.requests.answer(wait_for_tea(1, MAX_POLL_TIMEOUT))
     node.requests.poll(WINDOW, 10.0)
     assert node.rounds.next_shared_read(WINDOW, 10.0) is None
     for _ in range(2):

@@ -11,25 +11,26 @@ from paxos.engine._client.caller import PendingOperation
 from paxos.engine.budget import SLICE
 from paxos.engine.events import Outputs
 from paxos.engine.long_poll import (
-    CHANGED,
     MAX_EXTENDED_PER_CLIENT,
     MAX_REPLIES,
-    UNCHANGED,
     LongPolls,
     Query,
     Topics,
-    offered_poll_timeout,
     when_changed,
-    with_poll_timeout,
 )
-from paxos.engine.poll_timeouts import MAX_POLL_TIMEOUT, PollTimeoutOffers, encode_poll_timeout
-from paxos.engine.rpc import Answered, Ask
+from paxos.engine.poll_timeouts import MAX_POLL_TIMEOUT, PollTimeoutOffers
+from paxos.engine.rpc import Answered, Ask, Unchanged
 from paxos.heartbeat import NEVER
 from paxos.state_machine.sessions import Outcome, Verdict
 
 WINDOW = 0.3
 SHORT = 1.5 * WINDOW
 POLL = when_changed(b"tea", b"0")
+
+
+def offered_poll_timeout(reply):
+    assert isinstance(reply, Unchanged)
+    return reply.offer
 
 
 class Node(Topics):
@@ -61,9 +62,8 @@ class Node(Topics):
         return Answered(query.number, Outcome(None, 0, Verdict.ANSWERED, self.value))
 
     def begin(self, client, query=b"tea", hold=0.0):
-        poll = when_changed(query, self.value)
-        payload = with_poll_timeout(poll, hold) if hold else poll
-        self.polls.begin(Query(client, 1, payload), self.applied_below)
+        poll = replace(when_changed(query, self.value), timeout=hold)
+        self.polls.begin(Query(client, 1, query, poll), poll, self.applied_below)
 
     def write(self, value):
         self.value = value
@@ -159,7 +159,7 @@ def test_a_long_poll_ends_when_it_becomes_urgent():
     node.urgent.add(b"tea")
     node.write(node.value)
     ((_, reply),) = node.step()
-    assert (reply.outcome.sequence, offered_poll_timeout(reply)) == (UNCHANGED, 0)
+    assert reply == Unchanged(1, offer=0.0)
 
 
 @pytest.mark.parametrize("hold", [1.0, 3.3, MAX_POLL_TIMEOUT, 60.0])
@@ -177,17 +177,12 @@ def test_holds_that_begin_at_about_the_same_time_end_together():
     assert len(node.next_replies()) == 2
 
 
-def test_a_changed_result_is_not_mistaken_for_an_offer():
-    changed = Outcome(None, CHANGED, Verdict.ANSWERED, encode_poll_timeout(5.0))
-    assert offered_poll_timeout(Answered(1, changed)) == 0
-
-
 def test_a_held_poll_reports_a_change_immediately():
     node = node_with([b"tea"], MAX_POLL_TIMEOUT)
     node.step()
     node.write(b"1")
     ((_, reply),) = node.step()
-    assert (reply.outcome.sequence, reply.outcome.answer) == (CHANGED, b"1")
+    assert reply.outcome.answer == b"1"
 
 
 @pytest.mark.parametrize("read_point", [None, 2], ids=["unconfirmed", "not applied"])
@@ -266,36 +261,35 @@ def test_one_step_reruns_queries_for_a_limited_time(value):
 
 
 def poll_of(client, now, timeout=10.0):
-    client.begin(PendingOperation(Ask(0, POLL, False), changes=False, timeout=timeout))
+    client.begin(PendingOperation(POLL, changes=False, timeout=timeout))
     (call,) = sent_by(client, now)
     return call
 
 
 def client_with_offer(offer):
     client = caller()
-    unchanged = Outcome(None, UNCHANGED, Verdict.ANSWERED, offer)
-    client.heard(Answered(poll_of(client, 0.0).number, unchanged), 0.0)
+    client.heard(Unchanged(poll_of(client, 0.0).number, offer), 0.0)
     return client
 
 
-def test_a_node_of_an_earlier_release_is_never_asked_for_a_long_poll():
-    assert poll_of(client_with_offer(b""), 0.0).query == POLL
+def test_a_poll_without_an_offer_is_short():
+    assert poll_of(client_with_offer(0.0), 0.0).timeout == 0
 
 
 @pytest.mark.parametrize(("timeout", "hold"), [(2.0, 1.7), (10.0, 5.0), (NEVER, 5.0)])
 def test_a_client_requests_the_offered_hold_time_within_its_timeout(timeout, hold):
-    client = client_with_offer(encode_poll_timeout(5.0))
-    assert poll_of(client, 0.0, timeout).query == with_poll_timeout(POLL, hold)
+    client = client_with_offer(5.0)
+    assert poll_of(client, 0.0, timeout).timeout == hold
 
 
 def test_a_client_tolerates_silence_during_a_long_poll():
-    client = client_with_offer(encode_poll_timeout(5.0))
+    client = client_with_offer(5.0)
     poll_of(client, 0.0)
     assert client.deadline >= 5.0
 
 
 def test_a_status_reply_does_not_cut_a_long_poll_short():
-    client = client_with_offer(encode_poll_timeout(5.0))
+    client = client_with_offer(5.0)
     poll_of(client, 0.0)
     client.receiving(0.1)
     client.heard(replace(members_are(A="A"), leads=True), 0.1)
@@ -303,7 +297,7 @@ def test_a_status_reply_does_not_cut_a_long_poll_short():
 
 
 def test_a_long_poll_does_not_delay_the_timeout_of_another_call():
-    client = client_with_offer(encode_poll_timeout(5.0))
+    client = client_with_offer(5.0)
     poll_of(client, 0.0)
     client.begin(PendingOperation(Ask(0, b"tea", False), changes=False))
     client.ready(1.0)
@@ -311,20 +305,21 @@ def test_a_long_poll_does_not_delay_the_timeout_of_another_call():
 
 
 def test_a_poll_that_is_retried_on_another_node_is_short():
-    client = client_with_offer(encode_poll_timeout(5.0))
+    client = client_with_offer(5.0)
     poll_of(client, 0.0)
     client.lost(0.0)
     assert client.ready(1.0).connect == "B"
     client.connected()
-    assert [call.query for call in sent_by(client, 1.0)] == [POLL]
+    assert [call.timeout for call in sent_by(client, 1.0)] == [0]
 
 
 def test_a_client_remembers_a_limited_number_of_long_poll_offers(monkeypatch):
     monkeypatch.setattr(poll_timeouts, "MAX_OFFERS", 2)
     offers = PollTimeoutOffers()
-    for poll in (b"a", b"b", b"c"):
+    polls = [when_changed(query, None) for query in (b"a", b"b", b"c")]
+    for poll in polls:
         offers.add(poll, 1.0)
-    assert [offers.take(poll, NEVER) for poll in (b"a", b"b", b"c")] == [0, 1, 1]
+    assert [offers.take(poll, NEVER) for poll in polls] == [0, 1, 1]
 
 
 def test_a_shared_result_does_not_hide_a_partially_applied_entry():
@@ -347,4 +342,4 @@ def test_a_node_whose_shared_read_has_failed_offers_no_long_poll():
 
 
 def test_a_client_does_not_ask_for_a_hold_once_its_timeout_is_over():
-    assert poll_of(client_with_offer(encode_poll_timeout(5.0)), 0.0, timeout=-1.0).query == POLL
+    assert poll_of(client_with_offer(5.0), 0.0, timeout=-1.0).timeout == 0

@@ -6,18 +6,16 @@ from engine.test_poll_timeouts import SHORT, WINDOW
 from paxos.engine import long_poll
 from paxos.engine.events import Outputs
 from paxos.engine.long_poll import (
-    CHANGED,
     DELAY,
     MAX_REPLIES,
     MAX_TOUCHED,
-    UNCHANGED,
     LongPolls,
     Query,
     Topics,
     Touched,
     when_changed,
 )
-from paxos.engine.rpc import Answered
+from paxos.engine.rpc import Answered, Unchanged
 from paxos.heartbeat import NEVER
 from paxos.state_machine.sessions import Outcome, Verdict
 
@@ -51,7 +49,7 @@ class Shelf(Topics):
     def watch(self, *queries):
         for number, query in enumerate(queries):
             poll = when_changed(query, self.answer_to(query))
-            self.polls.begin(Query(query, number, poll), self.applied_below)
+            self.polls.begin(Query(query, number, query, poll), poll, self.applied_below)
 
     def write(self, *keys, value=b""):
         """Apply an entry. By default, it touches the keys without changing their values."""
@@ -87,7 +85,7 @@ def test_a_poll_on_several_changed_topics_is_answered_once():
     shelf.watch(b"tea milk tea", b"sugar")
     shelf.write("tea", "milk", value=b"1")
     shelf.step(0.0)
-    changed = Outcome(None, CHANGED, Verdict.ANSWERED, b"111")
+    changed = Outcome(None, 0, Verdict.ANSWERED, b"111")
     assert shelf.out.replies == [(b"tea milk tea", Answered(0, changed))]
 
 
@@ -131,8 +129,7 @@ def test_an_answered_poll_does_not_delay_the_timeout_of_a_later_one():
     shelf.step(0.0)
     shelf.write("tea", value=b"1")
     shelf.step(SHORT)
-    unchanged = Outcome(None, UNCHANGED, Verdict.ANSWERED, b"")
-    assert shelf.out.replies[1:] == [(b"milk", Answered(1, unchanged))]
+    assert shelf.out.replies[1:] == [(b"milk", Unchanged(1))]
     assert shelf.polls.due == NEVER
 
 
@@ -150,7 +147,8 @@ def test_a_new_poll_does_not_get_the_shared_result_of_an_earlier_state():
     shelf = Shelf()
     shelf.watch(b"tea")
     shelf.write("tea", value=b"1")
-    shelf.polls.begin(Query("late", 7, when_changed(b"tea", None)), shelf.applied_below)
+    poll = when_changed(b"tea", None)
+    shelf.polls.begin(Query("late", 7, b"tea", poll), poll, shelf.applied_below)
     ((_, reply),) = shelf.out.replies
     assert (reply.number, reply.outcome.answer) == (7, b"1")
 

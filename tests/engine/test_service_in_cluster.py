@@ -1,5 +1,6 @@
 """How `LogService` answers its clients while leaders and connections come and go."""
 
+from functools import partial
 from itertools import count
 from typing import ClassVar
 
@@ -29,7 +30,6 @@ from paxos.engine.rpc import (
     AskToActivate,
     Declined,
     Done,
-    ForceMembers,
     LogStatus,
     NotLeader,
     Overloaded,
@@ -155,7 +155,12 @@ def test_a_duplicate_vote_does_not_drop_a_pending_reply():
 def test_a_node_that_shuts_down_answers_every_waiting_client():
     cluster = Cluster("AB").elect()
     cluster.silent.add("B")
-    for call in (add(), COUNT, ForceMembers(0, members("A")), ForceMembers(0, members("B"))):
+    for call in (
+        add(),
+        COUNT,
+        AskForMembers(0, members("A"), force=True),
+        AskForMembers(0, members("B"), force=True),
+    ):
         assert cluster.call("A", call) is None
     cluster["A"].give_up()
     assert dict(cluster["A"].ready().replies) == {
@@ -181,7 +186,12 @@ def test_a_node_whose_disk_has_failed_reports_it_and_sets_no_timer():
 def test_a_deposed_leader_tells_each_client_whether_its_call_may_have_had_an_effect():
     cluster = Cluster("AB").elect()
     cluster.silent.add("B")
-    for call in (ForceMembers(0, members("A")), COUNT, add(), ForceMembers(0, members("B"))):
+    for call in (
+        AskForMembers(0, members("A"), force=True),
+        COUNT,
+        add(),
+        AskForMembers(0, members("B"), force=True),
+    ):
         cluster.send("A", call)
     cluster.run(WINDOW)
     assert cluster.replies == {
@@ -204,7 +214,7 @@ def test_competing_changes_behind_an_open_slot_get_accurate_replies(outage, repl
     cluster.silent.add("A")
     cluster.send("A", add())
     for names in ("AB", "AC"):
-        cluster.send("A", ForceMembers(0, members(names), instead_of=members("ABC")))
+        cluster.send("A", AskForMembers(0, members(names), instead_of=members("ABC"), force=True))
     cluster.run(outage)
     cluster.silent.clear()
     cluster.run(2 * WINDOW)
@@ -351,7 +361,7 @@ def test_a_membership_change_is_answered_once_it_is_chosen():
 def test_a_change_that_the_log_refuses_is_declined_with_its_reason():
     cluster = Cluster("A").elect()
     cluster.give("A", PeerConnected("D", 1))
-    reply = cluster.call("A", ForceMembers(0, members("AD")))
+    reply = cluster.call("A", AskForMembers(0, members("AD"), force=True))
     assert isinstance(reply, Declined)
     assert "has not caught up" in reply.reason
 
@@ -362,7 +372,7 @@ def test_a_change_that_the_log_refuses_is_declined_with_its_reason():
         (AskForMembers, 1, "the code of D does not support the cluster's active version"),
         (AskForMembers, 2, "D has not caught up"),
         (AskForMembers, 3, "D has not caught up"),
-        (ForceMembers, 1, "D has not caught up"),
+        (partial(AskForMembers, force=True), 1, "D has not caught up"),
     ],
 )
 def test_a_new_member_must_support_the_active_version_unless_it_is_forced(call, version, reason):

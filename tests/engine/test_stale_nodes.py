@@ -1,9 +1,8 @@
 """A node with a stale data directory replies to clients, but neither votes nor leads."""
 
-from paxos import Tick
 from paxos.codec.compatibility import STALE_DIRECTORY_TEXT
 from paxos.engine.events import Called, RefusedByNode, Stop
-from paxos.engine.long_poll import when_changed, with_poll_timeout
+from paxos.engine.long_poll import when_changed
 from paxos.engine.rollback_detection import StaleDataError
 from paxos.engine.rpc import Answered, Ask, AskForMembers, AskLogStatus, NotLeader, Unclear
 from paxos.heartbeat import NEVER
@@ -70,13 +69,8 @@ def test_becoming_outdated_is_logged_as_a_warning() -> None:
     assert isinstance(note.error, StaleDataError)
 
 
-def test_a_long_poll_causes_no_busy_loop_on_a_stale_node():
+def test_a_stale_node_redirects_a_poll():
     node = Node()
     node.add()
     node.give(OUTDATED)
-    known = node.call(Ask(0, COUNT, stale=True)).outcome.answer
-    poll = with_poll_timeout(when_changed(COUNT, known), 30)
-    node.give(Called("client", Ask(1, poll, stale=True)))
-    node.now = node.service.deadline
-    node.give(Tick())
-    assert node.service.deadline > node.now
+    assert isinstance(node.call(when_changed(COUNT, None)), NotLeader)

@@ -14,12 +14,12 @@ BALLOT_OF_B = FOLLOWER_OF_B.followed.ballot
 
 def test_the_counters_accumulate_from_zero():
     stats = Stats(1.0)
-    assert (stats.leaders, set(stats.figures().values())) == (0, {0})
+    assert (stats.leaders, stats.commands, stats.saves.count) == (0, 0, 0)
     for entry in Commands((b"a", b"b")), NO_OP, Commands((b"c",)):
         stats.chosen(entry, 1.0)
     stats.saves.add(0.375)
     stats.saves.add(0.5)
-    assert stats.figures() == {"commands": 3, "saves": 2, "save_seconds": 0.875}
+    assert (stats.commands, stats.saves.count, stats.saves.total) == (3, 2, 0.875)
 
 
 @pytest.mark.parametrize(("sent_at", "round_trip"), [(9.75, 0.25), (99.0, 0.0)])

@@ -39,7 +39,7 @@ class Watchers:
     def _begin(self, number):
         call = self.calls[number]
         poll = when_changed(call.payload, self.known.get(call))
-        self._polls.begin(Query(number, number, poll), self._slot)
+        self._polls.begin(Query(number, number, poll.query, poll), poll, self._slot)
 
     def _receive(self):
         while self._out.replies:

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-import math
-
 from paxos.engine import rpc
 from paxos.engine.access import Grant, Role
 from paxos.engine.wire_peers import Offer, Part, Piece, Want
+from paxos.engine.wire_reports import ClassReport, Load, MemoryReport, NodeInfo, NodeMetrics, Trust
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime.protocol import FRAME
 from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, SessionID, Verdict
 
 MEMBER = ("A", "of A", "127.0.0.1:7001")
 OUTCOME = Outcome(SessionID(3, 1), 7, Verdict.ANSWERED, b"an answer")
+METRICS = NodeMetrics(
+    load=Load(0.0, 0, 0.3, {}),
+    memory=MemoryReport(0, 0, 0, 0, {}),
+    user_class=ClassReport({}, 0, 0.0),
+)
 
 HANDSHAKES: dict[str, wire.LogHandshake] = {
     "log peer": wire.LogPeerHandshake(
@@ -31,11 +35,17 @@ HANDSHAKES: dict[str, wire.LogHandshake] = {
 
 CALLS: dict[str, rpc.LogCall] = {
     "submit": rpc.Submit(1, b"a request"),
-    "timed submit": rpc.TimedSubmit(1, b"a request", 2.5, True),
-    "timed submit, no deadline": rpc.TimedSubmit(1, b"a request", math.inf, False),
+    "urgent submit": rpc.Submit(1, b"a request", 2.5, True),
     "ask": rpc.Ask(2, b"a query", True),
     "members": rpc.AskForMembers(3, (MEMBER,), (MEMBER,), 1, 2),
-    "force members": rpc.ForceMembers(3, (MEMBER,), (MEMBER,), 1, 2),
+    "force members": rpc.AskForMembers(3, (MEMBER,), (MEMBER,), 1, 2, force=True),
+    "poll": rpc.Poll(2, b"a query", bytes(16), 2.5),
+    "ask applied below": rpc.AskAppliedBelow(2),
+    "compare": rpc.AskToCompare(6),
+    "identify": rpc.Identify(0, "00000000000000ab"),
+    "ask for metrics": rpc.AskForMetrics(5),
+    "ask for findings": rpc.AskForFindings(5),
+    "ask for trust": rpc.AskForTrust(5, 1000),
     "transfer": rpc.AskForTransfer(4, "B"),
     "acknowledge": rpc.AskToAcknowledge(6),
     "activate": rpc.AskToActivate(6, 2),
@@ -45,6 +55,14 @@ CALLS: dict[str, rpc.LogCall] = {
 
 REPLIES: dict[str, rpc.LogReply] = {
     "answered": rpc.Answered(1, OUTCOME),
+    "unchanged": rpc.Unchanged(2, 2.5),
+    "applied below": rpc.AppliedBelow(2, 30),
+    "identified": rpc.Identified(0, NodeInfo("00000000000000ab", "1.0", "Ledger")),
+    "metrics": rpc.MetricsReport(5, METRICS),
+    "findings": rpc.FindingsReport(5, b"findings"),
+    "trust": rpc.TrustReport(5, Trust(revoked=("web-00000000",))),
+    "cluster full": rpc.ClusterFull(1, "no"),
+    "migration failed": rpc.MigrationFailed(6, "no"),
     "done": rpc.Done(3),
     "not leader": rpc.NotLeader(1, "B", "127.0.0.1:7002"),
     "overloaded": rpc.Overloaded(1),

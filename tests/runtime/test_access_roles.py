@@ -13,7 +13,6 @@ import pytest
 import uvloop
 
 from paxos.cli.client import change_members
-from paxos.codec.compatibility import COMPARISON
 from paxos.codec.decision import MalformedError
 from paxos.engine import rpc
 from paxos.engine.access import Grant, Role
@@ -57,17 +56,23 @@ REQUESTS: list[tuple[rpc.LogCall, set[str], type]] = [
     (rpc.Ask(1, COUNT.payload, stale=False), READERS, rpc.Answered),
     (rpc.Ask(1, COUNT.payload, stale=True), READERS, rpc.Answered),
     (rpc.AskLogStatus(1), READERS, rpc.LogStatus),
+    (rpc.Poll(1, COUNT.payload, known=b""), READERS, rpc.Answered),
+    (rpc.AskAppliedBelow(1), READERS, rpc.AppliedBelow),
+    (rpc.Identify(1), READERS, rpc.Identified),
+    (rpc.AskForMetrics(1), READERS, rpc.MetricsReport),
+    (rpc.AskForFindings(1), READERS, rpc.FindingsReport),
+    (rpc.AskForTrust(1, 0), READERS, rpc.TrustReport),
     (rpc.Submit(1, WRITE), WRITERS, rpc.Answered),
-    (rpc.TimedSubmit(1, WRITE, PATIENT, is_urgent=True), WRITERS, rpc.Answered),
+    (rpc.Submit(1, WRITE, PATIENT, is_urgent=True), WRITERS, rpc.Answered),
     (rpc.Submit(1, encode_request(ActivateVersion(2, 0))), WRITERS, rpc.Declined),
     (rpc.AskToActivate(1, version_of(3, 1)), READERS, rpc.Declined),
     (rpc.AskToActivate(1, 1), WRITERS, rpc.Answered),
     (rpc.AskToAcknowledge(1), ADMINS, rpc.Answered),
-    (rpc.Submit(1, COMPARISON), WRITERS, rpc.Done),
+    (rpc.AskToCompare(1), WRITERS, rpc.Done),
     (rpc.AskToActivate(1, 2), ADMINS, rpc.Declined),
     (rpc.AskToActivate(1, version_of(3, 2)), ADMINS, rpc.Declined),
     (rpc.AskForMembers(1, OUTDATED, OUTDATED), ADMINS, rpc.Declined),
-    (rpc.ForceMembers(1, OUTDATED, OUTDATED), ADMINS, rpc.Declined),
+    (rpc.AskForMembers(1, OUTDATED, OUTDATED, force=True), ADMINS, rpc.Declined),
     (rpc.AskForTransfer(1, "Z"), ADMINS, rpc.Declined),
     (rpc.AskForSnapshot(1, 7, 0, 0), ADMINS, rpc.SnapshotPart),
 ]
@@ -288,7 +293,7 @@ async def test_a_node_that_enforces_no_roles_cannot_be_added(log_with_d: LogLoop
         await until(lambda: all(it._service.is_connected("D") for it in servers.values()))
         members = tuple((name, "", str(it)) for name, it in log_with_d.cluster.addresses.items())
         await until_tokens_work(servers)
-        force = rpc.ForceMembers(1, members)
+        force = rpc.AskForMembers(1, members, force=True)
         reply = await reply_to(secured, servers, secured.token("admin"), "leader", force)
         assert reply == rpc.Declined(1, "D enforces no roles: add [access] to its cluster.toml")
 

@@ -8,8 +8,7 @@ import pytest
 from paxos.engine import rpc
 from paxos.engine._client.caller import Priority
 from paxos.engine.connection_limit import TOO_MANY
-from paxos.engine.identity import identify
-from paxos.engine.long_poll import when_changed
+from paxos.engine.rpc import Identify
 from paxos.errors import FaultError
 from paxos.runtime import protocol
 from paxos.runtime._net import listen
@@ -28,13 +27,15 @@ WAITERS = 24
 async def test_a_full_node_refuses_a_long_poll_and_keeps_an_active_client(log_of_one):
     handshake = wire.encode(wire.LogClientHandshake("shop"))
     status = wire.encode(rpc.AskLogStatus(1))
-    poll = wire.encode(rpc.Ask(1, when_changed(Ledger.count.call("tea").payload, None), False))
+    poll = wire.encode(rpc.Poll(1, Ledger.count.call("tea").payload, known=b""))
     async with (
         log_of_one.with_cluster(connections=1).serving("A"),
         log_of_one.speaking("A", handshake, status) as active,
     ):
         await active.hear()
-        async with log_of_one.speaking("A", handshake, wire.encode(identify("")), poll) as waiter:
+        async with log_of_one.speaking(
+            "A", handshake, wire.encode(Identify(0, "")), poll
+        ) as waiter:
             assert isinstance(await waiter.hear(), rpc.Answered)
             assert await waiter.hear() == rpc.Overloaded(1)
             assert await waiter.hear() == protocol.Refused(TOO_MANY)

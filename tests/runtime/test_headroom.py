@@ -12,11 +12,10 @@ from paxos.engine._divergence.comparison import COMPARES_DIGESTS
 from paxos.engine.events import SnapshotWanted
 from paxos.engine.log_service import LogService
 from paxos.engine.snapshot_taking import SnapshotTaking
-from paxos.engine.stats import NODE_METRICS
 from paxos.log.messages import AcceptedIn
 from paxos.objects import ClusterFullError
 from paxos.runtime._capacity import headroom_driver
-from paxos.runtime._capacity.memory_report import describe_shortage, headroom_in, memory_in
+from paxos.runtime._capacity.memory_report import describe_memory
 from paxos.runtime._peers import log_peers
 from paxos.state_machine import TypedStateMachine, command
 from paxos.testing import AsyncLocalCluster
@@ -298,7 +297,7 @@ async def test_even_an_empty_node_notices_a_tight_disk(full_disks):
 async def test_a_tiny_state_shows_no_headroom():
     async with AsyncLocalCluster(nodes="A") as cluster:
         await cluster.counter("writes").add()
-        assert headroom_in(await cluster.ask(NODE_METRICS, stale=True)) is None
+        assert (await cluster.client.metrics()).headroom is None
 
 
 @in_event_loop
@@ -317,8 +316,8 @@ async def test_a_small_state_is_never_refused_and_a_larger_one_says_why(full_dis
         with pytest.raises(ClusterFullError, match=r"no room for a larger state: A \(disk\)"):
             await cluster.counter("new").add()
         await asyncio.sleep(1)
-        headroom = headroom_in(await cluster.ask(NODE_METRICS, stale=True))
-    assert describe_shortage(headroom).endswith("0.5 MiB, and it has disk space for no more")
+        metrics = await cluster.client.metrics()
+    assert metrics.shortage.endswith("0.5 MiB, and it has disk space for no more")
     assert caplog.text.count("A is running out of room") == 1
 
 
@@ -416,8 +415,8 @@ async def test_the_report_of_a_node_counts_its_small_and_empty_objects():
         carts = [cluster.dict[str, int](f"cart:{user}") for user in range(120)]
         await asyncio.gather(*(cart.set("tea", 1) for cart in carts))
         await asyncio.gather(*(cart.pop("tea") for cart in carts[20:]))
-        report = memory_in(await cluster.ask(NODE_METRICS, stale=True))
-    assert "120 small objects, of which 100 are empty" in str(report)
+        metrics = await cluster.client.metrics()
+    assert "120 small objects, of which 100 are empty" in describe_memory(metrics.memory)
 
 
 @pytest.mark.parametrize(("free_space", "counts"), [(1 << 29, range(10, 18)), (1 << 40, (1, 2))])

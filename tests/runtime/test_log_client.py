@@ -13,7 +13,7 @@ from msgspec import structs
 
 from paxos import Quorums, Timing
 from paxos.engine import rpc as calls
-from paxos.engine.identity import identify
+from paxos.engine.wire_reports import NodeInfo
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import Member
 from paxos.runtime import (
@@ -62,9 +62,8 @@ async def node_that(says: Says, *members: Address) -> AsyncGenerator[Address]:
                     writer.write(
                         wire.encode(structs.replace(STATUS, number=call.number, members=listed))
                     )
-                elif call == identify(""):  # as a release without cluster IDs
-                    unknown = Outcome(None, 0, Verdict.UNKNOWN_COMMAND)
-                    writer.write(wire.encode(calls.Answered(0, unknown)))
+                elif call == calls.Identify(0):
+                    writer.write(wire.encode(calls.Identified(0, NodeInfo())))
                 elif (reply := says(call)) is not None:
                     writer.write(wire.encode(reply))
 

@@ -284,7 +284,7 @@ PRESENT = Configuration.of([Member(name, f"of {name}", f"{name}:1") for name in 
 HEARTBEATS = Heartbeats.begin("A", PRESENT.quorums, Timing(), 0.0)
 
 
-def asked(*asked: rpc.ForceMembers) -> tuple[MemberChanges, Outputs]:
+def asked(*asked: rpc.AskForMembers) -> tuple[MemberChanges, Outputs]:
     """Changes that wait, each asked for by the client of its number."""
     out = Outputs()
     changes = MemberChanges(out)
@@ -295,7 +295,9 @@ def asked(*asked: rpc.ForceMembers) -> tuple[MemberChanges, Outputs]:
 def test_a_retried_change_is_applied_once() -> None:
     """Also if the newcomer has lost its connection meanwhile."""
     wanted = tuple((name, f"of {name}", f"{name}:1") for name in "ABCD")
-    changes, out = asked(rpc.ForceMembers(1, wanted), rpc.ForceMembers(2, wanted))
+    changes, out = asked(
+        rpc.AskForMembers(1, wanted, force=True), rpc.AskForMembers(2, wanted, force=True)
+    )
     changes.begin_next(PRESENT, "D", HEARTBEATS, 0.0)
     (proposed,) = out.orders
     assert isinstance(proposed, ChangeMembers)
@@ -308,7 +310,10 @@ def test_a_retried_change_is_applied_once() -> None:
 def test_a_change_without_quorums_keeps_the_previous_ones() -> None:
     now = tuple((name, f"of {name}", f"{name}:1") for name in "ABC")
     moved = (("A", "of A", "A:2"), *now[1:])
-    changes, out = asked(rpc.ForceMembers(1, now, now, 1, 3), rpc.ForceMembers(2, moved, now))
+    changes, out = asked(
+        rpc.AskForMembers(1, now, now, 1, 3, force=True),
+        rpc.AskForMembers(2, moved, now, force=True),
+    )
     changes.begin_next(PRESENT, "", HEARTBEATS, 0.0)
     (first,) = out.orders
     assert isinstance(first, ChangeMembers)

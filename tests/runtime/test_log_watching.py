@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pytest
 
 from paxos import MisuseError
-from paxos.engine import requests
 from paxos.runtime import create_store, log_client, serve_log
 from paxos.state_machine import StateMachine
 from runtime.event_loop import in_event_loop
@@ -85,26 +83,6 @@ class Strict(StateMachine):
         self.done = int(b"".join(chunks))
 
 
-@pytest.fixture
-def _earlier_release(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nodes pass each query to the machine, as those before did."""
-    monkeypatch.setattr(requests, "MARK", b"\0unknown")
-    monkeypatch.setattr(log_client, "POLL_INTERVAL", 0.01)
-
-
-@pytest.mark.usefixtures("_earlier_release")
-@in_event_loop
-async def test_a_watcher_polls_a_node_of_an_earlier_release(log_of_one: LogLoopback) -> None:
-    async with log_of_one.serving("A"), log_of_one.client() as client:
-        answers = client.watch(TEA)
-        assert await anext(answers) == 0
-        heard = asyncio.ensure_future(anext(answers))
-        await client.call(Ledger.add.call("tea"))
-        assert await heard == 1
-        await answers.aclose()
-
-
-@pytest.mark.usefixtures("_earlier_release")
 @in_event_loop
 async def test_long_polls_work_on_a_raw_bytes_state_machine(log_of_one: LogLoopback) -> None:
     create_store(log_of_one.cluster, "A", log_of_one.root / "strict")

@@ -19,8 +19,7 @@ from paxos.engine.membership import MemberChanges
 from paxos.heartbeat import Heartbeats, Timing
 from paxos.log.entries import Configuration, Configurations, Member
 from paxos.proof.sim.simulated_disk import SimulatedDisk
-from paxos.runtime import RefusedError, log_server
-from paxos.runtime._net import log_protocol as wire
+from paxos.runtime import RefusedError
 from paxos.store import create_log_store
 from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 
@@ -69,7 +68,9 @@ def test_a_change_is_proposed_only_if_forced_or_both_quorums_stay_available(size
             case = names, sizes, stopped
             checked = is_proposed(present, rpc.AskForMembers(1, members, (), *sizes), stopped)
             assert checked == (are_new_running and running >= max(sizes)), case
-            forced = is_proposed(present, rpc.ForceMembers(1, members, (), *sizes), stopped)
+            forced = is_proposed(
+                present, rpc.AskForMembers(1, members, (), *sizes, force=True), stopped
+            )
             assert forced == are_new_running, case
 
 
@@ -202,30 +203,6 @@ def test_a_refused_addition_is_reported_as_refused_whenever_the_timeout_ends(sec
                 await change_members(cluster.file, seconds, add=["D"], remove=["A", "C"])
 
     run_in_virtual_time(main())
-
-
-def test_a_leader_of_an_earlier_release_is_never_sent_a_forced_request(monkeypatch):
-    info, decode_call = log_server.NodeInfo, wire.decode_call
-    calls = []
-
-    def record(body):
-        calls.append(decode_call(body))
-        return calls[-1]
-
-    monkeypatch.setattr(log_server, "NodeInfo", lambda *fields, **_: info(*fields))
-    monkeypatch.setattr(wire, "decode_call", record)
-
-    async def main():
-        async with led_by_a("ABC") as cluster:
-            two = cluster.members("AB")
-            with pytest.raises(RefusedError, match="changed concurrently"):
-                await cluster.client.change_members(two[:1], expected=two, force=True)
-            await cluster.client.change_members(two, force=True)
-
-    run_in_virtual_time(main())
-    assert {type(call) for call in calls if isinstance(call, rpc.AskForMembers)} == {
-        rpc.AskForMembers
-    }
 
 
 def test_a_transfer_returns_once_the_member_leads():

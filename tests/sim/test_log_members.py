@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from paxos.engine.rpc import ForceMembers
+from paxos.engine.rpc import AskForMembers
 from paxos.proof.scenario.commands import Restart
 from paxos.proof.scenario.trace import Lost
 from paxos.proof.sim.faults import Fault
@@ -54,7 +54,9 @@ def test_positions_saved_by_a_copy_are_unknown_to_the_original_directory() -> No
 def test_the_directory_of_a_sole_member_is_not_restored() -> None:
     driver = begun(replace(comparing(3), turns=()))
     assert driver.members.noticed("A") == [1]
-    driver.calls.ask(driver.run.stage.leaders.newest, ForceMembers(0, (("A", "1", ""),)))
+    driver.calls.ask(
+        driver.run.stage.leaders.newest, AskForMembers(0, (("A", "1", ""),), force=True)
+    )
     driver.run.time.run_until(2.0)
     assert driver.members.noticed("A") == []
 

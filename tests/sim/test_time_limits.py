@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from paxos.engine.rpc import Ask, ForceMembers, LogCall, Submit
+from paxos.engine.rpc import Ask, AskForMembers, LogCall, Submit
 from paxos.proof.sim.decision.application import Application
 from paxos.proof.sim.log import workload
 from paxos.proof.sim.log.checker import LogChecker
@@ -81,7 +81,9 @@ def broken_for_cut_off_clients(*new_members: str) -> list[str]:
     run.time.run_until(1.0)
     if new_members:
         leader = run.stage.leaders.newest or ""
-        driver.calls.ask(leader, ForceMembers(0, tuple((each, "1", "") for each in new_members)))
+        driver.calls.ask(
+            leader, AskForMembers(0, tuple((each, "1", "") for each in new_members), force=True)
+        )
     driver.check_progress()
     assert run.lost == ({*plan.cluster.members} if new_members else set())
     return [broke.invariant for broke in run.verdicts.broken]

@@ -78,8 +78,8 @@ async def test_a_resent_request_does_not_run_a_failed_migration_again(tmp_path, 
         client = await deploy(shop, **dict.fromkeys("ABC", UNIQUE))
         await client.call(App.run.call("insert into t values (1)"))
         for _ in range(3):
-            reply = await client._request(rpc.AskToActivate(rpc.UNIQUE_NUMBERS[0], 2), 10)
-            assert b"UNIQUE" in reply.outcome.answer
+            reply = await client._request(rpc.AskToActivate(0, 2, request_id=7), 10)
+            assert "UNIQUE" in reply.reason
             successor = follower_of(shop)
             await client.transfer_leadership(successor.identity.node_id)
             await until(lambda successor=successor: successor.leads)

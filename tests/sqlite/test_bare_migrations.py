@@ -211,8 +211,8 @@ async def test_a_resent_request_gets_the_failure_of_its_first_trial(tmp_path):
     async with deployed(tmp_path) as (_, client, _):
         await client.call(INSERT)
         for _ in range(2):
-            reply = await client._request(rpc.AskToActivate(rpc.UNIQUE_NUMBERS[0], 2), 10)
-            assert b"UNIQUE" in reply.outcome.answer
+            reply = await client._request(rpc.AskToActivate(0, 2, request_id=7), 10)
+            assert "UNIQUE" in reply.reason
             await client.call(App.run.call("delete from t"))
         await client.activate_version(2)
 

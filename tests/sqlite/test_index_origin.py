@@ -6,8 +6,9 @@ from contextlib import closing, contextmanager
 
 import pytest
 
+from paxos.engine.wire_reports import ClassReport
 from paxos.runtime._backup.repair import repair
-from paxos.runtime._monitors.class_report import ClassReport, describe_mixed_sqlite
+from paxos.runtime._monitors.class_report import describe_mixed_sqlite
 from paxos.sqlite import _index_origin, export_backup, import_database
 from paxos.sqlite._files import current_in
 from paxos.state_machine import MachineError
@@ -180,7 +181,7 @@ async def test_a_node_optimizes_off_the_event_loop(tmp_path, optimizations, orig
 )
 def test_members_on_both_sides_are_described(releases, note):
     reports = {
-        name: ClassReport.from_metrics(ClassReport({}, 0, 0.0, release).as_metrics())
+        name: ClassReport({}, 0, 0.0, release)
         for name, release in zip("ABC", releases, strict=True)
     }
     description = describe_mixed_sqlite(reports)

@@ -10,7 +10,7 @@ from paxos.engine._database_checks import MAX_CHECKS, REPORT_INTERVAL, DatabaseC
 from paxos.engine._extensions import OfferKind
 from paxos.engine._migration_trials import MAX_REASON_LENGTH
 from paxos.engine.events import Outputs
-from paxos.engine.rpc import UNIQUE_NUMBERS, Answered, Declined, Overloaded
+from paxos.engine.rpc import Answered, AskToActivate, Declined, Overloaded
 from paxos.state_machine import ActivateVersion
 from paxos.state_machine._typed.versions import version_of
 from paxos.state_machine.sessions import Migrate, Verdict, decode_request
@@ -20,7 +20,7 @@ TABLE = "create table t(x); insert into t values (1), (1)"
 INDEX = "create index i on t(x)"
 UNIQUE = "create unique index i on t(x)"
 
-NUMBER = UNIQUE_NUMBERS[0]
+NUMBER = 12345
 TIMEOUT = 10
 
 
@@ -33,8 +33,8 @@ class Caller(list):
 class Trials(list):
     """The versions that are left to a trial on the leader."""
 
-    def begin(self, _client, _number, version):
-        self.append(version)
+    def begin(self, _client, call):
+        self.append(call.version)
 
     def advance(self, _log, _timeout):
         return ()
@@ -53,7 +53,7 @@ class Member:
         self.caller = Caller()
 
     def begin(self, version=2, number=NUMBER):
-        self.checks.begin(self.caller, number, version, 0)
+        self.checks.begin(self.caller, AskToActivate(number, version, number), 0)
 
     def step(self, now=0):
         """Apply what is proposed, and return those requests."""

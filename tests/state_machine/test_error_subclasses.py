@@ -14,7 +14,7 @@ import pytest
 from paxos.engine.rpc import Answered
 from paxos.log.entries import Commands
 from paxos.runtime import protocol, serve_log
-from paxos.runtime._net.log_protocol import decode_with_details
+from paxos.runtime._net.log_protocol import decode_reply
 from paxos.state_machine import CommandError, Replica, TypedStateMachine, command, query
 from paxos.state_machine._error_details import MAX_DETAILS_BYTES, describe_error, rebuild_error
 from paxos.state_machine.errors import UnknownCommandError
@@ -266,7 +266,7 @@ def test_a_reply_with_details_keeps_its_format(monkeypatch):
     for cls in SoldOutError, ShopError:
         monkeypatch.setattr(cls, "__module__", "shop")
     with pytest.raises(SoldOutError, match="only 2 of tea") as caught:
-        decode_with_details(REPLY_OF_0_8_0).outcome.value()
+        decode_reply(REPLY_OF_0_8_0).outcome.value()
     assert vars(caught.value) == {"item": "tea", "left": 2}
     reply = Answered(1, apply(after_buying("own init"), buy("own init")))
     assert protocol.encode(reply)[protocol.FRAME.size :] == REPLY_OF_0_8_0

@@ -154,9 +154,9 @@ async def _send(
     deadline = now() + options.timeout
     async with LogClient(cluster) as log_client:
         # Another class may have a method of the same name. A cluster that began with only shared
-        # objects keeps their name, and an older node reports none.
+        # objects keeps their name.
         node = await log_client.node_info(timeout=options.timeout)
-        if node.machine not in (machine_name, EmptyMachine.machine_name, ""):
+        if node.machine not in (machine_name, EmptyMachine.machine_name):
             raise MisuseError(
                 f"this cluster runs {node.machine}, not {machine_name}: check --with and --cluster"
             )

@@ -66,8 +66,7 @@ async def _acknowledge(cluster: Cluster, timeout: float) -> None:
     unable = [name for name in members if name not in details or details[name].findings is None]
     if unable:
         raise MisuseError(
-            f"{', '.join(unable)} did not report any checksums: all members must be running, "
-            "with release 0.8.0 or later"
+            f"{', '.join(unable)} did not report any checksums: all members must be running"
         )
     pairs = differing_states(details) or _reported_pairs(details)
     if pairs:

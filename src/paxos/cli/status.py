@@ -11,13 +11,13 @@ from itertools import combinations
 from typing import TypeAlias, TypeVar
 
 from paxos.cli._status.access import AccessSummary, summarize_access
-from paxos.cli._status.load import Load, load_in
 from paxos.cli._status.trust import authority_problems, read_trust
 from paxos.cli.output import json_value
+from paxos.codec.decision import UNREADABLE, MalformedError
+from paxos.codec.decoders import msgpack_decoder
+from paxos.engine import rpc
 from paxos.engine._advice import RESTORE
 from paxos.engine._divergence.findings import (
-    FINDINGS,
-    HAS_FINDINGS,
     Divergence,
     Findings,
     describe_copies,
@@ -26,9 +26,7 @@ from paxos.engine._divergence.findings import (
     describe_unchecked,
 )
 from paxos.engine._timeouts import stretched
-from paxos.engine.identity import NodeInfo
-from paxos.engine.stats import NODE_METRICS
-from paxos.engine.trust import Trust
+from paxos.engine.wire_reports import Load, NodeInfo, NodeMetrics, Trust
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.runtime import (
     Address,
@@ -47,9 +45,9 @@ from paxos.runtime._net.settings import on_network
 from paxos.runtime.cluster_url import find_settings
 from paxos.runtime.decision import client
 from paxos.runtime.errors import OtherNodeError
+from paxos.runtime.log_client import inquire
 from paxos.state_machine._checksums import differing_names
 from paxos.state_machine._typed.versions import parts_of
-from paxos.state_machine.snapshots import STATE_DIGESTS, differing
 
 T = TypeVar("T")
 
@@ -77,21 +75,18 @@ Described: TypeAlias = protocol.Status | LogStatus | NoStatus
 
 @dataclass
 class Details:
-    """What a log node reports besides its status. Older releases lack some of it."""
+    """What a log node reports besides its status. Some is missing if it stops answering."""
 
     info: NodeInfo = field(default_factory=NodeInfo)
     has_answered: bool = False
     trust: Trust | None = None
-    metrics: dict[str, float] = field(default_factory=dict[str, float])
-    digests: dict[int, bytes] = field(default_factory=dict[int, bytes])
-    """The digests of its state, by slot."""
-
+    metrics: NodeMetrics | None = None
     findings: Findings | None = None
 
     @property
     def load(self) -> Load | None:
         """What the metrics say about the node's load."""
-        return load_in(self.metrics)
+        return None if self.metrics is None else self.metrics.load
 
 
 def cluster_of(options: argparse.Namespace) -> Cluster:
@@ -413,8 +408,8 @@ def differing_states(details: Mapping[str, Details]) -> list[str]:
 
 
 def _states_differ(one: Details, other: Details) -> bool:
-    if one.findings is None or other.findings is None:  # an older release has only digests
-        return bool(differing({"one": one.digests, "other": other.digests}))
+    if one.findings is None or other.findings is None:
+        return False
     common_slots = one.findings.states.keys() & other.findings.states.keys()
     if common_slots:
         slot = max(common_slots)
@@ -427,29 +422,34 @@ async def details_of(
     statuses: Mapping[str, Described],
     seconds: float = CONNECT_TIMEOUT,
     *,
-    with_digests: bool = True,
+    with_checksums: bool = True,
 ) -> dict[str, Details]:
-    """Fetch the details of each log node that replied. Digests cost the node some work."""
+    """Fetch the details of each log node that replied. Checksums cost the node some work."""
 
     async def ask(node_id: str) -> Details:
         details = Details()
         with suppress(PaxosError):
             async with LogClient(cluster, node_id=node_id, pinned=True) as node:
                 details.info = await node.node_info(timeout=seconds)
-                if details.info.reports_trust:
+                if details.info.has_tls:
                     details.trust = await read_trust(node, seconds)
+                details.metrics = await node.metrics(timeout=seconds)
                 details.has_answered = True
-                with suppress(RefusedError):  # an older release has no metrics
-                    details.metrics = await node.ask(NODE_METRICS, stale=True, timeout=seconds)
-                has_findings = details.metrics.get(HAS_FINDINGS)  # None in an older release
-                if has_findings or (with_digests and has_findings is not None):
-                    details.findings = await node.ask(FINDINGS, stale=True, timeout=seconds)
-                if with_digests:
-                    details.digests = await node.ask(STATE_DIGESTS, stale=True, timeout=seconds)
+                if with_checksums or details.metrics.has_findings:
+                    details.findings = await read_findings(node, seconds)
         return details
 
     log_nodes = [node_id for node_id, status in statuses.items() if isinstance(status, LogStatus)]
     return await ask_each(log_nodes, ask)
+
+
+async def read_findings(node: LogClient, seconds: float) -> Findings:
+    """Return what a node knows about divergence."""
+    report = await inquire(node, rpc.AskForFindings(number=0), rpc.FindingsReport, seconds)
+    try:
+        return msgpack_decoder(Findings).decode(report.findings)
+    except UNREADABLE as error:
+        raise MalformedError(f"the node's findings are invalid: {error}") from error
 
 
 def status_as_json(status: protocol.Status | LogStatus) -> dict[str, object]:

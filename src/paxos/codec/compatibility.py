@@ -51,20 +51,6 @@ from typing import Final
 
 APPLIED_BELOW_QUERY: Final = b"\0applied below"
 STATE_DIGESTS_QUERY: Final = b"\0digests of the whole state"
-NODE_METRICS_QUERY: Final = b"\0figures of this node"
-DIVERGENCE_QUERY: Final = b"\0divergence"
-
-IDENTIFY_PREFIX: Final = b"\0identify"
-"""Starts the query for a `NodeInfo`. The cluster ID that the client expects follows."""
-
-TRUST_PREFIX: Final = b"\0trust"
-"""Starts the query for a `Trust`. The position of the first revoked ID to return follows."""
-
-LONG_POLL_PREFIX: Final = b"\0when changed"
-"""Starts a long poll. The digest of the last result and the query follow."""
-
-EXTENDED_POLL_PREFIX: Final = LONG_POLL_PREFIX + b"\xff" * 16
-"""Starts an extended long poll. The poll timeout, the digest and the query follow."""
 
 ACKNOWLEDGMENT: Final = b"\0acknowledge all differences"
 """The command of `paxos acknowledge`, after whose entry the chain of digests restarts.

@@ -12,10 +12,18 @@ from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
-from paxos.engine._migration_trials import MAX_REASON_LENGTH, MigrationTrials, failure_reply
+from paxos.engine._migration_trials import MAX_REASON_LENGTH, MigrationTrials
 from paxos.engine._preface import newest_objects
 from paxos.engine.events import Client, Note, Outputs
-from paxos.engine.rpc import UNIQUE_NUMBERS, Answered, Declined, LogReply, Overloaded, Submit
+from paxos.engine.rpc import (
+    Answered,
+    AskToActivate,
+    Declined,
+    LogReply,
+    MigrationFailed,
+    Overloaded,
+    Submit,
+)
 from paxos.engine.wire_peers import (
     CheckScripts,
     Conversions,
@@ -53,7 +61,7 @@ _SUCCESSES: Final = (Verdict.ACTIVATED, Verdict.ANSWERED)
 @dataclass
 class _Check:
     client: Client
-    version: int
+    call: AskToActivate
     question: CheckScripts
     awaited: list[str]
     ask_at: float
@@ -65,12 +73,12 @@ class _Requester(NamedTuple):
 
     client: Client
     replica: Replica[Any]
+    request_id: int = 0
 
     def reply(self, reply: LogReply) -> None:
         if isinstance(reply, Answered) and reply.outcome.verdict not in _SUCCESSES:
-            reply = failure_reply(
-                reply.number, why_failed(self.replica.machine, reply.number) or REFUSED
-            )
+            reason = why_failed(self.replica.machine, self.request_id) or REFUSED
+            reply = MigrationFailed(reply.number, reason[:MAX_REASON_LENGTH])
         if self.client is not None:
             self.client.reply(reply)
 
@@ -107,20 +115,21 @@ class DatabaseChecks:
         assert storage is not None  # noqa: S101 - all machines of a replica have the same class
         return storage
 
-    def begin(self, client: Client, number: int, version: int, now: float) -> None:
+    def begin(self, client: Client, call: AskToActivate, now: float) -> None:
         """Start an activation that all nodes support, and that migrates. Call `advance` next."""
         if not self._all_have_objects():
-            self._trials.begin(client, number, version)
+            self._trials.begin(client, call)
             return
-        _, own_version = parts_of(version)
-        question = CheckScripts(number, self._checksums(own_version))
+        number = call.number
+        _, own_version = parts_of(call.version)
+        question = CheckScripts(call.request_id, self._checksums(own_version))
         if len(self._checks) >= MAX_CHECKS:
             self._out.replies.append((client, Overloaded(number)))
         elif objection := self._objection(question):
             self._decline(client, number, objection)
         else:
             peers = sorted(self._connected)
-            self._checks.append(_Check(client, version, question, peers, now))
+            self._checks.append(_Check(client, call, question, peers, now))
 
     def _all_have_objects(self) -> bool:
         """Whether no node runs the bare class, whose log cannot carry scripts."""
@@ -169,7 +178,7 @@ class DatabaseChecks:
             self._checks.remove(check)
             silent = ", ".join(check.awaited) or "a quorum"
             reason = f"{silent} did not confirm the migrations: check `paxos status`, and try again"
-            self._decline(check.client, check.question.number, reason)
+            self._decline(check.client, check.call.number, reason)
             return
         check.attempts += 1
         for node_id in check.awaited:
@@ -184,27 +193,27 @@ class DatabaseChecks:
                 continue
             if answer.objection:
                 self._checks.remove(check)
-                self._decline(
-                    check.client, check.question.number, f"on {sender}, {answer.objection}"
-                )
+                self._decline(check.client, check.call.number, f"on {sender}, {answer.objection}")
             else:
                 check.awaited.remove(sender)
 
     def _finish(self, check: _Check) -> Iterator[tuple[Client, Submit]]:
         machine = self._replica.machine
         self._checks.remove(check)
-        number = check.question.number
+        number = check.call.number
+        request_id = check.call.request_id
         # A slow migration makes its client resend the request, which must not block all again.
-        if number in UNIQUE_NUMBERS and (failure := why_failed(machine, number)):
-            self._out.replies.append((check.client, failure_reply(number, failure)))
+        if request_id and (failure := why_failed(machine, request_id)):
+            reply = MigrationFailed(number, failure[:MAX_REASON_LENGTH])
+            self._out.replies.append((check.client, reply))
             return
         versions = range(own_machine(machine).active_version + 1, len(check.question.checksums) + 1)
-        request = encode_request(request_for(self._storage, versions, number))
+        request = encode_request(request_for(self._storage, versions, request_id))
         is_active = disk_machine_in(machine) is not None
         if is_active and versions and len(request) <= self._entry_bytes:
-            yield _Requester(check.client, self._replica), Submit(number, request)
+            yield _Requester(check.client, self._replica, request_id), Submit(number, request)
         else:  # each node runs its own scripts, as in a new cluster
-            self._trials.begin(check.client, number, check.version)
+            self._trials.begin(check.client, check.call)
 
     def _objection(self, question: CheckScripts) -> str:
         version = len(question.checksums)

@@ -10,11 +10,11 @@ from typing import Any, Final, NamedTuple
 
 from paxos.engine.admission import Admission
 from paxos.engine.events import Client, Outputs
-from paxos.engine.rpc import UNIQUE_NUMBERS, Answered, Declined, LogReply, Submit
+from paxos.engine.rpc import AskToActivate, LogReply, MigrationFailed, Submit
 from paxos.log.log import Log
 from paxos.state_machine._disk.migrations import basis_of_trial, try_activation
 from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ActivateVersion, Outcome, Verdict, encode_request
+from paxos.state_machine.sessions import ActivateVersion, encode_request
 
 MAX_WAITING: Final = 16
 MAX_REASON_LENGTH: Final = 1000
@@ -27,26 +27,15 @@ _OUTDATED: Final = (
 
 class _Request(NamedTuple):
     client: Client
-    number: int
-    version: int
+    call: AskToActivate
 
 
 class _SlowTrial(NamedTuple):
     """A trial that has passed, but may have cost this node its leadership."""
 
-    number: int
+    request_id: int
     version: int
     basis: object
-
-
-def failure_reply(number: int, reason: str) -> LogReply:
-    """Return the reply to a request whose migration has run and failed."""
-    if number not in UNIQUE_NUMBERS:  # an older client takes any outcome for a success
-        return Declined(number, reason)
-    # `Declined` would leave the client in doubt about its earlier attempts.
-    return Answered(
-        number, Outcome(None, number, Verdict.REJECTED, reason.encode(errors="replace"))
-    )
 
 
 class MigrationTrials:
@@ -66,17 +55,17 @@ class MigrationTrials:
         self._out = out
         self._waiting = deque[_Request]()
         self._failed: dict[int, str] = {}
-        """The reason for the latest failure, by the number of its request."""
+        """The reason for the latest failure, by the ID of its request."""
 
         self._slow: _SlowTrial | None = None
         """The latest slow trial. Repeating it for the same request would depose every leader."""
 
-    def begin(self, client: Client, number: int, version: int) -> None:
+    def begin(self, client: Client, call: AskToActivate) -> None:
         """Start an activation that all nodes support. Call `advance` next."""
         if len(self._waiting) < MAX_WAITING:
-            self._waiting.append(_Request(client, number, version))
+            self._waiting.append(_Request(client, call))
         else:
-            self._out.replies.append((client, self._refusal(number)))
+            self._out.replies.append((client, self._refusal(call.number)))
 
     def advance(self, log: Log[bytes], timeout: float) -> Iterator[tuple[Client, Submit]]:
         """Yield the requests to propose at once."""
@@ -85,38 +74,39 @@ class MigrationTrials:
                 self._admission.pause()
                 return
             self._admission.resume()
-            client, number, version = self._waiting.popleft()
+            client, call = self._waiting.popleft()
+            number = call.number
             if not log.leads:
                 self._out.replies.append((client, self._refusal(number)))
-            elif failure := self._why_refuse(number, version, timeout):
-                self._out.replies.append((client, failure_reply(number, failure)))
+            elif failure := self._why_refuse(call.request_id, call.version, timeout):
+                self._out.replies.append((client, MigrationFailed(number, failure)))
             else:
-                request = encode_request(ActivateVersion(version, number))
+                request = encode_request(ActivateVersion(call.version, call.request_id))
                 self._admission.tried = request
                 yield client, Submit(number, request)
 
     def _is_drained(self, log: Log[bytes]) -> bool:
         return self._admission.is_idle and log.proposer.next_slot <= self._replica.applied_below
 
-    def _why_refuse(self, number: int, version: int, timeout: float) -> str:
+    def _why_refuse(self, request_id: int, version: int, timeout: float) -> str:
         """Return why the migrations fail or may fail, or ""."""
-        if number in self._failed:  # a slow trial makes its client resend the request
-            return self._failed[number]
-        failure = self._try(number, version, timeout)[:MAX_REASON_LENGTH]
-        if failure and number in UNIQUE_NUMBERS:
-            self._failed = {number: failure}
+        if request_id in self._failed:  # a slow trial makes its client resend the request
+            return self._failed[request_id]
+        failure = self._try(request_id, version, timeout)[:MAX_REASON_LENGTH]
+        if failure and request_id:
+            self._failed = {request_id: failure}
         return failure
 
-    def _try(self, number: int, version: int, timeout: float) -> str:
+    def _try(self, request_id: int, version: int, timeout: float) -> str:
         machine = self._replica.machine
         slow = self._slow
         if slow is not None and slow.version == version:
             if slow.basis == basis_of_trial(machine, version):
                 return ""
             self._slow = None
-            if number == slow.number or number not in UNIQUE_NUMBERS:
+            if request_id == slow.request_id or not request_id:
                 return _OUTDATED
         trial = try_activation(machine, version)
         if not trial.failure and trial.seconds > timeout / 2:
-            self._slow = _SlowTrial(number, version, basis_of_trial(machine, version))
+            self._slow = _SlowTrial(request_id, version, basis_of_trial(machine, version))
         return trial.failure

@@ -46,31 +46,15 @@ class Grant(Struct, frozen=True, array_like=True):
     role: Role
 
 
-class AccessStatus(Struct, frozen=True):
-    """The state of access control on one node."""
-
-    allows_plaintext: bool
-    plaintext_clients: int
-    """How many clients are connected without TLS."""
-
-    plaintext_connections: int
-    """How often a client has connected without TLS since the node started."""
-
-    waits_for: tuple[str, ...]
-    """The members that enforce no roles, and so keep this node from accepting tokens."""
-
-    revoked: int
-    revoked_digest: str
-    """Equal on nodes that have revoked the same tokens."""
-
-
 def requirement_of(call: rpc.LogCall) -> tuple[Role, str]:
     """Return the role that a request needs, and what the request does."""
     match call:
         case rpc.Submit():
             return Role.WRITER, "writing"
-        case rpc.Ask() | rpc.AskLogStatus():
+        case rpc.Ask() | rpc.Poll() | rpc.AskAppliedBelow() | rpc.Inquiry():
             return Role.READER, "reading"
+        case rpc.AskToCompare():
+            return Role.WRITER, "comparing the states"
         case rpc.AskForMembers():
             return Role.ADMIN, "changing the members"
         case rpc.AskForTransfer():
@@ -94,11 +78,6 @@ def _role_to_activate(version: int) -> Role:
     if version == 1:  # for the first command of a machine that was added to the cluster
         return Role.WRITER
     return Role.ADMIN
-
-
-def digest_of(token_ids: set[str]) -> str:
-    """Return the `revoked_digest` of a node that has revoked exactly these tokens."""
-    return f"{_combined_hash(token_ids):016x}"
 
 
 def _combined_hash(token_ids: set[str]) -> int:

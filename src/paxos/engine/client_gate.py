@@ -2,16 +2,14 @@
 
 from collections.abc import Callable
 
-from msgspec import msgpack
-
-from paxos.codec.compatibility import IDENTIFY_PREFIX
 from paxos.codec.decision import MalformedError
 from paxos.engine import rpc
 from paxos.engine.access import AccessPolicy
 from paxos.engine.connection_limit import ConnectedClient, ConnectionLimit
-from paxos.engine.identity import NodeInfo
+from paxos.engine.wire_reports import NodeInfo
 from paxos.errors import FaultError
-from paxos.state_machine.sessions import Outcome, Verdict
+
+_ALWAYS_CHECKED = (rpc.Poll, rpc.Identify)
 
 
 class ClientGate:
@@ -37,27 +35,20 @@ class ClientGate:
             if reason:
                 client.deny(call, reason)
                 return False
-        # The fast path. An `Ask` may be a long poll, which the limit must record.
-        if client.place is not None and not isinstance(call, rpc.Ask):
+        if client.place is not None and not isinstance(call, _ALWAYS_CHECKED):  # the fast path
             return True
         if not self._limit.admit_call(client, call):
             return False
-        if isinstance(call, rpc.Ask) and call.query.startswith(IDENTIFY_PREFIX):
+        if isinstance(call, rpc.Identify):
             info = self._describe()
-            client.reply(local_answer(call, info))
-            self._check_cluster_id(call.query.removeprefix(IDENTIFY_PREFIX), info.cluster_id)
+            client.reply(rpc.Identified(call.number, info))
+            self._check_cluster_id(call.cluster_id, info.cluster_id)
             return False
         return True
 
-    def _check_cluster_id(self, expected_id: bytes, own_id: str) -> None:
-        if not expected_id or expected_id == own_id.encode():
+    def _check_cluster_id(self, expected_id: str, own_id: str) -> None:
+        if not expected_id or expected_id == own_id:
             return
         if not own_id:  # normal in a new cluster
             raise FaultError("a client expects a cluster ID, but this node has not learned it yet")
         raise MalformedError(f"cluster ID mismatch: the ID of this node is {own_id}")
-
-
-def local_answer(call: rpc.Ask, result: object) -> rpc.Answered:
-    """Return the reply to a built-in query, which does not involve the state machine."""
-    outcome = Outcome(None, 0, Verdict.ANSWERED, msgpack.encode(result))
-    return rpc.Answered(call.number, outcome)

@@ -18,7 +18,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 
 from paxos.codec.decision import MalformedError
-from paxos.engine import long_poll, rpc
+from paxos.engine import rpc
 from paxos.engine.access import Grant
 from paxos.engine.budget import Clock
 from paxos.engine.handshakes import AnyHandshake, LogClientHandshake
@@ -49,11 +49,9 @@ class Need(enum.Enum):
 
 def need_of(call: rpc.LogCall) -> Need:
     """Classify a call. Clients send calls with the number 0 by themselves, in the background."""
-    if isinstance(call, rpc.Ask) and call.query.startswith(long_poll.MARK):
+    if isinstance(call, rpc.Poll) or not call.number:
         return Need.WAIT
-    if not call.number:
-        return Need.WAIT
-    if isinstance(call, rpc.TimedSubmit) and call.is_urgent:
+    if isinstance(call, rpc.Submit) and call.is_urgent:
         return Need.URGENT
     return Need.WORK
 
@@ -80,9 +78,6 @@ class ConnectedClient(ABC):
 
         self.is_turned_away = False
         """Whether it has no place, although it has made a request."""
-
-        self.awaits_retry = False
-        """Whether a refused command may be urgent. Only its retry can be a `TimedSubmit`."""
 
     @abstractmethod
     def reply(self, reply: rpc.LogReply) -> None:
@@ -128,8 +123,6 @@ class ConnectionLimit:
         needs_place = client.place is None and not is_identify(call)
         if needs_place and not self._take_place(client, need):
             client.is_turned_away = True
-            if isinstance(call, rpc.Submit):
-                client.awaits_retry = not isinstance(call, rpc.TimedSubmit)
             if call.number:  # refuse all but background requests, whose number is 0
                 client.reply(rpc.Overloaded(call.number))
                 return False
@@ -139,8 +132,7 @@ class ConnectionLimit:
 
     def dismiss(self, client: ConnectedClient) -> None:
         """Disconnect a client that is still turned away after all requests of one read."""
-        if not client.awaits_retry:
-            client.refuse(TOO_MANY)
+        client.refuse(TOO_MANY)
 
     def update(self, client: ConnectedClient) -> None:
         """Record what a client is doing now. A relayed one always counts as waiting."""

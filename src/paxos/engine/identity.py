@@ -12,14 +12,11 @@ from functools import partial
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
 
-from msgspec import Struct
-
 from paxos.codec import compatibility
-from paxos.codec.decision import UNREADABLE, MalformedError
-from paxos.codec.decoders import msgpack_decoder
+from paxos.codec.decision import MalformedError
 from paxos.engine._preface import Preface, first_version, needs_first_entry
-from paxos.engine.access import AccessStatus
-from paxos.engine.rpc import Answered, Ask, LogCall, LogReply
+from paxos.engine.rpc import Identify, LogCall
+from paxos.engine.wire_reports import NodeInfo
 from paxos.log.entries import MAX_MEMBERS, Commands, Entry
 from paxos.log.events import Append
 from paxos.state_machine._typed.versions import BOOTSTRAP, knows, parts_of, version_of
@@ -45,51 +42,11 @@ one.
 _MAX_OBJECTS_VERSION: Final = 15
 """An encoded origin has four bits for the version of shared objects."""
 
-IDENTIFY: Final = compatibility.IDENTIFY_PREFIX
-
-
-class NodeInfo(Struct, frozen=True):
-    """A node's description of itself. All fields are empty for a release before 0.4.0."""
-
-    cluster_id: str = ""
-    """Empty until the node has applied the first command of its cluster."""
-
-    library_version: str = ""
-    machine: str = ""
-    """The name of the cluster's state machine."""
-
-    knows_timed_submit: bool = False
-    """Whether the node accepts `TimedSubmit`. Earlier releases would close the connection."""
-
-    knows_force_members: bool = False
-    """Whether the node accepts `ForceMembers`. Earlier releases treat every change as forced."""
-
-    access: AccessStatus | None = None
-    """The state of access control, or None if the node enforces no roles."""
-
-    node_id: str = ""
-    """Empty for a release before 0.6.0."""
-
-    reports_trust: bool = False
-    """Whether the node has `[tls]`, and can tell `paxos status` its CAs and revoked tokens."""
-
-
-def identify(expected: str) -> Ask:
-    """Return the query for a `NodeInfo`. A node of another cluster then closes the connection."""
-    return Ask(0, IDENTIFY + expected.encode(), stale=True)
 
 
 def is_identify(call: LogCall) -> bool:
-    """Whether this is the query that a client sends by itself, ahead of its requests."""
-    return isinstance(call, Ask) and not call.number and call.query.startswith(IDENTIFY)
-
-
-def info_in(reply: LogReply) -> NodeInfo:
-    """Decode the reply to `identify`. A node of an earlier release may reply anything."""
-    with suppress(*UNREADABLE):
-        if isinstance(reply, Answered):
-            return msgpack_decoder(NodeInfo).decode(reply.outcome.answer)
-    return NodeInfo()
+    """Whether this is the request that a client sends by itself, ahead of all others."""
+    return isinstance(call, Identify) and not call.number
 
 
 class ClusterPin:
@@ -102,35 +59,34 @@ class ClusterPin:
         """Empty until a node has reported one."""
 
         self.node = NodeInfo()
-        """The latest reply to `identify`."""
+        """The latest reply to `Identify`."""
 
         self.is_due = False
-        """Whether the next calls on this connection need an `identify` ahead of them."""
+        """Whether the next calls on this connection need an `Identify` ahead of them."""
 
     def connected(self) -> None:
         """Record that the client has a new connection, whose node may be of any cluster."""
         self.is_due = True
 
     def with_identify(self, calls: list[LogCall]) -> list[LogCall]:
-        """Put `identify` ahead of these calls. Without a pinned ID, it stays due."""
+        """Put `Identify` ahead of these calls. Without a pinned ID, it stays due."""
         if self.cluster_id:
             self.is_due = False  # a node of another cluster ignores all later calls
         elif not calls:
             return calls
-        return [identify(self.cluster_id), *calls]
+        return [Identify(0, self.cluster_id), *calls]
 
     def record(self, node: NodeInfo) -> None:
-        """Record a reply to `identify`, and pin the first cluster ID."""
+        """Record a reply to `Identify`, and pin the first cluster ID."""
         self.node = node
         if not self.cluster_id:
             self.cluster_id = node.cluster_id
-        supports_ids = bool(node.library_version)
-        self.is_due = supports_ids and not self.cluster_id
+        self.is_due = not self.cluster_id
 
     @property
     def is_unknown_to_node(self) -> bool:
         """Whether the node has ignored all calls, because it has yet to learn its cluster ID."""
-        return bool(self.cluster_id and self.node.library_version and not self.node.cluster_id)
+        return bool(self.cluster_id and not self.node.cluster_id)
 
     def mismatch(self, address: str) -> str:
         """Return an error message if the node belongs to another cluster, or an empty string."""

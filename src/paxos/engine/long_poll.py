@@ -9,9 +9,6 @@ A machine that implements `Topics` declares what each query depends on, and the 
 when one of those topics changes. The topics of a typed machine's query are the parts of the state
 that it last read. Other queries are rerun after every entry. Polls with the same query share its
 result, and one step of the event loop handles only a limited number of polls.
-
-A poll is encoded as the query of an `Ask`. A node of an earlier release would close the connection
-on an unknown request type, but it answers an unknown query with an error.
 """
 
 from abc import ABC, abstractmethod
@@ -23,36 +20,27 @@ from hashlib import blake2b
 from heapq import heappop, heappush
 from typing import Final, NamedTuple, TypeAlias
 
-from msgspec.structs import replace
-
-from paxos.codec.compatibility import EXTENDED_POLL_PREFIX, LONG_POLL_PREFIX
 from paxos.engine._tracked_queries import LastRuns, TrackedQueries, size_of
 from paxos.engine.budget import Clock, TimeBudget, stopped_clock
 from paxos.engine.events import Client, Note, Outputs
 from paxos.engine.poll_timeouts import (
-    POLL_TIMEOUT_BYTES,
+    MAX_POLL_TIMEOUT,
     SharedRead,
-    decode_poll_timeout,
-    encode_poll_timeout,
     timeout_to_offer,
 )
-from paxos.engine.rpc import Answered, LogReply, Overloaded, numbers_from
+from paxos.engine.rpc import (
+    DIGEST_BYTES,
+    Answered,
+    AskAppliedBelow,
+    LogReply,
+    Overloaded,
+    Poll,
+    Unchanged,
+    numbers_from,
+)
 from paxos.heartbeat import NEVER
 from paxos.state_machine._watching.paths import PathTopic
 from paxos.state_machine.sessions import Outcome, Verdict
-
-MARK: Final = LONG_POLL_PREFIX
-"""The prefix of a long poll. No query of a typed machine starts with it."""
-
-DIGEST_BYTES: Final = 16
-NOTHING_KNOWN: Final = bytes(DIGEST_BYTES)
-
-EXTENDED: Final = EXTENDED_POLL_PREFIX
-"""The prefix of an extended poll. The poll timeout, the digest and the query follow."""
-
-CHANGED: Final = 1
-UNCHANGED: Final = 2
-"""Values for the `sequence` of a poll's outcome. Older nodes leave it at 0."""
 
 LONG_POLL_TIMEOUTS: Final = 1.5
 """The duration of a short poll, in election timeouts. Clients give up on nodes that stay silent."""
@@ -130,6 +118,8 @@ class Query(NamedTuple):
     client: Client
     number: int
     payload: bytes
+    call: Poll | AskAppliedBelow | None = None
+    """Its request, unless that is an ordinary `Ask`."""
 
 
 @dataclass(slots=True)
@@ -153,34 +143,9 @@ class Waiting:
         return 1 + len(self.topics) // TOPICS_PER_POLL
 
 
-def when_changed(query: bytes, known: bytes | None) -> bytes:
-    """Encode a poll that returns once the result differs from `known` (None: immediately)."""
-    digest = NOTHING_KNOWN if known is None else _digest(known)
-    return b"".join([MARK, digest, query])
-
-
-def with_poll_timeout(poll: bytes, poll_timeout: float) -> bytes:
-    """Make an encoded poll ask for a poll timeout that its node has offered, in seconds."""
-    return b"".join([EXTENDED, encode_poll_timeout(poll_timeout), poll.removeprefix(MARK)])
-
-
-def offered_poll_timeout(reply: LogReply) -> float:
-    """Return the poll timeout that the reply to a poll offers, in seconds, or 0."""
-    if isinstance(reply, Answered) and reply.outcome.sequence == UNCHANGED:
-        return decode_poll_timeout(reply.outcome.answer)
-    return 0.0
-
-
-def _decode_poll(poll: Query) -> Waiting:
-    if poll.payload.startswith(EXTENDED):
-        start = len(EXTENDED) + POLL_TIMEOUT_BYTES
-        poll_timeout = decode_poll_timeout(poll.payload[len(EXTENDED) : start])
-    else:
-        poll_timeout = 0.0
-        start = len(MARK)
-    known = poll.payload[start : start + DIGEST_BYTES]
-    query = poll._replace(payload=poll.payload[start + DIGEST_BYTES :])
-    return Waiting(query, known, poll_timeout)
+def when_changed(query: bytes, known: bytes | None) -> Poll:
+    """Return an unnumbered poll that ends once the result differs from `known` (None: at once)."""
+    return Poll(0, query, b"" if known is None else _digest(known))
 
 
 class SharedResults:
@@ -222,7 +187,7 @@ class SharedResults:
 
     def _add(self, query: bytes, outcome: Outcome, topics: tuple[PathTopic, ...]) -> None:
         digest = _digest(outcome.answer) if outcome.verdict is Verdict.ANSWERED else None
-        self._results[query] = replace(outcome, sequence=CHANGED), digest
+        self._results[query] = outcome, digest
         self._topics[query] = topics
         self._bytes += size_of(query, topics) + len(outcome.answer)
         if topics and digest is not None:
@@ -367,12 +332,12 @@ class LongPolls:
             due = min(due, self._subscriptions.due)
         return max(due, self._now)
 
-    def begin(self, query: Query, applied_below: int) -> None:
+    def begin(self, query: Query, poll: Poll, applied_below: int) -> None:
         """Start a poll, or reply immediately if the result has already changed."""
         if len(self._waiting) >= MAX_WAITING:
             self._out.replies.append((query.client, Overloaded(query.number)))
             return
-        waiting = _decode_poll(query)
+        waiting = Waiting(query, poll.known, min(poll.timeout, MAX_POLL_TIMEOUT))
         # If a change has not been taken from the machine yet, the next `poll` reruns the query.
         tracked = self._results.last_runs.topics_if_unchanged(waiting.query.payload, waiting.known)
         reply = None if tracked else self._results.reply_if_changed(waiting, applied_below)
@@ -486,7 +451,7 @@ class LongPolls:
         reply = self._results.reply_if_changed(waiting, applied_below)
         stays_extended = reply is None and waiting.poll_timeout > 0
         if stays_extended and not waiting.is_urgent and self._is_urgent(waiting):
-            return _unchanged(waiting.query, 0.0)  # it would last too long for an urgent poll
+            return Unchanged(waiting.query.number)  # it would last too long for an urgent poll
         return reply
 
     def _expire(self, short_poll: float, now: float) -> None:
@@ -505,7 +470,7 @@ class LongPolls:
                 poll_timeout = 0.0
             else:
                 poll_timeout = timeout_to_offer(self._weights[waiting.is_urgent], short_poll)
-            self._answer(ticket, _unchanged(waiting.query, poll_timeout))
+            self._answer(ticket, Unchanged(waiting.query.number, poll_timeout))
             answered += 1
 
     def _is_urgent(self, waiting: Waiting) -> bool:
@@ -533,12 +498,6 @@ class LongPolls:
             del self._extended[client]
         if not self._extended:
             self.shared_read.stop()
-
-
-def _unchanged(query: Query, poll_timeout: float) -> Answered:
-    """Return the reply "unchanged", with the offer of a poll timeout unless that is 0."""
-    offer = encode_poll_timeout(poll_timeout) if poll_timeout else b""
-    return Answered(query.number, Outcome(None, UNCHANGED, Verdict.ANSWERED, offer))
 
 
 def _digest(answer: bytes) -> bytes:

@@ -5,7 +5,7 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Any
 
 from paxos.engine.events import Client, Outputs
-from paxos.engine.rpc import AskForMembers, Declined, Done, ForceMembers, LogReply
+from paxos.engine.rpc import AskForMembers, Declined, Done, LogReply
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER, Heartbeats
 from paxos.log.entries import Configuration, Member
@@ -120,7 +120,7 @@ class MemberChanges:
             outcome = _validate(call, present, connected, outdated)
             if isinstance(outcome, Configuration):
                 outcome = self._with_incarnations(call.number, present, outcome)
-            if isinstance(outcome, Configuration) and not isinstance(call, ForceMembers):
+            if isinstance(outcome, Configuration) and not call.force:
                 reachable = self._reachable(present, outcome, heartbeats)
                 reason = why_no_quorum(outcome, reachable)
                 if reason:
@@ -227,7 +227,7 @@ def _validate(
         return Declined(call.number, f"start the new members first: {details}"[:_MAX_REASON_LENGTH])
     # An outdated node can look caught up until it applies the activation, and then it stops.
     outdated_members = [name for name in new_members if name in outdated]
-    if outdated_members and not isinstance(call, ForceMembers):
+    if outdated_members and not call.force:
         reason = (
             f"the code of {', '.join(outdated_members)} does not support the cluster's active "
             "version: run the same program as the members, and try again"

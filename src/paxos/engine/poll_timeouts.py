@@ -11,12 +11,13 @@ An extended poll must not keep a client on stale state:
   time, the node ends them all. The clients' next polls then fail like any other read.
 - A frozen node sends nothing. Its clients move on after the poll timeout plus their usual one.
 
-An offer is valid for one poll on one connection. So nodes of earlier releases never get an extended
-poll, and a poll that is retried on another node is a short one. Earlier clients ignore offers.
+An offer is valid for one poll on one connection. So a poll that is retried on another node is a
+short one.
 """
 
 from typing import Final
 
+from paxos.engine.rpc import Poll
 from paxos.heartbeat import NEVER
 
 TIMEOUT_PER_POLL: Final = 0.02
@@ -28,20 +29,8 @@ MAX_POLL_TIMEOUT: Final = 8.5
 MAX_SHARE_OF_TIMEOUT: Final = 0.85
 """A client asks for at most this share of its call's timeout. The rest is left for a retry."""
 
-POLL_TIMEOUT_BYTES: Final = 2
-
 MAX_OFFERS: Final = 1024
 """How many unused offers a client remembers."""
-
-
-def encode_poll_timeout(seconds: float) -> bytes:
-    """Encode a poll timeout in whole milliseconds."""
-    return int(min(seconds, MAX_POLL_TIMEOUT) * 1000).to_bytes(POLL_TIMEOUT_BYTES, "big")
-
-
-def decode_poll_timeout(data: bytes) -> float:
-    """Decode a poll timeout. Empty data means none, and an excessive one is capped."""
-    return min(int.from_bytes(data[:POLL_TIMEOUT_BYTES], "big") / 1000, MAX_POLL_TIMEOUT)
 
 
 def timeout_to_offer(pending: int, short_poll: float) -> float:
@@ -54,17 +43,18 @@ class PollTimeoutOffers:
     """The poll timeouts that a node has offered to a client on one connection, by poll."""
 
     def __init__(self) -> None:
-        self._offers: dict[bytes, float] = {}
+        self._offers: dict[tuple[bytes, bytes], float] = {}
 
-    def add(self, poll: bytes, poll_timeout: float) -> None:
+    def add(self, poll: Poll, poll_timeout: float) -> None:
         """Remember an offer for the next time that this poll is sent."""
-        self._offers[poll] = poll_timeout
+        self._offers[poll.query, poll.known] = min(poll_timeout, MAX_POLL_TIMEOUT)
         if len(self._offers) > MAX_OFFERS:
             del self._offers[next(iter(self._offers))]
 
-    def take(self, poll: bytes, timeout: float) -> float:
+    def take(self, poll: Poll, timeout: float) -> float:
         """Use up the offer for this poll. Return the poll timeout to ask for, or 0."""
-        return min(self._offers.pop(poll, 0.0), MAX_SHARE_OF_TIMEOUT * max(timeout, 0.0))
+        offer = self._offers.pop((poll.query, poll.known), 0.0)
+        return min(offer, MAX_SHARE_OF_TIMEOUT * max(timeout, 0.0))
 
 
 class SharedRead:

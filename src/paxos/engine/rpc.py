@@ -1,17 +1,27 @@
 """The requests and replies of log clients.
 
-In format version 1, each message is an array that starts with a tag. The client numbers each
+Each message is an array that starts with a tag. The client numbers each
 request, and the reply repeats the number.
 """
 
 from collections.abc import Iterator
-from typing import Annotated, TypeAlias
+from math import inf
+from typing import TYPE_CHECKING, Annotated, Final, TypeAlias
 
 from msgspec import Meta
 
 from paxos.codec.decision import MAX_NAME_LENGTH, Name, Number, Value, Wire
+from paxos.engine.wire_reports import NodeInfo, NodeMetrics, Trust
 from paxos.log.entries import MAX_ADDRESS_LENGTH, MAX_MEMBERS
-from paxos.state_machine.sessions import Outcome
+from paxos.state_machine.sessions import DetailedOutcome, Outcome
+
+# A node sends an outcome with or without the details of an error. A client decodes both as one.
+if TYPE_CHECKING:
+    _AnyOutcome = Outcome
+else:
+    _AnyOutcome = DetailedOutcome
+
+DIGEST_BYTES: Final = 16
 
 Address = Annotated[str, Meta(max_length=MAX_ADDRESS_LENGTH)]
 Incarnation = Annotated[str, Meta(max_length=MAX_NAME_LENGTH)]
@@ -31,15 +41,10 @@ class Submit(Wire, tag="submit", frozen=True):
 
     number: Number
     request: Value
+    time_left: Annotated[float, Meta(ge=0)] = inf
+    """For how many more seconds the caller waits for the reply. See `admission`."""
 
-
-class TimedSubmit(Submit, tag="timed submit", frozen=True):
-    """Request: like `Submit`, with what a busy leader needs to schedule it. See `admission`."""
-
-    time_left: Annotated[float, Meta(ge=0)]
-    """For how many more seconds the caller waits for the reply. It may be infinite."""
-
-    is_urgent: bool
+    is_urgent: bool = False
     """Whether it overtakes all queued commands, including the same client's."""
 
 
@@ -49,6 +54,24 @@ class Ask(Wire, tag="ask", frozen=True):
     number: Number
     query: Value
     stale: bool
+
+
+class Poll(Wire, tag="poll", frozen=True):
+    """Request: run a query, and reply once its result differs from a known one. See `long_poll`."""
+
+    number: Number
+    query: Value
+    known: Annotated[bytes, Meta(max_length=DIGEST_BYTES)]
+    """The digest of the last result that the client saw. If it is empty, any result differs."""
+
+    timeout: Annotated[float, Meta(ge=0)] = 0.0
+    """The seconds that the poll may last, if the node has offered that. See `poll_timeouts`."""
+
+
+class AskAppliedBelow(Wire, tag="applied below", frozen=True):
+    """Request: reply once this node has applied all previously acknowledged commands."""
+
+    number: Number
 
 
 class AskForMembers(Wire, tag="members", frozen=True):
@@ -68,9 +91,8 @@ class AskForMembers(Wire, tag="members", frozen=True):
     phase2: Number = 0
     """The new size of a phase 2 quorum."""
 
-
-class ForceMembers(AskForMembers, tag="force members", frozen=True):
-    """Request: like `AskForMembers`, even if the reachable members would not form a quorum."""
+    force: bool = False
+    """Whether to make the change even if the reachable members would not form a quorum."""
 
 
 class AskForTransfer(Wire, tag="transfer", frozen=True):
@@ -80,15 +102,13 @@ class AskForTransfer(Wire, tag="transfer", frozen=True):
     node_id: Name
 
 
-UNIQUE_NUMBERS = range(1 << 61, 1 << 62)
-"""An `AskToActivate` with a random one of these numbers is recognized if it is sent again."""
-
-
 class AskToActivate(Wire, tag="activate", frozen=True):
     """Request: activate this command version, if all nodes support it."""
 
     number: Number
     version: Number
+    request_id: Number = 0
+    """A random number that all retries share, so that a failed migration is not run again."""
 
 
 class AskToAcknowledge(Wire, tag="acknowledge", frozen=True):
@@ -97,10 +117,41 @@ class AskToAcknowledge(Wire, tag="acknowledge", frozen=True):
     number: Number
 
 
-class AskLogStatus(Wire, tag="log status", frozen=True):
-    """Request: report the node's status."""
+class AskToCompare(Wire, tag="compare", frozen=True):
+    """Request: append a marker, at which all members read their states to compare them."""
 
     number: Number
+
+
+class Inquiry(Wire, frozen=True):
+    """A request that each node answers by itself, and that reveals no data of the application."""
+
+    number: Number
+
+
+class AskLogStatus(Inquiry, tag="log status", frozen=True):
+    """Request: report the node's status."""
+
+
+class Identify(Inquiry, tag="identify", frozen=True):
+    """Request: describe the node."""
+
+    cluster_id: Annotated[str, Meta(max_length=MAX_NAME_LENGTH)] = ""
+    """The ID that the client expects, if any. Another cluster's node closes the connection."""
+
+
+class AskForMetrics(Inquiry, tag="metrics", frozen=True):
+    """Request: report the node's counters, load and health."""
+
+
+class AskForFindings(Inquiry, tag="findings", frozen=True):
+    """Request: report what the node knows about divergence."""
+
+
+class AskForTrust(Inquiry, tag="trust", frozen=True):
+    """Request: report the node's CAs, and its revoked IDs from this position on."""
+
+    position: Number
 
 
 class AskForSnapshot(Wire, tag="snapshot", frozen=True):
@@ -118,7 +169,51 @@ class Answered(Wire, tag="answered", frozen=True):
     """Reply: the outcome of a command or query."""
 
     number: int
-    outcome: Outcome
+    outcome: _AnyOutcome
+
+
+class Unchanged(Wire, tag="unchanged", frozen=True):
+    """Reply: a poll has ended, and its result is still the known one."""
+
+    number: int
+    offer: Annotated[float, Meta(ge=0)] = 0.0
+    """The timeout that the next poll may ask for, in seconds."""
+
+
+class AppliedBelow(Wire, tag="applied below", frozen=True):
+    """Reply: the first slot that the node has not applied."""
+
+    number: int
+    slot: int
+
+
+class Identified(Wire, tag="identified", frozen=True):
+    """Reply to `Identify`."""
+
+    number: int
+    node: NodeInfo
+
+
+class MetricsReport(Wire, tag="metrics", frozen=True):
+    """Reply to `AskForMetrics`."""
+
+    number: int
+    metrics: NodeMetrics
+
+
+class FindingsReport(Wire, tag="findings", frozen=True):
+    """Reply to `AskForFindings`."""
+
+    number: int
+    findings: bytes
+    """The `Findings` in msgpack. Only the `paxos` command needs their types."""
+
+
+class TrustReport(Wire, tag="trust", frozen=True):
+    """Reply to `AskForTrust`."""
+
+    number: int
+    trust: Trust
 
 
 class Done(Wire, tag="done", frozen=True):
@@ -157,12 +252,19 @@ class Declined(Wire, tag="declined", frozen=True):
     reason: Reason
 
 
-CLUSTER_FULL_PREFIX = "the cluster is full: "
-"""Starts the `reason` if there is no memory for a command. Clients match it byte for byte."""
+class ClusterFull(Declined, tag="cluster full", frozen=True):
+    """Reply: like `Declined`, because the cluster has no room for the command's data."""
+
+
+class MigrationFailed(Wire, tag="migration failed", frozen=True):
+    """Reply: a migration has failed. Unlike `Declined`, this covers earlier attempts too."""
+
+    number: int
+    reason: Reason
 
 
 class Denied(Declined, tag="denied", frozen=True):
-    """Reply: like `Declined`, because of the client's token. Earlier releases have no tokens."""
+    """Reply: like `Declined`, because of the client's token."""
 
 
 class SnapshotPart(Wire, tag="snapshot part", frozen=True):
@@ -205,24 +307,37 @@ class LogStatus(Wire, tag="log state", frozen=True):
 
 LogCall: TypeAlias = (
     Submit
-    | TimedSubmit
     | Ask
+    | Poll
+    | AskAppliedBelow
     | AskForMembers
-    | ForceMembers
     | AskForTransfer
     | AskToActivate
     | AskToAcknowledge
+    | AskToCompare
     | AskLogStatus
+    | Identify
+    | AskForMetrics
+    | AskForFindings
+    | AskForTrust
     | AskForSnapshot
 )
 LogReply: TypeAlias = (
     Answered
+    | Unchanged
+    | AppliedBelow
     | Done
     | NotLeader
     | Overloaded
     | Unclear
     | Declined
     | Denied
+    | ClusterFull
+    | MigrationFailed
     | LogStatus
+    | Identified
+    | MetricsReport
+    | FindingsReport
+    | TrustReport
     | SnapshotPart
 )

@@ -6,16 +6,13 @@ Recording a value takes well under a microsecond, so it is always on. `/metrics`
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import accumulate
-from typing import Any, Final
+from typing import Any
 
-from paxos.codec.compatibility import NODE_METRICS_QUERY
-from paxos.codec.decoders import msgpack_decoder
 from paxos.engine.readiness import LeaderReports
 from paxos.heartbeat import Heartbeats
 from paxos.log.entries import Commands, Entry
 from paxos.log.messages import ChosenBelow
 from paxos.messages import HeartbeatAnswer
-from paxos.state_machine.application import Call
 
 BOUNDS = (
     0.0005,
@@ -35,15 +32,6 @@ BOUNDS = (
     10.0,
 )
 """The upper bounds of the histogram buckets, in seconds."""
-
-
-NODE_METRICS: Final[Call[dict[str, float]]] = Call(
-    "figures", "query", NODE_METRICS_QUERY, msgpack_decoder(dict[str, float])
-)
-"""A query that each node answers itself when it is sent with `stale=True`.
-
-It returns `Stats.figures`, plus `certificate_end` with TLS. Older nodes refuse it.
-"""
 
 
 class Durations:
@@ -96,14 +84,6 @@ class Stats:
 
         self._proposed: dict[bytes, float] = {}
         """When each batch in flight was proposed, by its first command."""
-
-    def figures(self) -> dict[str, float]:
-        """Return the cumulative counters that `paxos status --watch` samples."""
-        return {
-            "commands": self.commands,
-            "saves": self.saves.count,
-            "save_seconds": self.saves.total,
-        }
 
     def observe(self, message: object, heartbeats: Heartbeats, now: float) -> None:
         """Record the heartbeat latency or leader progress that a message reveals."""

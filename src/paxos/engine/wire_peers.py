@@ -48,7 +48,7 @@ SnapshotMessage: TypeAlias = Offer | Want | Piece | WantCopy
 class CheckScripts(Wire, tag="check scripts", frozen=True):
     """Asks whether a member has the leader's migrations, and whether its SQLite accepts them."""
 
-    number: Number
+    request_id: Number
     checksums: tuple[bytes, ...]
     """Those of the leader's scripts, from the first version to the requested one."""
 

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 from paxos._lazy import lazy_exports
 from paxos._printable import escape_records
-from paxos.engine.identity import NodeInfo
 from paxos.engine.rpc import LogStatus
+from paxos.engine.wire_reports import NodeInfo
 from paxos.log import Member
 from paxos.runtime import protocol
 from paxos.runtime._net.message_network import MessageNetwork

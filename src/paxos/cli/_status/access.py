@@ -4,8 +4,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from paxos.cli._status.trust import revocation_problems
-from paxos.engine.identity import NodeInfo
-from paxos.engine.trust import Trust
+from paxos.engine.wire_reports import NodeInfo, Trust
 from paxos.runtime import Cluster
 
 
@@ -52,10 +51,6 @@ def summarize_access(
         facts.append(f"plaintext clients: {connected} now, {total} since the nodes started")
     if silent:
         facts.append(f"nothing is known about {', '.join(silent)}")
-
-    older = [name for name in enforcing if not infos[name].reports_trust]
-    if older:
-        facts.append(f"upgrade {', '.join(older)} to compare CAs and all revoked IDs")
 
     problem = "; ".join(revocation_problems(cluster, enforcing, trusts or {}))
     if enforcing and not problem:

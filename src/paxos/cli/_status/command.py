@@ -20,7 +20,7 @@ from paxos.cli._status.comparison import (
     readings_in,
     wait_after_edit,
 )
-from paxos.cli._status.load import load_as_json
+from paxos.cli._status.load import describe_load, load_as_json
 from paxos.cli._status.table import limit_width, print_table
 from paxos.cli._status.user_class import class_findings
 from paxos.cli._status.watch import watch
@@ -46,11 +46,11 @@ from paxos.cli.status import (
     wait_for_leader,
     with_node_ids,
 )
-from paxos.engine._divergence.findings import HAS_FINDINGS, Findings
+from paxos.engine._divergence.findings import Findings
+from paxos.engine.wire_reports import ClassReport, NodeMetrics
 from paxos.errors import MisuseError
 from paxos.runtime import Cluster, protocol
-from paxos.runtime._capacity.memory_report import describe_shortage, headroom_in, memory_in
-from paxos.runtime._monitors.class_report import ClassReport
+from paxos.runtime._capacity.memory_report import describe_memory
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.protocol import text
 from paxos.state_machine._typed.versions import version_text
@@ -121,7 +121,7 @@ def _compare(before: _Report, out: Output) -> Answer:
     members = before.members
     if problems_in(before.statuses, members, differ=()):
         return _show(before, before.problems(), out)
-    if not before.leader or any(_is_incomplete(before.details[name]) for name in members):
+    if not before.leader or any(before.details[name].findings is None for name in members):
         problem = "a member was busy, or the leader has just changed: try again"
         return _show(before, before.problems() or [problem], out)
 
@@ -135,18 +135,13 @@ def _compare(before: _Report, out: Output) -> Answer:
             return _show(report, [*report.problems(), str(error)], out)
         report = asyncio.run(_ask(before.cluster))
     code, result = _show(report, report.problems(differing_pairs(compared)), out)
-    doubts = doubts_in(members, compared, before.leader) if len(members) > 1 else []
+    doubts = doubts_in(compared) if len(members) > 1 else []
     if code != OK:
         return code, result
     if doubts:
         return UNKNOWN, result | {"error": "; ".join(doubts)}
     out.print("No difference found")
     return OK, result
-
-
-def _is_incomplete(details: Details) -> bool:
-    """Whether a query has timed out, so that the node would look like one of an older release."""
-    return not details.metrics or (HAS_FINDINGS in details.metrics and details.findings is None)
 
 
 def _compare_with_progress(report: _Report, out: Output) -> Members:
@@ -192,7 +187,7 @@ def _print_uncompared(report: _Report, out: Output) -> None:
             "--compare` before you restart another node"
         )
     elif has_marker:
-        for doubt in doubts_in(findings, findings, report.leader):
+        for doubt in doubts_in(findings):
             out.print(doubt)
 
 
@@ -224,16 +219,14 @@ def _print_memory(
     """Show the memory of the leader, whose limit is the one in effect."""
     for node_id, node in details.items():
         status = statuses[node_id]
-        memory = memory_in(node.metrics)
-        if memory is not None and isinstance(status, LogStatus) and status.leads:
-            out.print(f"memory of {node_id}: {memory}")
+        if node.metrics is not None and isinstance(status, LogStatus) and status.leads:
+            out.print(f"memory of {node_id}: {describe_memory(node.metrics.memory)}")
 
 
 def _print_shortages(details: Mapping[str, Details], out: Output) -> None:
     for node_id, node in details.items():
-        headroom = headroom_in(node.metrics)
-        if headroom is not None and headroom.low:
-            out.print(f"{node_id} is running out of room: {describe_shortage(headroom)}")
+        if node.metrics is not None and node.metrics.shortage:
+            out.print(f"{node_id} is running out of room: {node.metrics.shortage}")
 
 
 def _nodes_as_json(
@@ -250,22 +243,24 @@ def _nodes_as_json(
         fields["cluster_id"] = node_details.info.cluster_id or None
         fields["library_version"] = node_details.info.library_version or None
         fields.update(load_as_json(node_details.load))
-        fields.update(ClassReport.from_metrics(node_details.metrics)._asdict())
-        memory = memory_in(node_details.metrics)
-        fields["memory"] = None if memory is None else memory._asdict()
-        headroom = headroom_in(node_details.metrics)
-        fields["headroom_bytes"] = None if headroom is None else headroom.room
+        fields.update(_metrics_as_json(node_details.metrics))
         if node_details.findings is not None:
             fields["divergence"] = to_builtins(node_details.findings.divergence)
             fields["replay_difference"] = to_builtins(node_details.findings.replay)
             fields["overwritten"] = to_builtins(node_details.findings.overwritten)
             fields["unchecked_replay"] = to_builtins(node_details.findings.unchecked)
             fields["copy_bytes"] = node_details.findings.copy_bytes
-            reading = node_details.findings.reading
-            fields["uncompared_edit"] = None if reading is None else reading.is_wanted
+            fields["uncompared_edit"] = node_details.findings.reading.is_wanted
         if node_details.info.access is not None:
             fields["access"] = structs.asdict(node_details.info.access)
     return described
+
+
+def _metrics_as_json(metrics: NodeMetrics | None) -> dict[str, object]:
+    if metrics is None:
+        return dict.fromkeys([*ClassReport._fields, "memory", "headroom_bytes"])
+    room = {"memory": metrics.memory._asdict(), "headroom_bytes": metrics.headroom}
+    return metrics.user_class._asdict() | room
 
 
 def _details_text(details: Details | None) -> str:
@@ -274,7 +269,7 @@ def _details_text(details: Details | None) -> str:
     library = details.info.library_version or "unknown"
     cluster_id = details.info.cluster_id or "unknown"
     identity = f", library: {library}, cluster ID: {cluster_id}"
-    return identity if details.load is None else f"{identity}, {details.load}"
+    return identity if details.load is None else f"{identity}, {describe_load(details.load)}"
 
 
 def _line(status: protocol.Status | LogStatus) -> str:

@@ -6,11 +6,10 @@ from contextlib import AsyncExitStack, aclosing, suppress
 from itertools import combinations
 from typing import Final, TypeAlias
 
-from paxos.cli.status import ask_each
-from paxos.codec.compatibility import COMPARISON
+from paxos.cli.status import ask_each, read_findings
 from paxos.engine import rpc
 from paxos.engine._capacity.quota import mebibytes
-from paxos.engine._divergence.findings import FINDINGS, MANUAL, Findings, Reading, Stage, unique
+from paxos.engine._divergence.findings import MANUAL, Findings, Reading, Stage, unique
 from paxos.engine._divergence.markers import Backoff, Next, next_for
 from paxos.errors import FaultError
 from paxos.runtime import Cluster, LogClient
@@ -42,14 +41,13 @@ class StalledError(FaultError):
 
 
 def readings_in(members: Members) -> dict[str, Reading]:
-    """Return the readings of the members that take part in comparisons at markers."""
-    return {name: each.reading for name, each in members.items() if each.reading is not None}
+    """Return how far each member has read its state."""
+    return {name: each.reading for name, each in members.items()}
 
 
 def can_compare(members: Members, leader: str) -> bool:
     """Whether the leader can append a marker, and two members can read their states there."""
-    readings = readings_in(members)
-    return leader in readings and len(readings) > 1
+    return leader in members and len(members) > 1
 
 
 def edited_in(members: Members) -> list[str]:
@@ -78,15 +76,12 @@ async def compare(
     backoff = Backoff()
     watchdog = _Watchdog(since, clock())
     async with (
-        # A follower of an older release would decline the marker, instead of redirecting it.
         LogClient(cluster, node_id=leader) as client,
         aclosing(_polls(cluster, readings_in(before))) as polls,
     ):
         while True:
             members = await anext(polls)
             readings = readings_in(members)
-            if len(readings) < 2:
-                raise StalledError("the comparison has stalled: a member was downgraded. Try again")
             step = next_for(readings.values(), since)
             if step is Next.NOTHING:
                 return members
@@ -102,12 +97,12 @@ async def compare(
 
 
 async def _request_marker(client: LogClient) -> None:
-    request = rpc.Submit(number=0, request=COMPARISON)
+    request = rpc.AskToCompare(number=0)
     try:
         await client._request(request, ANSWER_SECONDS, changes=False)  # pyright: ignore[reportPrivateUsage] - only for operators
     except AccessDeniedError:
         raise
-    except RefusedError as error:  # as when a node of an older release has become the leader
+    except RefusedError as error:
         raise StalledError(f"the leader refuses the comparison: {error}. Try again") from error
 
 
@@ -117,7 +112,7 @@ async def _polls(cluster: Cluster, node_ids: Collection[str]) -> AsyncGenerator[
 
     async def ask(node_id: str) -> Findings | None:
         with suppress(FaultError):
-            return await clients[node_id].ask(FINDINGS, stale=True, timeout=ANSWER_SECONDS)
+            return await read_findings(clients[node_id], ANSWER_SECONDS)
         return None
 
     async with AsyncExitStack() as stack:
@@ -181,15 +176,10 @@ def differing_pairs(members: Members) -> list[str]:
     ]
 
 
-def doubts_in(node_ids: Collection[str], members: Members, leader: str) -> list[str]:
+def doubts_in(members: Members) -> list[str]:
     """Name the members, and the parts of the state, that the latest marker could not compare."""
     readings = readings_in(members)
-    older = [name for name in node_ids if name not in readings]
-    if leader in older:
-        return [f"no state was compared, because the leader {leader} needs release 0.11.0. {LINK}"]
     doubts: list[str] = []
-    if older:
-        doubts.append(f"{', '.join(older)} cannot be compared until upgraded to release 0.11.0")
     failed = [name for name, reading in readings.items() if reading.stage is Stage.FAILED]
     if failed:
         doubts.append(f"the state of {', '.join(failed)} could not be read, as its log explains")

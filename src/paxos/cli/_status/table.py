@@ -50,7 +50,7 @@ def _cells(status: LogStatus, node: Details) -> list[str]:
     role = "leads" if status.leads else f"follows {status.leader or 'nobody'}"
     cells = [role, str(status.promised), str(status.chosen_below), str(status.applied_below)]
     load = node.load
-    if load is None:  # an older release
+    if load is None:  # it has stopped answering
         return cells
     longest_round_trip = max(load.round_trip_seconds.values(), default=None)
     return [

@@ -6,11 +6,12 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from paxos.engine.access import AccessStatus, digest_of
-from paxos.engine.trust import IDS_PER_PAGE, Trust, ask_trust
+from paxos.engine import rpc
+from paxos.engine.wire_reports import IDS_PER_PAGE, AccessStatus, Trust
 from paxos.errors import MisuseError
 from paxos.runtime import Cluster, LogClient
 from paxos.runtime._authorities import Authorities, authorities_of, read_authorities
+from paxos.runtime.log_client import inquire
 from paxos.runtime.tokens import read_revoked
 
 MAX_IDS_SHOWN = 5
@@ -21,7 +22,9 @@ async def read_trust(node: LogClient, seconds: float) -> Trust:
     """Return whom a node trusts, with all pages of its revoked IDs."""
     revoked: list[str] = []
     while True:
-        page = await node.ask(ask_trust(len(revoked)), stale=True, timeout=seconds)
+        request = rpc.AskForTrust(number=0, position=len(revoked))
+        report = await inquire(node, request, rpc.TrustReport, seconds)
+        page = report.trust
         revoked += page.revoked
         if len(page.revoked) < IDS_PER_PAGE:
             return replace(page, revoked=tuple(revoked))
@@ -93,23 +96,13 @@ def revocation_problems(
     token_ids, problem = read_revoked(path)
     if problem:
         yield problem
-    for name, access in nodes.items():
-        missing = _missing(set(token_ids), access, trusts.get(name))
-        if missing:
+    for name, trust in trusts.items():
+        missing = _abbreviated(set(token_ids).difference(trust.revoked))
+        if missing and name in nodes:
             yield (
                 f"{name} has not revoked {missing} in {path}: copy that file to it, after adding "
                 "any IDs that only the node has"
             )
-
-
-def _missing(token_ids: set[str], access: AccessStatus, trust: Trust | None) -> str:
-    """Describe which of these IDs a node has not revoked, or return an empty string."""
-    if trust is not None:
-        return _abbreviated(token_ids.difference(trust.revoked))
-    # An earlier release reports only a count and a digest, so a longer list cannot be compared.
-    if access.revoked <= len(token_ids) and access.revoked_digest != digest_of(token_ids):
-        return "all the tokens"
-    return ""
 
 
 def _abbreviated(token_ids: Collection[str]) -> str:

@@ -4,7 +4,6 @@ from collections.abc import Collection, Mapping
 
 from paxos.cli.status import Described, Details
 from paxos.runtime._monitors.class_report import (
-    ClassReport,
     describe_frozen_time,
     describe_inactive,
     describe_mixed_sqlite,
@@ -21,7 +20,9 @@ def class_findings(
     replies = [statuses.get(member) for member in members]
     logs = [reply for reply in replies if isinstance(reply, LogStatus)]
     by_member = {
-        name: ClassReport.from_metrics(details[name].metrics) for name in members if name in details
+        name: node.metrics.user_class
+        for name, node in details.items()
+        if name in members and node.metrics is not None
     }
     reports = list(by_member.values())
     notices: list[str] = []

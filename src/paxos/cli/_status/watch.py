@@ -2,7 +2,7 @@
 
 import argparse
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import datetime
@@ -13,7 +13,7 @@ from rich.table import Table
 
 from paxos._printable import one_line
 from paxos.cli._status.access import AccessSummary
-from paxos.cli._status.load import Load, Metrics, duration, load_as_json, load_in
+from paxos.cli._status.load import describe_round_trips, duration, load_as_json
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, stop_if_killed, write_line
 from paxos.cli.status import (
     Described,
@@ -29,6 +29,7 @@ from paxos.cli.status import (
     survey,
 )
 from paxos.engine._timeouts import NetworkTimeout
+from paxos.engine.wire_reports import Load, NodeMetrics
 from paxos.errors import MisuseError
 from paxos.runtime import Cluster
 from paxos.runtime._net.dial import CONNECT_TIMEOUT
@@ -56,7 +57,7 @@ class Sample:
     """Unix time."""
 
     statuses: Mapping[str, Described]
-    metrics: Mapping[str, Metrics]
+    metrics: Mapping[str, NodeMetrics]
     measured_at: float
     """Monotonic time, in seconds."""
 
@@ -82,7 +83,7 @@ class NodeLine:
 
     load: Load | None = None
     refusals_per_second: float | None = None
-    """Since the previous sample. None for the first one, and for older releases."""
+    """Since the previous sample. None for the first one."""
 
 
 @dataclass(frozen=True)
@@ -140,12 +141,12 @@ async def _sample(cluster: Cluster, nodes: list[str], *, all_members: bool) -> S
     has_tls = cluster.tls is not None or cluster.token_context is not None
     seconds = CONNECT_TIMEOUT if has_tls else TIMEOUT  # TLS takes another round trip
     cluster, statuses = await survey(cluster, nodes, all_members=all_members, seconds=seconds)
-    details = await details_of(cluster, statuses, seconds, with_digests=False)
+    details = await details_of(cluster, statuses, seconds, with_checksums=False)
     members = members_in(statuses)
     return Sample(
         at=time(),
         statuses=statuses,
-        metrics={node_id: node.metrics for node_id, node in details.items()},
+        metrics={node_id: node.metrics for node_id, node in details.items() if node.metrics},
         measured_at=monotonic(),
         access=access_in(cluster, members, details),
         problems=tuple(problems_in_details(cluster, members, details)),
@@ -157,22 +158,19 @@ def compare(sample: Sample, last: Sample | None) -> Comparison:
     newest = newest_of(sample.statuses)
     members = members_in(sample.statuses)
     sampled_members = [node_id for node_id in members if node_id in sample.statuses]
-    last_metrics: Mapping[str, Metrics] = {} if last is None else last.metrics
     rows: dict[str, NodeLine] = {}
     for node_id, status in sample.statuses.items():
-        metrics = sample.metrics.get(node_id, {})
-        previous = last_metrics.get(node_id, {})
+        metrics = sample.metrics.get(node_id)
+        previous = None if last is None else last.metrics.get(node_id)
         if isinstance(status, LogStatus) and newest is not None:
-            saves = _growth(metrics, previous, "saves")
-            total_save_seconds = _growth(metrics, previous, "save_seconds")
             rows[node_id] = NodeLine(
                 status,
                 is_member=node_id in members,
                 lag=newest.chosen_below - status.applied_below,
-                save_seconds=total_save_seconds / saves if saves else None,
-                certificate_end=metrics.get("certificate_end"),
-                load=load_in(metrics),
-                refusals_per_second=_rate(sample, last, node_id, "refusals"),
+                save_seconds=None if metrics is None else _mean_save(metrics, previous),
+                certificate_end=None if metrics is None else metrics.certificate_end,
+                load=None if metrics is None else metrics.load,
+                refusals_per_second=_rate(sample, last, node_id, lambda it: it.load.refusals),
             )
         else:
             rows[node_id] = NodeLine(status, is_member=node_id in members)
@@ -180,28 +178,35 @@ def compare(sample: Sample, last: Sample | None) -> Comparison:
     problems += sample.problems
     if sample.access is not None and sample.access.problem:
         problems.append(sample.access.problem)
-    rates = [_rate(sample, last, node_id, "commands") for node_id in sample.statuses]
+    rates = [_rate(sample, last, node_id, lambda it: it.commands) for node_id in sample.statuses]
     known_rates = [rate for rate in rates if rate is not None]
     # Every node counts the same chosen commands, so the rates must not be added up.
     writes_per_second = max(known_rates, default=None)
     return Comparison(sample.at, rows, problems, writes_per_second, sample.access)
 
 
-def _rate(sample: Sample, last: Sample | None, node_id: str, name: str) -> float | None:
+def _mean_save(metrics: NodeMetrics, previous: NodeMetrics | None) -> float | None:
+    """Return the mean duration of the saves since the previous metrics, or None without any."""
+    saves: float = metrics.saves
+    seconds = metrics.save_seconds
+    if previous is not None:
+        saves = _growth(saves, previous.saves)
+        seconds = _growth(seconds, previous.save_seconds)
+    return seconds / saves if saves else None
+
+
+def _rate(
+    sample: Sample, last: Sample | None, node_id: str, counter: Callable[[NodeMetrics], int]
+) -> float | None:
     """Return the increase of a node's counter per second, or None unless both samples have it."""
-    if last is None:
+    if last is None or node_id not in sample.metrics or node_id not in last.metrics:
         return None
-    metrics = sample.metrics.get(node_id, {})
-    previous = last.metrics.get(node_id, {})
-    if name not in metrics or name not in previous:
-        return None
-    return _growth(metrics, previous, name) / (sample.measured_at - last.measured_at)
+    growth = _growth(counter(sample.metrics[node_id]), counter(last.metrics[node_id]))
+    return growth / (sample.measured_at - last.measured_at)
 
 
-def _growth(metrics: Metrics, previous: Metrics, name: str) -> float:
+def _growth(now: float, before: float) -> float:
     """Return the increase of a counter, which resets to 0 when the node restarts."""
-    now = metrics.get(name, 0.0)
-    before = previous.get(name, 0.0)
     return now - before if now >= before else now
 
 
@@ -273,7 +278,7 @@ def _cells(row: NodeLine) -> dict[str, str]:
     if row.load is not None:
         cells["queue"] = duration(row.load.queue_delay_seconds)
         cells["timeout"] = duration(row.load.election_timeout_seconds)
-        cells["round trips"] = row.load.round_trips_text()
+        cells["round trips"] = describe_round_trips(row.load)
     return cells
 
 

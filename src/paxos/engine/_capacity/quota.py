@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from paxos.engine._capacity.headroom import LARGE_WRITE, SMALL_STATE, HeadroomTable
-from paxos.engine.rpc import CLUSTER_FULL_PREFIX, Submit, TimedSubmit
+from paxos.engine.rpc import Submit
 from paxos.messages import Proposal
 from paxos.state_machine._composite import Composite, Usage
 from paxos.state_machine._logged_calls import is_marked, marked_commands
@@ -167,13 +167,13 @@ class Quota:
             counted = {*self._live_members(), *shortages}
             lacks += [f"{name} (down: start it)" for name in members if name not in counted]
             return (
-                f"{CLUSTER_FULL_PREFIX}too many members have no room for a larger state: "
+                "the cluster is full: too many members have no room for a larger state: "
                 f"{', '.join(lacks[:MAX_NAMED])}. Delete data or drain queues (`paxos status` "
                 "lists the largest), or give those nodes more memory or disk space"
             )
         used = mebibytes(self._used_with_pending())
         return (
-            f"{CLUSTER_FULL_PREFIX}its objects and pending writes take "
+            "the cluster is full: its objects and pending writes take "
             f"{used}, and the limit is {mebibytes(self.limit)}. Delete "
             "data or drain queues (`paxos status` lists the largest), give the nodes more memory, "
             "or raise object_bytes under [limits] in cluster.toml"
@@ -181,7 +181,7 @@ class Quota:
 
     def _refuses_when_full(self, call: Submit, excess: int, *, is_short: bool) -> bool:
         is_over_limit = excess >= 0
-        if isinstance(call, TimedSubmit) and call.is_urgent:
+        if call.is_urgent:
             is_over_limit = excess >= RESERVE_SHARE * self.limit
             is_short = is_short and self._is_reserve_spent()
         if not (is_over_limit or is_short):

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from paxos.engine.delay_window import REQUEST_COST, DelayWindow
-from paxos.engine.rpc import Ask, LogCall, LogReply
+from paxos.engine.rpc import Ask, LogCall, LogReply, Poll
 from paxos.heartbeat import NEVER
 from paxos.state_machine.sessions import SessionClient
 
@@ -40,6 +40,9 @@ class Problem(enum.Enum):
 
     DENIED = "denied"
     """The client's token does not allow the operation. It had no effect."""
+
+    FULL = "full"
+    """The cluster has no room for the command's data. It had no effect."""
 
     UNREACHABLE = "unreachable"
     """No leader could be reached. The operation had no effect."""
@@ -138,7 +141,7 @@ class PendingOperation:
         """The bytes of its command or query."""
         if self.command is not None:
             return len(self.command)
-        return len(self.call.query) if isinstance(self.call, Ask) else 0
+        return len(self.call.query) if isinstance(self.call, (Ask, Poll)) else 0
 
     def refused(self, reason: str, problem: Problem = Problem.UNREACHABLE) -> None:
         """Record why the latest attempt failed."""

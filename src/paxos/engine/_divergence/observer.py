@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from typing import Any
 
-from paxos.codec.compatibility import ACKNOWLEDGMENT, COMPARISON
 from paxos.engine._divergence.comparison import Comparison
 from paxos.engine._divergence.record import Sample
 from paxos.engine._divergence.replay import ReplayCheck
@@ -12,6 +11,7 @@ from paxos.engine.budget import Clock
 from paxos.log.entries import Commands, Entry
 from paxos.state_machine._checksums import Checksummer
 from paxos.state_machine._disk.stored import durable_receipts, has_run_commands
+from paxos.state_machine._markers import ACKNOWLEDGMENT, COMPARISON
 from paxos.state_machine.executor import ReplicaObserver
 from paxos.state_machine.replica import (
     Replica,

@@ -52,10 +52,10 @@ from paxos.runtime.errors import OverloadedError, UnreachableError
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.state_machine._disk.stored import is_ahead, skip_ahead
 from paxos.state_machine._heap_checks import CHECKS_HEAPS, without_heap_checks
-from paxos.state_machine.application import StateMachine, UnknownCommandError, name_of
+from paxos.state_machine.application import StateMachine, name_of
 from paxos.state_machine.replica import Make, Replica
 from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
-from paxos.state_machine.snapshots import APPLIED_BELOW, Digest, SnapshotError, decode_description
+from paxos.state_machine.snapshots import Digest, SnapshotError, decode_description
 from paxos.store import open_log_store
 from paxos.store.anchor import Anchor, decode_anchor
 from paxos.store.snapshot_info import SnapshotInfo
@@ -131,12 +131,7 @@ async def create_backup(
         try:
             # This read is linearizable, so the slots below cover all acknowledged commands.
             longest = stretched(DEFAULT_TIMEOUT, cluster.timing)
-            applied_below = await client.ask(APPLIED_BELOW, timeout=min(timeout, longest))
-        except UnknownCommandError as error:
-            raise MisuseError(
-                "this cluster runs an older version of the library without online backups: back "
-                "up the data directory of one node"
-            ) from error
+            applied_below = await client.applied_below(timeout=min(timeout, longest))
         except UnreachableError as error:
             raise UnreachableError(
                 f"{error}. Start the missing nodes. If too many disks are lost, run `paxos backup "

@@ -9,9 +9,10 @@ from typing import Any, Final
 from paxos.engine._capacity.headroom import Headroom
 from paxos.engine._capacity.quota import mebibytes, memory_for
 from paxos.engine.log_service import LogService, controls_of
+from paxos.engine.wire_reports import MemoryReport
 from paxos.errors import FaultError
 from paxos.heartbeat import NEVER
-from paxos.runtime._capacity.memory_report import MemoryReport
+from paxos.runtime._capacity.memory_report import describe_memory
 from paxos.runtime._capacity.process_memory import MemoryLimit
 from paxos.state_machine._composite import Composite
 from paxos.state_machine.errors import causes_of
@@ -73,7 +74,7 @@ class MemoryMonitor:
             log.warning(
                 "%s is running out of memory: delete data, or give the nodes more memory (%s)",
                 self._service.node.node_id,
-                self.report(),
+                describe_memory(self.report()),
             )
 
 

@@ -26,7 +26,7 @@ from paxos.runtime.log_client import LogClient
 Serve: TypeAlias = Callable[[Connection, rpc.LogCall], None]
 """Checks and handles a decoded request."""
 
-_COMMANDS = frozenset({rpc.Submit, rpc.TimedSubmit})
+_COMMANDS = frozenset({rpc.Submit})
 """The requests that the client builds from valid parts, and that the node only queues."""
 
 

@@ -49,7 +49,7 @@ class NodeCheck:
         present = directory_ids(self._directory)
         if present.get(DIRECTORY_ID) != MISSING:  # a node keeps running from a deleted directory
             self._directory_ids = present
-        if differ(self._directory_ids, report.metrics):
+        if differ(self._directory_ids, report.ids):
             return (
                 f"the node at the address of {self._node_id} does not run from {self._directory}, "
                 "so calls may reach another service's data: give each service its own addresses. "
@@ -63,7 +63,7 @@ class NodeCheck:
         return ""
 
     def _why_other_code(self, report: NodeReport) -> str:
-        if not differ(self._code_ids, report.metrics):
+        if not differ(self._code_ids, report.ids):
             return ""
         return (
             f"node {self._node_id} runs other code for the class than this worker: stop the old "

@@ -1,20 +1,19 @@
-"""What monitoring reads from a node, and the answer to the `NODE_METRICS` query."""
+"""What monitoring reads from a node, and what it reports to `paxos status`."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from paxos.engine import rpc
-from paxos.engine._divergence.findings import HAS_FINDINGS
 from paxos.engine._divergence.monitor import Monitor
 from paxos.engine.stats import Stats
+from paxos.engine.wire_reports import ClassReport, Load, NodeMetrics
 from paxos.log.log_node import LogNode
 from paxos.messages import Identity
 from paxos.runtime._capacity.memory_monitor import MemoryMonitor
-from paxos.runtime._capacity.memory_report import headroom_as_metrics
+from paxos.runtime._capacity.memory_report import describe_shortage
 from paxos.runtime._driver.loop import AsyncioWorld
-from paxos.runtime._metrics.readiness import readiness_as_metrics
-from paxos.runtime._peers.member_wait import MEMBERS_NEEDED, MEMBERS_SAVED
+from paxos.runtime._metrics.readiness import reason_to_report
 from paxos.runtime.tls import first_expiry
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Replica
@@ -52,21 +51,33 @@ class Monitors(NamedTuple):
     divergence: Monitor
 
 
-def metrics_of(server: MonitoredServer, monitors: Monitors) -> dict[str, float]:
-    """Return a node's counters, load, round trips, certificate expiry and membership state."""
-    metrics = dict(server.stats.figures())
-    if server.world.tls is not None:
-        metrics["certificate_end"] = float(first_expiry(server.world.tls))
-    metrics["queue_delay"] = server.queue_delay
-    metrics["refusals"] = server.world.replies[rpc.Overloaded]
-    metrics["election_timeout"] = server.node.heartbeats.timeout
-    for peer, seconds in server.round_trips.items():
-        metrics[f"round_trip:{peer}"] = seconds
+def metrics_of(
+    server: MonitoredServer, monitors: Monitors, user_class: ClassReport, ids: dict[str, float]
+) -> NodeMetrics:
+    """Return what a node reports about itself."""
     log = server.node.log
     start, newest = log.configurations.steps[-1]
-    metrics[MEMBERS_SAVED] = float(log.slots.first >= start)  # slots leave memory once saved
-    metrics[MEMBERS_NEEDED] = len(newest.members) - newest.quorums.phase1 + 1
-    metrics[HAS_FINDINGS] = float(monitors.divergence.has_findings)
-    metrics |= readiness_as_metrics(server.not_ready_reason)
-    memory = monitors.memory
-    return metrics | memory.report().as_metrics() | headroom_as_metrics(memory.headroom)
+    tls = server.world.tls
+    headroom = monitors.memory.headroom
+    load = Load(
+        queue_delay_seconds=server.queue_delay,
+        refusals=server.world.replies[rpc.Overloaded],
+        election_timeout_seconds=server.node.heartbeats.timeout,
+        round_trip_seconds=server.round_trips,
+    )
+    return NodeMetrics(
+        load=load,
+        memory=monitors.memory.report(),
+        user_class=user_class,
+        commands=server.stats.commands,
+        saves=server.stats.saves.count,
+        save_seconds=server.stats.saves.total,
+        certificate_end=None if tls is None else float(first_expiry(tls)),
+        headroom=None if headroom is None else headroom.room,
+        shortage=describe_shortage(headroom) if headroom is not None and headroom.low else "",
+        has_saved_members=log.slots.first >= start,  # slots leave memory once saved
+        members_needed=len(newest.members) - newest.quorums.phase1 + 1,
+        has_findings=monitors.divergence.has_findings,
+        not_ready_reason=reason_to_report(server.not_ready_reason),
+        ids=ids,
+    )

@@ -1,17 +1,13 @@
-"""Tells another process whether a node is ready, through the answer to `NODE_METRICS`."""
+"""Tells another process whether a node is ready."""
 
 import ssl
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from paxos.engine._timeouts import NetworkTimeout
-from paxos.engine.stats import NODE_METRICS
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import LogClient
 from paxos.state_machine.errors import words
-
-NOT_READY: Final = "not_ready:"
-"""The prefix of a metric's name. The rest is the reason, which is empty if the node is ready."""
 
 MAX_REASON: Final = 1000
 """How many characters of the reason are sent."""
@@ -28,11 +24,9 @@ def reason_from(not_ready_reason: Callable[[], str]) -> str:
         return f"the node has failed: {words(error)}"
 
 
-def readiness_as_metrics(not_ready_reason: Callable[[], str]) -> dict[str, float]:
-    """Return the entry that `NodeReport.not_ready_reason` reads."""
-    reason = reason_from(not_ready_reason)
-    printable = reason[:MAX_REASON].encode(errors="replace").decode()
-    return {NOT_READY + printable: float(bool(reason))}
+def reason_to_report(not_ready_reason: Callable[[], str]) -> str:
+    """Return the reason in a form that can be sent."""
+    return reason_from(not_ready_reason)[:MAX_REASON].encode(errors="replace").decode()
 
 
 class NodeReport(NamedTuple):
@@ -41,20 +35,13 @@ class NodeReport(NamedTuple):
     cluster_id: str
     """Empty if the node has yet to learn it."""
 
-    metrics: dict[str, float]
-
-    @property
-    def not_ready_reason(self) -> str:
-        """Why the node is not ready, or an empty string."""
-        for name in self.metrics:
-            if name.startswith(NOT_READY):
-                return name.removeprefix(NOT_READY)
-        return "the node runs an earlier release, which does not report whether it is ready"
+    not_ready_reason: str
+    ids: dict[str, float]
 
 
 async def ask_for_report(cluster: Cluster, node_id: str, tls: ssl.SSLContext | None) -> NodeReport:
     """Ask the node at this node's address. Raises `UnreachableError`, or the node's refusal."""
     async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as client:
         await client.status(timeout=TIMEOUT)  # a bootstrapping node answers only this
-        metrics = await client.ask(NODE_METRICS, stale=True, timeout=TIMEOUT)
-        return NodeReport(client.cluster_id, metrics)
+        metrics = await client.metrics(timeout=TIMEOUT)
+        return NodeReport(client.cluster_id, metrics.not_ready_reason, metrics.ids)

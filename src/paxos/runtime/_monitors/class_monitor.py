@@ -4,9 +4,9 @@ import logging
 from typing import Any, Final
 
 from paxos.engine.log_service import LogService, controls_of
+from paxos.engine.wire_reports import ClassReport
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._monitors.class_report import (
-    ClassReport,
     describe_frozen_time,
     describe_inactive,
 )

@@ -2,50 +2,9 @@
 
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import Final, NamedTuple, Self
 
+from paxos.engine.wire_reports import ClassReport
 from paxos.state_machine._disk.scripted import NEW_INDEX_RELEASE
-
-_DROPPED_PREFIX: Final = "dropped:"
-
-
-class ClassReport(NamedTuple):
-    """One node's view. The fields are also those of `paxos status --json`."""
-
-    dropped: dict[str, int]
-    """What commands have used before its activation, with the version that each needs."""
-
-    failed_timers: int
-    time_ahead_seconds: float
-    """How far the recorded time is ahead of the clocks, or 0 if that is within their skew."""
-
-    index_sqlite: int = 0
-    """The number of the node's release of SQLite, or 0 if the class has no full-text index."""
-
-    def as_metrics(self) -> dict[str, float]:
-        """Encode this for the answer to `NODE_METRICS`."""
-        dropped = {_DROPPED_PREFIX + name: since for name, since in self.dropped.items()}
-        return {
-            "failed_timers": self.failed_timers,
-            "time_ahead": self.time_ahead_seconds,
-            "index_sqlite": self.index_sqlite,
-            **dropped,
-        }
-
-    @classmethod
-    def from_metrics(cls, metrics: Mapping[str, float]) -> Self:
-        """Decode an answer to `NODE_METRICS`. An older release reports nothing."""
-        dropped = {
-            name.removeprefix(_DROPPED_PREFIX): int(since)
-            for name, since in metrics.items()
-            if name.startswith(_DROPPED_PREFIX)
-        }
-        return cls(
-            dropped,
-            failed_timers=int(metrics.get("failed_timers", 0)),
-            time_ahead_seconds=metrics.get("time_ahead", 0.0),
-            index_sqlite=int(metrics.get("index_sqlite", 0)),
-        )
 
 
 def describe_inactive(supported: int, active: int) -> str:

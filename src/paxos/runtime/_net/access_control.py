@@ -10,9 +10,9 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 
-from paxos.engine.access import AccessPolicy, AccessStatus
+from paxos.engine.access import AccessPolicy
 from paxos.engine.connection_limit import ConnectedClient
-from paxos.engine.trust import IDS_PER_PAGE, Trust, page_of
+from paxos.engine.wire_reports import IDS_PER_PAGE, AccessStatus, Trust
 from paxos.errors import MisuseError
 from paxos.runtime._authorities import authorities_of, context_of
 from paxos.runtime._net.turns import Turns
@@ -25,11 +25,11 @@ log = logging.getLogger("paxos.runtime")
 
 
 def trust_of(
-    transport: asyncio.Transport | None, access: AccessControl | None, query: bytes
+    transport: asyncio.Transport | None, access: AccessControl | None, position: int
 ) -> Trust:
     """Answer `ask_trust`. A node reloads its CAs for each connection, so a new one has them."""
     if access is not None:
-        return access.trust(transport, query)
+        return access.trust(transport, position)
     return Trust(authorities_of(context_of(transport)).of_certificates)
 
 
@@ -90,7 +90,7 @@ class AccessControl:
             revoked_digest=self.policy.revoked_digest,
         )
 
-    def trust(self, transport: asyncio.Transport | None, query: bytes) -> Trust:
+    def trust(self, transport: asyncio.Transport | None, position: int) -> Trust:
         """Answer `ask_trust`."""
         current = authorities_of(context_of(transport))
         has_removed_any = any(
@@ -100,7 +100,7 @@ class AccessControl:
             authorities=current.of_certificates,
             token_authorities=current.of_tokens,
             has_outdated_connections=bool(current.of_tokens) and has_removed_any,
-            revoked=page_of(self._revoked, query),
+            revoked=tuple(self._revoked[position : position + IDS_PER_PAGE]),
             unlisted=tuple(self._unlisted[:IDS_PER_PAGE]),
             is_list_damaged=bool(self._last_problem),
         )

@@ -20,7 +20,7 @@ from paxos.engine.wire_protocol import Refused
 from paxos.log.entries import MAX_MEMBERS
 from paxos.runtime import protocol
 from paxos.runtime.protocol import decoder, frame
-from paxos.state_machine.sessions import REQUEST_OVERHEAD, DetailedOutcome
+from paxos.state_machine.sessions import REQUEST_OVERHEAD
 
 ENVELOPE: Final = link.ENVELOPE
 PIECE: Final = link.PART
@@ -68,17 +68,3 @@ decode_handshake: Callable[[bytes], LogHandshake] = decoder(LogHandshake)
 decode_call: Callable[[bytes], rpc.LogCall] = decoder(rpc.LogCall)
 decode_reply: Callable[[bytes], rpc.LogReply | Refused] = decoder(rpc.LogReply | Refused)
 decode_part: Callable[[bytes], Part | PeerReport] = decoder(Part | PeerReport)
-
-
-class _DetailedAnswer(rpc.Answered, tag="answered", frozen=True):
-    outcome: DetailedOutcome
-
-
-_decode_detailed: Callable[[bytes], _DetailedAnswer] = decoder(_DetailedAnswer)
-
-
-def decode_with_details(body: bytes) -> rpc.Answered:
-    """Decode an `Answered` with the details of its error, which `decode_reply` skips."""
-    reply = _decode_detailed(body)
-    outcome = reply.outcome
-    return rpc.Answered(reply.number, outcome if outcome.details else outcome.replicated)

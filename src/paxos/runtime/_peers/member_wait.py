@@ -12,11 +12,9 @@ from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import replace
 from typing import Final, Protocol
 
-from paxos.codec.compatibility import APPLIED_BELOW_QUERY, NODE_METRICS_QUERY
-from paxos.codec.decision import UNREADABLE
-from paxos.codec.decoders import msgpack_decoder
 from paxos.engine._timeouts import IdleTimeout, stretched
 from paxos.engine.rpc import LogStatus
+from paxos.engine.wire_reports import NodeMetrics
 from paxos.errors import PaxosError
 from paxos.log.entries import Member
 from paxos.runtime.cluster_file import Address, Cluster
@@ -26,13 +24,6 @@ from paxos.runtime.errors import (
     RefusedError,
     UnknownOutcomeError,
 )
-from paxos.state_machine.errors import CommandError
-
-MEMBERS_SAVED: Final = "members_saved"
-"""A node's metric: 1 if its disk records that the newest members are in effect, and otherwise 0."""
-
-MEMBERS_NEEDED: Final = "members_needed"
-"""A node's metric: how many of the newest members it takes to intersect every phase-1 quorum."""
 
 PROBE_TIMEOUT: Final = 2.5
 """Seconds of silence after which a member counts as unreachable."""
@@ -51,7 +42,8 @@ class Client(Protocol):
     @property
     def cluster_id(self) -> str: ...
     async def status(self, *, timeout: float) -> LogStatus: ...
-    async def query(self, query: bytes, *, stale: bool, timeout: float) -> bytes: ...
+    async def metrics(self, *, timeout: float) -> NodeMetrics: ...
+    async def applied_below(self, *, timeout: float) -> int: ...
     async def change_members(
         self, members: Iterable[Member], *, expected: Iterable[Member], timeout: float
     ) -> None: ...
@@ -92,8 +84,8 @@ class MemberWait:
             status = await self._until_leading(members)
         if await self._have_enough_saved(status):
             return
-        # The rest are unreachable, or run an earlier release. Only the leader can show that they
-        # follow it. Then ask once more, because they may have just started.
+        # The rest are unreachable from here. Only the leader can show that they follow it. Then
+        # ask once more, because they may have just started.
         status = await self._until_leading(members)
         await self._have_enough_saved(status)
 
@@ -111,8 +103,8 @@ class MemberWait:
                 break
             except UnknownOutcomeError:  # the leader has changed
                 await asyncio.sleep(delay)
-        with suppress(CommandError, RefusedError):  # an unknown query needs the quorum, too
-            await client.query(APPLIED_BELOW_QUERY, stale=False, timeout=self._timeout)
+        with suppress(RefusedError):
+            await client.applied_below(timeout=self._timeout)  # this needs the quorum
         return await client.status(timeout=self._timeout)
 
     async def _have_enough_saved(self, status: LogStatus) -> bool:
@@ -144,25 +136,24 @@ class MemberWait:
         configured = self._cluster.addresses.get(member.node_id, member.address)
         return sorted({member.address, str(configured)})
 
-    async def _until_saved(self, member: Member, address: str, below: int) -> float | None:
+    async def _until_saved(self, member: Member, address: str, below: int) -> int | None:
         """Wait until a member has saved the changes below this slot, and they are in effect.
 
         Returns how many members must have done so, or None if this one cannot tell.
         """
         longest = stretched(PROBE_TIMEOUT, self._cluster.timing)
         timeout = IdleTimeout(min(longest, self._timeout / 4))
-        with suppress(PaxosError, *UNREADABLE):
+        with suppress(PaxosError):
             alone = replace(self._cluster, addresses={member.node_id: Address.parse(address)})
             async with self._pinned_client(alone) as node:
                 for delay in _delays():
                     status = await node.status(timeout=timeout)
-                    answer = await node.query(NODE_METRICS_QUERY, stale=True, timeout=timeout)
-                    metrics = msgpack_decoder(dict[str, float]).decode(answer)
+                    metrics = await node.metrics(timeout=timeout)
                     is_ours = node.cluster_id in ("", self._client.cluster_id)
-                    if not (is_ours and _is_from(member, status) and MEMBERS_SAVED in metrics):
+                    if not (is_ours and _is_from(member, status)):
                         break
-                    if status.chosen_below >= below and metrics[MEMBERS_SAVED]:
-                        return metrics.get(MEMBERS_NEEDED)
+                    if status.chosen_below >= below and metrics.has_saved_members:
+                        return metrics.members_needed
                     await asyncio.sleep(delay)
         return None
 

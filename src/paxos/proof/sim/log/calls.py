@@ -22,8 +22,9 @@ from paxos.engine._client.caller import Caller, PendingOperation
 from paxos.engine.authentication import Credentials
 from paxos.engine.connection_limit import TOO_MANY, ConnectedClient
 from paxos.engine.handshakes import LogClientHandshake, LogGuestHandshake, LogHandshake
-from paxos.engine.identity import ClusterPin, NodeInfo, is_identify
-from paxos.engine.rpc import Answered, LogCall, LogReply, LogStatus, NotLeader, Unclear
+from paxos.engine.identity import ClusterPin, is_identify
+from paxos.engine.rpc import Answered, Identified, LogCall, LogReply, LogStatus, NotLeader, Unclear
+from paxos.engine.wire_reports import NodeInfo
 from paxos.errors import FaultError
 from paxos.proof.scenario.trace import Crashed, Ended, Heard, Question, Replied
 from paxos.proof.sim.log._client_checker import ClientChecker
@@ -406,7 +407,7 @@ class ClientTransport:
         connection = self._connection
         if connection is None:
             return
-        # Later calls may still arrive, which is possible only behind their `identify`.
+        # Later calls may still arrive, which is possible only behind their `Identify`.
         if not is_identify(call) and self._rng.random() < self._profile.loss:
             self._put_soon(self._lost, connection)
         else:
@@ -427,10 +428,11 @@ class ClientTransport:
                 self._learn_members(reply)
             self._caller.heard(reply, self._time.now)
             self._checker.heard(reply)
-            if not reply.number and self.pin.node.cluster_id not in ("", self.pin.cluster_id):
+            is_identified = isinstance(reply, Identified)
+            if is_identified and self.pin.node.cluster_id not in ("", self.pin.cluster_id):
                 self._foreign.add(connection.node_id)
                 self._checker.turned_away()
-            elif not reply.number and self.pin.is_unknown_to_node:
+            elif is_identified and self.pin.is_unknown_to_node:
                 self._checker.turned_away()
             self._perform()
 

@@ -12,7 +12,6 @@ from typing import Any, cast
 from paxos.durable.errors import StorageError
 from paxos.engine import rpc as calls
 from paxos.engine.events import Restore
-from paxos.engine.long_poll import MARK as WATCHED
 from paxos.engine.wire_protocol import RefusalKind
 from paxos.heartbeat import MAX_LAG
 from paxos.log.entries import Commands
@@ -328,8 +327,6 @@ class LogChecker(Checker):
         match question.call, reply:
             case calls.Submit(_, data), calls.NotLeader() | calls.Overloaded() | calls.Declined():
                 self.ledger.refused(data)
-            case calls.Ask(query=query, stale=False), calls.Answered() if query.startswith(WATCHED):
-                pass  # a long poll's reply does not say which slots it reflects
             case calls.Ask(stale=False), calls.Answered(_, outcome):
                 # A query's `sequence` says how many slots its answer reflects.
                 self.ledger.read(node_id, outcome.sequence, applied_below_at_call)

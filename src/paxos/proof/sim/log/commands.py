@@ -9,13 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import takewhile
+from math import inf
 from typing import Any, TypeAlias, get_args
 
 from msgspec import msgpack
 
+from paxos._history.scenario_polls import split_poll
 from paxos.codec.log import MAX_ENTRY_BYTES
 from paxos.engine import rpc as calls
-from paxos.engine.long_poll import MARK as WATCHED
 from paxos.engine.rpc import LogCall
 from paxos.errors import MisuseError
 from paxos.log.entries import Entry
@@ -65,8 +66,9 @@ class CallNode(OfNode):
 
     def __str__(self) -> str:
         options = [f"client={self.client}"] if self.client else []
-        if isinstance(self.call, calls.TimedSubmit):
-            options.append(f"timeout={self.call.time_left}")
+        if isinstance(self.call, calls.Submit):
+            if self.call.time_left < inf:
+                options.append(f"timeout={self.call.time_left}")
             if self.call.is_urgent:
                 options.append("urgent=1")
         return " ".join(["ask", self.node_id, *options, *words_of_call(self.call)])
@@ -197,6 +199,8 @@ def words_of_call(call: LogCall) -> list[str]:
         case calls.Ask(_, query, stale):
             words = _words_of_payload(query, "look")
             return [*words, "stale"] if stale else [*words]
+        case calls.Poll(_, query, known, timeout):
+            return ["look", "when-changed", query.hex(), known.hex() or NONE, str(timeout)]
         case calls.Submit(_, request):
             return words_of_request(request)
         case calls.AskForMembers(_, members, instead_of, phase1, phase2):
@@ -204,7 +208,7 @@ def words_of_call(call: LogCall) -> list[str]:
             if phase1 or phase2:
                 words += [f"phase1={phase1}", f"phase2={phase2}"]
             # In a scenario, a change is forced unless it asks for the check.
-            if not isinstance(call, calls.ForceMembers):
+            if not call.force:
                 words.append("check=quorum")
             if instead_of:
                 words += ["instead-of", *map(_name, instead_of)]
@@ -223,8 +227,6 @@ def _name(member: tuple[str, str, str]) -> str:
 
 def _words_of_payload(payload: bytes, of_objects: str) -> list[str]:
     """Format a command or query. A typed call appears as its method name, then its hex bytes."""
-    if payload.startswith(WATCHED):
-        return ["look", "when-changed", payload.hex()]
     if not is_ask(payload):
         return [of_objects, str(msgpack.decode(payload.removeprefix(MARK))[0]), payload.hex()]
     f, key, value, expected = decode_ask(payload)
@@ -262,6 +264,11 @@ def _parse_call(words: Sequence[str]) -> LogCall:
             return calls.AskToActivate(number=0, version=int(version))
         case ["status", *_]:
             return calls.AskLogStatus(number=0)
+        case ["look", "when-changed", query, known, timeout]:
+            digest = b"" if known == NONE else bytes.fromhex(known)
+            return calls.Poll(0, bytes.fromhex(query), digest, float(timeout))
+        case ["look", "when-changed", poll]:
+            return calls.Poll(0, *split_poll(bytes.fromhex(poll)))
         # The next three are submitted as requests, which go through the log.
         case ["open", number, *_]:
             return _submit(sessions.OpenSession(int(number)))
@@ -280,7 +287,7 @@ def _with_timing(call: LogCall, options: dict[str, str]) -> LogCall:
     if not isinstance(call, calls.Submit) or options.keys() - {"timeout", "urgent"}:
         raise ValueError(f"this call has no such options: {options}")
     time_left = float(options.get("timeout", "inf"))
-    return calls.TimedSubmit(0, call.request, time_left, bool(int(options.get("urgent", 0))))
+    return calls.Submit(0, call.request, time_left, bool(int(options.get("urgent", 0))))
 
 
 def _submit(request: sessions.Request) -> LogCall:
@@ -330,8 +337,8 @@ def _parse_members(words: Sequence[str]) -> LogCall:
     found: Any = tuple((*f"{name}:".split(":")[:2], "") for name in names if name != "instead-of")
     phase1 = int(sizes.get("phase1", 0))
     phase2 = int(sizes.get("phase2", 0))
-    request = calls.AskForMembers if sizes.get("check") == "quorum" else calls.ForceMembers
-    return request(0, found[:at], found[at:], phase1, phase2)
+    force = sizes.get("check") != "quorum"
+    return calls.AskForMembers(0, found[:at], found[at:], phase1, phase2, force)
 
 
 def _session(word: str) -> sessions.SessionID:

@@ -10,15 +10,14 @@ from typing import NamedTuple
 from paxos.engine import rpc
 from paxos.engine.access import Grant, Role
 from paxos.engine.connection_limit import ACTIVE_PERIOD
-from paxos.engine.long_poll import MARK
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.gates import REVOKED_TOKEN, enforces_roles
 from paxos.proof.sim.process import SimulatedProcess
 
 ALLOWED: dict[Role, tuple[type, ...]] = {
-    Role.READER: (rpc.Ask, rpc.AskLogStatus),
-    Role.WRITER: (rpc.Ask, rpc.AskLogStatus, rpc.Submit),
+    Role.READER: (rpc.Ask, rpc.Poll, rpc.AskLogStatus),
+    Role.WRITER: (rpc.Ask, rpc.Poll, rpc.AskLogStatus, rpc.Submit),
     Role.ADMIN: (object,),
 }
 
@@ -50,7 +49,7 @@ def _is_work(call: rpc.LogCall) -> bool:
 
 
 def _is_poll(call: rpc.LogCall) -> bool:
-    return isinstance(call, rpc.Ask) and call.query.startswith(MARK)
+    return isinstance(call, rpc.Poll)
 
 
 class ConnectionChecker:
@@ -105,7 +104,7 @@ class ConnectionChecker:
             self._verdicts.reach("access-is-enforced")
         if not isinstance(reply, rpc.Overloaded) or not _is_work(call):
             return
-        is_urgent = isinstance(call, rpc.TimedSubmit) and call.is_urgent
+        is_urgent = isinstance(call, rpc.Submit) and call.is_urgent
         others = self._served[record.process]
         if is_urgent or any(all(map(_is_poll, other.unanswered)) for other in others):
             sentence = f"{record.node_id} turns a request away, and keeps a less important client"

@@ -10,9 +10,10 @@ from paxos.engine.authentication import Authenticator, Credentials
 from paxos.engine.client_gate import ClientGate
 from paxos.engine.connection_limit import ConnectionLimit
 from paxos.engine.handshakes import LogHandshake
-from paxos.engine.identity import NodeInfo, cluster_id_of
+from paxos.engine.identity import cluster_id_of
 from paxos.engine.log_service import LogService
 from paxos.engine.rollback_detection import PeerDisks
+from paxos.engine.wire_reports import NodeInfo
 from paxos.heartbeat import NEVER
 from paxos.proof.sim.log._stand_ins import LenientGate
 from paxos.proof.sim.log.cluster import CLUSTER_NAME, LogCluster
@@ -74,7 +75,7 @@ class Gates(PeerWorld):
 
     def _describe(self) -> NodeInfo:
         cluster_id = cluster_id_of(self.service.replica, CLUSTER_NAME)
-        return NodeInfo(cluster_id, __version__, knows_timed_submit=True)
+        return NodeInfo(cluster_id, __version__)
 
     # The `PeerWorld` interface.
 

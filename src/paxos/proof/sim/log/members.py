@@ -175,8 +175,13 @@ class Administrator:
         expected = self._rng.choice((latest, node.log.configurations.newest, None))
         expected_members = () if expected is None else expected.members
         instead_of = tuple((m.node_id, m.incarnation, m.address) for m in expected_members)
-        request = calls.ForceMembers(
-            number=0, members=member_fields, instead_of=instead_of, phase1=phase1, phase2=phase2
+        request = calls.AskForMembers(
+            number=0,
+            members=member_fields,
+            instead_of=instead_of,
+            phase1=phase1,
+            phase2=phase2,
+            force=True,
         )
         self._in_transit.append(configuration)
         self._deliver(node_id, request, configuration)

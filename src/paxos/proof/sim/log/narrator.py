@@ -117,13 +117,13 @@ def _text_of_reply(call: calls.LogCall, reply: calls.LogReply) -> str:
         case calls.Answered(_, outcome) if outcome.verdict is Verdict.ANSWERED:
             # In a scenario, "look" is a query of the shared objects, and "object" is a command.
             is_object_call = words_of_call(call)[0] in ("look", "object")
-            if not outcome.answer:
-                return "nothing new"  # a long poll whose result has not changed
             decode = msgpack.decode if is_object_call else decode_answer
             answer: object = decode(outcome.answer)
             return "done" if answer is None else _short(str(answer))
         case calls.Answered(_, outcome):
             return outcome.verdict.name.lower().replace("_", " ")
+        case calls.Unchanged():
+            return "nothing new"
         case calls.NotLeader(_, node_id):
             return f"ask {node_id}" if node_id else "nobody leads"
         case calls.Declined(_, reason):

@@ -15,8 +15,8 @@ from typing import Any
 from msgspec import msgpack
 
 from paxos.engine._client.caller import PendingOperation, Problem
-from paxos.engine.long_poll import CHANGED, when_changed
-from paxos.engine.rpc import Answered, Ask
+from paxos.engine.long_poll import when_changed
+from paxos.engine.rpc import Answered, Unchanged
 from paxos.heartbeat import NEVER
 from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects._leases.lease_requests import LockRequest
@@ -224,8 +224,8 @@ class Program:
         sent_at = self._time.now
         operation = operation_of(order.call)
         if unless is not None:
-            query = when_changed(MARK + order.call.payload, unless or None)
-            operation = PendingOperation(Ask(0, query, False), changes=False)
+            poll = when_changed(MARK + order.call.payload, unless or None)
+            operation = PendingOperation(poll, changes=False)
 
         def ended() -> None:
             """Deliver the result, once the process is no longer paused."""
@@ -360,11 +360,10 @@ class Program:
             return  # that process has died
         now = self.clock.reading(self._time.now)
         reply = operation.reply
+        answer = known_answer if isinstance(reply, Unchanged) else None
         if isinstance(reply, Answered) and reply.outcome.verdict is Verdict.ANSWERED:
             answer = reply.outcome.answer
-            # In a long poll's outcome, `sequence` is a flag that says whether the result changed.
-            if known_answer is not None and reply.outcome.sequence != CHANGED:
-                answer = known_answer
+        if answer is not None:
             if pending.call.name == Objects.tokens.name:
                 self._tokens = answer  # the next long poll waits for a different result
             pending.answered(pending.call.decode(answer), now)

@@ -12,7 +12,6 @@ from typing import NamedTuple, cast
 from msgspec.structs import replace
 
 from paxos.engine import rpc as calls
-from paxos.engine.long_poll import MARK as WATCHED
 from paxos.heartbeat import NOBODY
 from paxos.log.entries import Change, Configurations
 from paxos.log.events import Read, ReadReady
@@ -255,16 +254,17 @@ class ReadChecker:
 
     def on_heard(self, heard: trace.Heard[calls.LogCall]) -> None:
         call = heard.question.call
-        if isinstance(call, calls.Ask) and not call.stale:
+        if isinstance(call, calls.Poll) or (isinstance(call, calls.Ask) and not call.stale):
             self._read_points[heard.question] = math.inf
 
     def on_replied(self, replied: trace.Replied[calls.LogCall, calls.LogReply]) -> None:
         read_point = self._read_points.pop(replied.question, None)
-        if read_point is None or not isinstance(replied.reply, calls.Answered):
+        reply = replied.reply
+        if read_point is None or not isinstance(reply, (calls.Answered, calls.Unchanged)):
             return
-        applied_below = replied.reply.outcome.sequence  # see `WatchedReplica.query`
-        call = replied.question.call
-        if isinstance(call, calls.Ask) and call.query.startswith(WATCHED):
+        if isinstance(reply, calls.Answered) and isinstance(replied.question.call, calls.Ask):
+            applied_below = reply.outcome.sequence  # see `WatchedReplica.query`
+        else:
             # A long poll's reply does not say which slots it reflects, so take the upper bound.
             server = self._stage.servers[replied.question.node_id]
             applied_below = store_of(server).replica.applied_below

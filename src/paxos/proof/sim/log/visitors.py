@@ -149,8 +149,8 @@ class Visitors:
         """Return a long poll, a write or an admin's request. None affects the other clients."""
         kind = self._rng.choice(("poll", "poll", "write", "write", "admin"))
         if kind == "poll":
-            query = when_changed(encode_ask(KeyValueAsk("get", "absent")), known=b"null")
-            return PendingOperation(rpc.Ask(0, query, stale=False), changes=False)
+            poll = when_changed(encode_ask(KeyValueAsk("get", "absent")), known=b"null")
+            return PendingOperation(poll, changes=False)
         if kind == "admin":
             return PendingOperation(rpc.AskForTransfer(0, "nobody"), changes=False)
         command = encode_ask(KeyValueAsk("put", "visitor", str(number)))
