@@ -8,7 +8,7 @@ from paxos.objects import with_objects
 from paxos.state_machine import Replica, StateMachine, TypedStateMachine
 from paxos.state_machine._checksums import checksums_of
 from paxos.state_machine._composite import own_machine
-from paxos.state_machine.snapshots import MAX_COMPARED, STATE_DIGESTS
+from paxos.state_machine.snapshots import MAX_COMPARED
 
 
 class Untyped(StateMachine):
@@ -39,11 +39,6 @@ def sample_repeatedly(replica):
     sampler.take(MAX_COMPARED)
 
 
-def ask_for_digests_repeatedly(replica):
-    replica.query(STATE_DIGESTS.payload)
-    replica.query(STATE_DIGESTS.payload)
-
-
 def check_a_replay(replica):
     checksums_of(replica.machine, max_bytes=MAX_COMPARED)
 
@@ -55,9 +50,7 @@ def abandon_a_snapshot(replica):
 
 
 @pytest.mark.parametrize("make", [Untyped, with_objects(Typed)])
-@pytest.mark.parametrize(
-    "read", [sample_repeatedly, ask_for_digests_repeatedly, check_a_replay, abandon_a_snapshot]
-)
+@pytest.mark.parametrize("read", [sample_repeatedly, check_a_replay, abandon_a_snapshot])
 def test_a_large_generator_is_read_once_and_to_its_end(make, read):
     replica = Replica(make)
     read(replica)

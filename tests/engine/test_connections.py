@@ -26,8 +26,8 @@ from paxos.engine.handshakes import (
 )
 from paxos.engine.identity import KNOWS_ORIGINS, ClusterPin, NodeInfo
 from paxos.engine.rollback_detection import SAVE_INTERVAL, PeerDisks, encode_position
-from paxos.engine.wire_peers import Piece
 from paxos.engine.rpc import Identified, Identify
+from paxos.engine.wire_peers import Piece
 from paxos.errors import FaultError
 from paxos.log.entries import Commands
 from paxos.log.messages import Learn

@@ -241,7 +241,7 @@ async def test_excess_requests_are_refused_as_overloaded(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disks = put_on_slow_disks(monkeypatch)
-    monkeypatch.setitem(unwrap(log_service.Service.__init__).__kwdefaults__, "max_pending", 2)
+    monkeypatch.setitem(unwrap(log_service.LogService.__init__).__kwdefaults__, "max_pending", 2)
     async with log_of_one.serving("A"), log_of_one.client() as client:
         await client.call(Ledger.add.call("tea"))
         with disks["A"].hanging():

@@ -15,7 +15,6 @@ from paxos.state_machine import CommandError, MachineError, Replica
 from paxos.state_machine._checksums import checksums_of
 from paxos.state_machine._disk.machine import receipts_of
 from paxos.state_machine._disk.migrations import scripted_storage_of, try_migrations
-from paxos.state_machine.snapshots import STATE_DIGESTS
 from paxos.testing import LocalCluster
 from sqlite.solo import App, Solo, app
 from state_machine.replicas import run
@@ -136,9 +135,7 @@ def test_a_command_does_not_see_the_changes_of_an_earlier_one():
 
 
 def comparisons(solo):
-    digests = STATE_DIGESTS.decode(solo.replica.query(STATE_DIGESTS.payload).value())
-    assert digests
-    return [checksums_of(solo.machine), solo.replica.state_digest(), digests]
+    return [checksums_of(solo.machine), solo.replica.state_digest()]
 
 
 @each_kind

@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 import pytest
 
 from paxos.log.entries import NO_OP, Change, Configuration, Configurations, Entry, Member
-from paxos.state_machine import replica as replica_module
-from paxos.state_machine._typed.chunking import NESTED_ITEMS_PER_PART
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import SessionLimits
-from paxos.state_machine.snapshots import STATE_DIGESTS, differing, digest_key
-from state_machine.machines import Journal, plain, restarted
+from state_machine.machines import Journal, plain
 
 MEMBERS = Configuration.of([Member("A", "1"), Member("B", "1")])
 
@@ -102,69 +97,3 @@ def test_batching_affects_the_log_digest(cut: int) -> None:
     parted.apply(1, plain(*commands[cut:]))
     assert whole.digest != parted.digest
     assert whole.state_digest() == parted.state_digest()
-
-
-def digests_of(replica: Replica[Journal]) -> dict[int, bytes]:
-    return STATE_DIGESTS.decode(replica.query(STATE_DIGESTS.payload).value())
-
-
-def test_digests_show_whether_states_differ() -> None:
-    nodes = {"A": Replica(Journal), "B": Replica(Journal), "C": Replica(Secretive)}
-    for replica in nodes.values():
-        list(replica.snapshot())
-        replica.apply(0, plain(b"x"))
-    digests = {name: digests_of(replica) for name, replica in nodes.items()}
-    assert digests["A"].keys() == {0, 1}, "that of the newest snapshot, and of now"
-    assert differing(digests) == [("A", "C"), ("B", "C")]
-
-
-def test_a_large_state_reports_only_the_digest_of_its_newest_snapshot(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    replica = Replica(Journal)
-    replica.apply(0, plain(b"a long line"))
-    size = sum(map(len, replica.snapshot()))
-    replica.apply(1, plain(b"x"))
-    monkeypatch.setattr(replica_module, "MAX_COMPARED", size)
-    assert digests_of(replica).keys() == {1, 2}
-    monkeypatch.setattr(replica_module, "MAX_COMPARED", size - 1)
-    assert digests_of(replica).keys() == {1}
-
-
-def test_a_large_state_without_a_snapshot_is_not_hashed(monkeypatch: pytest.MonkeyPatch) -> None:
-    replica = Replica(Journal)
-    replica.apply(0, plain(b"a long line"))
-    monkeypatch.setattr(replica_module, "MAX_COMPARED", 1)
-    assert digests_of(replica) == {}
-
-
-def test_a_restored_replica_reports_the_digest_of_its_snapshot() -> None:
-    replica = Replica(Journal)
-    replica.apply(0, plain(b"x"))
-    copy = restarted(replica)
-    copy.apply(1, plain(b"y"))
-    assert digests_of(copy) == {1: replica.state_digest(), 2: copy.state_digest()}
-
-
-def test_no_digest_is_reported_for_a_partly_applied_entry() -> None:
-    entry = plain(b"x", b"y")
-    replica = Replica(Journal)
-    replica.apply_part(0, entry, lambda: True, partial(replica.apply, 0, entry))
-    assert digests_of(replica) == {}
-
-
-@pytest.mark.parametrize(("code_version", "offset"), [(1, 0), (2, 1 << 62)])
-def test_a_large_state_has_the_keys_that_other_releases_use(code_version: int, offset: int) -> None:
-    class Versioned(Journal):
-        version = code_version
-
-    replica = Replica(Versioned)
-    replica.apply(0, plain(b"x" * NESTED_ITEMS_PER_PART))
-    list(replica.snapshot())
-    replica.apply(1, NO_OP)
-    assert digests_of(replica).keys() == {-1 - offset, -2 - offset}
-
-
-def test_a_state_that_no_release_splits_is_keyed_by_its_slot() -> None:
-    assert digest_key(7, NESTED_ITEMS_PER_PART, 1, 1) == 7
-    assert digest_key(7, NESTED_ITEMS_PER_PART + 1, 1, 1) != 7

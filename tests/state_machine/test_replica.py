@@ -15,7 +15,6 @@ from paxos.log.entries import NO_OP, Change, Commands, Configuration, Configurat
 from paxos.state_machine import MachineError, StateMachine, TypedStateMachine, query
 from paxos.state_machine.replica import OutdatedError, Replica
 from paxos.state_machine.sessions import ActivateVersion, Outcome, Verdict, encode_request
-from paxos.state_machine.snapshots import APPLIED_BELOW, STATE_DIGESTS
 from state_machine.machines import Inventory, Journal, apply_next, plain
 
 OLD = Configuration.of([Member("A", "1"), Member("B", "1"), Member("C", "1")])
@@ -77,11 +76,10 @@ def test_a_query_reads_and_leaves_no_trace() -> None:
     assert (replica.digest, replica.state_digest()) == before
 
 
-@pytest.mark.parametrize("payload", [b"0", APPLIED_BELOW.payload, STATE_DIGESTS.payload])
-def test_the_outcome_of_a_query_has_no_session_or_sequence_number(payload: bytes) -> None:
+def test_the_outcome_of_a_query_has_no_session_or_sequence_number() -> None:
     replica = Replica(Journal)
     replica.apply(0, plain(b"x"))
-    outcome = replica.query(payload)
+    outcome = replica.query(b"0")
     assert outcome == Outcome(None, 0, Verdict.ANSWERED, outcome.answer)
 
 

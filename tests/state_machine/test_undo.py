@@ -17,7 +17,6 @@ from paxos.errors import MisuseError
 from paxos.state_machine import (
     CommandError,
     MachineError,
-    Since,
     TypedStateMachine,
     command,
     query,
@@ -362,9 +361,3 @@ def test_an_invalid_change_outside_of_a_command_stops_the_node() -> None:
     replica.machine.extra = 1  # type: ignore[attr-defined]  # that is the point
     with pytest.raises(MachineError, match="changed outside of a command: extra is not annotated"):
         apply_next(replica, plain(Inventory.put.call("bolt", 1).payload))
-
-
-def test_since_is_importable_from_its_old_path() -> None:
-    from paxos import schemas
-
-    assert schemas.Since is Since

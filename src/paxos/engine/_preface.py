@@ -47,7 +47,7 @@ def needs_first_entry(replica: Replica[Any]) -> bool:
 
 
 def newest_objects(replica: Replica[Any]) -> int:
-    """Return the version that activates the shared objects of this node's code, and nothing else."""
+    """Return the version that activates this code's shared objects, and nothing else."""
     objects, _ = parts_of(replica.machine.version)
     return version_of(objects, 1)
 

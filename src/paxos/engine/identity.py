@@ -1,7 +1,7 @@
 """Cluster identity: distinguishes a cluster from an earlier one with the same name. No I/O.
 
-The first leader of a new cluster writes an `Origin` into the log, before any command. A log that has
-none derives its cluster ID from its name.
+The first leader of a new cluster writes an `Origin` into the log, before any command. A log that
+has none derives its cluster ID from its name.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from functools import partial
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
 
-from paxos.codec import compatibility
 from paxos.codec.decision import MalformedError
 from paxos.engine._preface import Preface, first_version, needs_first_entry
 from paxos.engine.rpc import Identify, LogCall
@@ -41,7 +40,6 @@ one.
 
 _MAX_OBJECTS_VERSION: Final = 15
 """An encoded origin has four bits for the version of shared objects."""
-
 
 
 def is_identify(call: LogCall) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, TypeAlias
 
-from msgspec import Meta
+from msgspec import Meta, field
 
 from paxos.codec.decision import Number, Value, Wire
 
@@ -86,7 +86,7 @@ class DiskReport(Wire, tag="disk report", frozen=True):
     """Says which run of the sender wrote which batches of its write-ahead log."""
 
     lineage: Annotated[Lineage, Meta(min_length=1)]
-    recorded: dict[str, DiskPosition] = {}
+    recorded: dict[str, DiskPosition] = field(default_factory=dict[str, DiskPosition])
     """What the sender has recorded for the recipient, by incarnation."""
 
 

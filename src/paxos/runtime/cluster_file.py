@@ -61,8 +61,7 @@ class DefaultBytes(IntEnum):
     """The defaults of `value_bytes`. Their type distinguishes them from explicit numbers."""
 
     DECISION = 3000
-    """The durable state fits the smallest store slot, so a save writes one block. Releases before
-    0.4.0 also use this for a log."""
+    """The durable state fits the smallest store slot, so a save writes one block."""
 
     LOG = LARGEST_COMMAND_BYTES
 
@@ -211,17 +210,6 @@ class Cluster:
         :meta private:
         """
         return DEFAULT_VALUE_BYTES if self.value_bytes is DefaultBytes.LOG else self.value_bytes
-
-    def needs_upgrade(self, nodes: Iterable[str]) -> str:
-        """Return the error message for a call that exceeds `older_value_bytes` on these nodes.
-
-        :meta private:
-        """
-        message = (
-            f"a call of more than {self.older_value_bytes} bytes needs release 0.4.0 or later on "
-            f"all members: upgrade {', '.join(sorted(nodes))}"
-        )
-        return message[:1000]
 
     @property
     def log_limits(self) -> Limits[bytes]:
@@ -481,15 +469,15 @@ def _file_of(cluster: Cluster) -> _File:
             joins=node_id in cluster.joining,
         )
     timing = cluster.timing
+    is_default_size = isinstance(cluster.value_bytes, DefaultBytes)  # then the file omits it
     file = _File(
         cluster=cluster.name,
         nodes=nodes,
         mode="log" if cluster.is_log else "decision",
         quorums=_Quorums(cluster.quorums.phase1, cluster.quorums.phase2),
         timing=_Timing(timing.interval, timing.window, timing.backoff),
-        # If `value_bytes` is a default, `older_value_bytes` keeps it out of the file.
         limits=_Limits(
-            cluster.older_value_bytes,
+            DEFAULT_VALUE_BYTES if is_default_size else cluster.value_bytes,
             cluster.snapshot_entries,
             cluster.connections,
             cluster.object_bytes,

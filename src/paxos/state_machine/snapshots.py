@@ -5,26 +5,23 @@ can be sent between chunks. The description holds the digest of the whole stream
 accepted or rejected as a whole.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
 from hashlib import blake2b
-from itertools import combinations
 from typing import Annotated, Final, Generic, Self, TypeAlias, TypeVar
 
 from msgspec import Meta
 from msgspec.msgpack import Encoder
 from msgspec.structs import astuple, replace
 
-from paxos.codec.compatibility import APPLIED_BELOW_QUERY, STATE_DIGESTS_QUERY
 from paxos.codec.decision import UNREADABLE, MalformedError, Number
 from paxos.codec.decoders import msgpack_decoder
 from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import Configuration, Configurations
 from paxos.state_machine._revised_rules import follow_log
-from paxos.state_machine._typed.chunking import NESTED_ITEMS_PER_PART
-from paxos.state_machine.application import Call, CommandError, MachineError, StateMachine
+from paxos.state_machine.application import CommandError, MachineError, StateMachine
 from paxos.state_machine.errors import is_from_signal, words
 from paxos.state_machine.sessions import SessionLimits
 
@@ -321,43 +318,4 @@ class Savepoint(Generic[M]):
 
 
 MAX_COMPARED: Final = 1 << 20
-"""The largest state in bytes whose digest is computed for `STATE_DIGESTS`."""
-
-STATE_DIGESTS: Final[Call[dict[int, bytes]]] = Call(
-    "state digests", "query", STATE_DIGESTS_QUERY, msgpack_decoder(dict[int, bytes])
-)
-"""A built-in query for the digests of the whole state, by slot. It reveals divergence that has not
-affected a result yet. Send it to each node with `stale=True`. Older nodes do not support it. The
-slots of large states are modified: see `digest_key`.
-"""
-
-
-def digest_key(slot: int, size: int, active_version: int, known_version: int) -> int:
-    """Return a key for the digest of a state that only comparable digests share.
-
-    Releases before 0.4 split all large states into other parts than this one. Release 0.4.0 does
-    that if the code has fields whose version is not active yet.
-    """
-    if size <= NESTED_ITEMS_PER_PART:
-        return slot
-    if active_version == known_version:
-        return -slot
-    return -slot - (1 << 62)
-
-
-APPLIED_BELOW: Final[Call[int]] = Call(
-    "applied below", "query", APPLIED_BELOW_QUERY, msgpack_decoder(int)
-)
-"""A built-in query for the first slot that has not been applied. As a linearizable read, it covers
-all commands that were acknowledged earlier. Older nodes do not support it.
-"""
-
-
-def differing(digests: Mapping[str, Mapping[int, bytes]]) -> list[tuple[str, str]]:
-    """Return the pairs of nodes whose states differed after the same slots."""
-    pairs: list[tuple[str, str]] = []
-    for one, other in combinations(digests, 2):
-        common_slots = digests[one].keys() & digests[other].keys()
-        if any(digests[one][slot] != digests[other][slot] for slot in common_slots):
-            pairs.append((one, other))
-    return pairs
+"""The largest state in bytes that is read in one step, to compare it."""

@@ -22,7 +22,7 @@ from contextlib import (
 from dataclasses import dataclass, field
 from itertools import count
 from random import Random
-from typing import Any, ClassVar, ParamSpec, Protocol
+from typing import Any, ClassVar, ParamSpec, Protocol, cast
 
 from paxos._removed_names import refuse_removed_names
 from paxos.errors import MisuseError
@@ -305,7 +305,7 @@ def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, N
 
     @functools.wraps(test)
     def run(*args: P.args, **kwargs: P.kwargs) -> None:
-        suite = args[0]  # the test method's `self`
+        suite = cast("TransportBench", args[0])  # the test method's `self`
         timeout = suite.time_limit
         unhandled: list[str] = []
 

@@ -93,7 +93,7 @@ class IdentifiesLast(ClusterPin):
 class IgnoresClusterID(ClientGate):
     """Serves the clients of any cluster with its name."""
 
-    def _check_cluster_id(self, expected_id: bytes, own_id: str) -> None:
+    def _check_cluster_id(self, expected_id: str, own_id: str) -> None:
         pass
 
 

@@ -10,7 +10,7 @@ from paxos.engine._client.caller import Caller
 from paxos.engine._client.operations import Lane, PendingOperation, Priority
 from paxos.engine.events import Client
 from paxos.engine.log_service import LogService
-from paxos.engine.rpc import Submit, TimedSubmit
+from paxos.engine.rpc import Submit
 from paxos.heartbeat import NEVER
 
 
@@ -38,7 +38,7 @@ class AdmitsBySize(LogService[Any]):
     """Proposes every command that fits in memory, however long it will wait."""
 
     def _propose(self, client: Client, call: Submit) -> None:
-        super()._propose(client, TimedSubmit(call.number, call.request, NEVER, is_urgent=True))
+        super()._propose(client, Submit(call.number, call.request, NEVER, is_urgent=True))
 
 
 class RenewsInTurn(Caller):

@@ -16,7 +16,8 @@ from typing import cast
 
 from paxos.codec.decision import MalformedError
 from paxos.engine import rpc as calls
-from paxos.engine.rollback_detection import ANONYMOUS, PeerDisks, encode_position
+from paxos.engine.rollback_detection import ANONYMOUS, PeerDisks
+from paxos.engine.wire_peers import DiskPosition, DiskReport
 from paxos.errors import MisuseError
 from paxos.log.entries import Configuration, Member
 from paxos.proof.scenario.cluster import has_quorums
@@ -306,9 +307,9 @@ class Administrator:
         sender = backup.identity
         known = PeerDisks(self._peer_positions.get(node_id, b""))
         store = cast("LogMemory", backup.memory).archive.store
-        position = encode_position(ANONYMOUS, store.began, store.synced)
+        position = DiskPosition(ANONYMOUS, store.began, store.synced)
         try:
-            known.check(sender.node_id, sender.incarnation, position)
+            known.check(sender.node_id, sender.incarnation, DiskReport((position,)))
         except MalformedError:
             return True
         return False

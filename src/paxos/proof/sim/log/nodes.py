@@ -277,7 +277,7 @@ class LogNodes(Nodes):
     def _pass_gates(
         self, gates: Gates, process: SimulatedProcess, envelope: AnyEnvelope
     ) -> list[object]:
-        """Present the sender's position, its handshake if the connection is new, and the message."""
+        """Present the sender's position, the handshake of a new connection, and the message."""
         peer = self._handshakes[envelope.sender, envelope.recipient]
         if self._own.notes:
             position = self._position_of(envelope)
