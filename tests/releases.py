@@ -20,6 +20,7 @@ RELEASES = {
     "0.8.0": "9347403e",
     "0.9.0": "aae50a3e",
     "0.10.0": "967e0c75",
+    "0.11.0": "01db4da3",
 }
 """The commit of each release, oldest first."""
 

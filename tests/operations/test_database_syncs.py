@@ -17,9 +17,7 @@ pytestmark = [
 ]
 
 
-@pytest.mark.parametrize(
-    "tags", ["", "objects", "objects earlier_objects", "objects unique_marks"], ids=repr
-)
+@pytest.mark.parametrize("tags", ["", "objects", "objects unique_marks"], ids=repr)
 @pytest.mark.parametrize("is_killed_first", [False, True])
 def test_an_edit_after_a_power_cut_does_not_change_the_rows_before_a_migration(
     monkeypatch, tags, is_killed_first

@@ -21,13 +21,6 @@ def test_a_random_mix_violates_nothing(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [468275377, 468275436])
-def test_a_seed_that_holds_back_the_objects_upgrades_from_a_release_with_that_version(seed):
-    assert {"earlier_objects", "older_peers", "previous_release"} <= switches_of(seed)
-    assert run_seed(seed)["upgrade_library"] == 1
-
-
-@pytest.mark.long
 @pytest.mark.parametrize("seed", [22540319, 22540418])
 def test_a_doubt_about_an_earlier_edit_outlasts_the_rollback_of_a_later_one(seed):
     performed = run_seed(seed)

@@ -17,6 +17,7 @@ The checks:
 - A restart refuses an edit that changes whether a replayed call succeeds, its timer or job, or a
   sampled state.
 - A version is not activated while a member lacks either its class or its objects.
+- After an upgrade from a real earlier release, a quorum serves, and a member that lags recovers.
 - An outvoted node does not spread its state, and with `stop_serving` does not serve, even after a
   restart.
 - `paxos status --compare` fails exactly if replicas differ, at any size.

@@ -164,7 +164,7 @@ async def move_file_in(operator):
     database = operator.site.new_path()
     sqlite.export_backup(backup.file, database)
     operator.backup = backup._replace(
-        file=operator.site.new_path(), release=backup.release - {"earlier_objects"} | {"objects"}
+        file=operator.site.new_path(), release=backup.release | {"objects"}
     )
     shop = shop_of(backup.release)
     move_in = partial(sqlite.import_database, database, operator.backup.file, shop)

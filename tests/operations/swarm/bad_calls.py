@@ -76,7 +76,7 @@ async def migrate_over_duplicate(operator):
         await upgrade(operator)
 
 
-@action("sqlite objects !earlier_objects !v2", weight=3)
+@action("sqlite objects !v2", weight=3)
 async def run_failing_migration(operator):
     """Its last statement fails, which undoes the others. The corrected script then succeeds."""
     edit, cause = operator.rng.choice(FAILING_MIGRATIONS)
@@ -88,7 +88,7 @@ async def run_failing_migration(operator):
     await upgrade(operator)
 
 
-@action("sqlite objects peers !earlier_objects !v2")
+@action("sqlite objects peers !v2")
 async def deploy_two_scripts(operator):
     odd = operator.rng.choice(operator.members)
     operator.release |= {"v2"}
@@ -108,7 +108,7 @@ async def rebuild_parent_table(operator):
     await upgrade(operator)
 
 
-@action("sqlite objects !earlier_objects", weight=0.5)
+@action("sqlite objects", weight=0.5)
 async def use_largest_id(operator):
     clients = operator.clients
     error = await error_of(clients.call(clients.shop.import_events.call([LARGEST_ID, None])))
@@ -135,7 +135,7 @@ def _check_time(operator):
     assert abs(ahead) < 60, "wrong replica: the log has the time of a wrong clock"
 
 
-@action("timers !earlier_objects")
+@action("timers")
 async def set_all_clocks_ahead(operator):
     """The log records a wrong time. The nodes say so, and `paxos timers --reset-clock` helps."""
     for node in operator.members:
@@ -162,7 +162,7 @@ async def forget_to_activate(operator):
     await operator.until_logged("run `paxos activate 2`")
 
 
-@action("sqlite objects !earlier_objects")
+@action("sqlite objects")
 async def use_refused_sql(operator):
     statement, reason = operator.rng.choice(REFUSED_SQL)
     error = await error_of(operator.clients.call(operator.clients.shop.run_sql.call(statement)))

@@ -11,10 +11,10 @@ from operations.hosts import TIMEOUT
 from operations.promises import NOT_APPLIED
 from operations.swarm.app import shop_of
 from operations.swarm.ledger import PRICES, Ledger
+from operations.swarm.libraries import CURRENT
 from operations.swarm.site import NEEDS_OBJECTS
 from paxos import PaxosError
-from paxos.objects import connect
-from paxos.runtime import LogClient, UnknownOutcomeError
+from paxos.runtime import UnknownOutcomeError
 from paxos.state_machine import CommandError
 
 PLANS = {"basic": 4, "quoted": 2, "rejected": 1, "unknown": 1}
@@ -47,8 +47,8 @@ async def error_of(call):
 
 class Clients:
     def __init__(self, site, rng, release):
-        self.shop = shop_of(release)
-        self.ledger = Ledger(self.shop)
+        self.library = CURRENT
+        self.ledger = Ledger(shop_of(release))
         self.orders = {}
         self.bug_hit_at = -inf
         self.connection = None
@@ -58,14 +58,21 @@ class Clients:
         self.numbers = count(1)
         self._exits = AsyncExitStack()
 
+    @property
+    def shop(self):
+        return self.library.shop_of(self._release)
+
     async def connect(self, settings):
         await self.close()
         self.connection = await self._exits.enter_async_context(self.another(settings))
 
     def another(self, settings):
         """Return a new client, which the caller opens and closes."""
-        new_client = connect if self._release & NEEDS_OBJECTS else LogClient
-        return new_client(settings, rng=Random(self._rng.random()))
+        if self._release & NEEDS_OBJECTS:
+            new_client = self.library.module("objects").connect
+        else:
+            new_client = self.library.module("runtime").LogClient
+        return new_client(self.library.settings_like(settings), rng=Random(self._rng.random()))
 
     async def close(self):
         await self._exits.aclose()
@@ -109,7 +116,7 @@ class Clients:
         call = self.shop.place.call(number, plan, delay, PADDING)
         try:
             position, cents = await self.connection.call(call, timeout=timeout)
-        except CommandError as error:
+        except self.library.module("state_machine").CommandError as error:
             self._record_error(number, plan, error)
         except UnknownOutcomeError as error:
             return error

@@ -3,7 +3,7 @@
 from operations.swarm.backups import back_up_running_node, take_snapshots
 from operations.swarm.faults import replace_member, restart, some_members
 from operations.swarm.features import action
-from operations.swarm.site import EARLIER_OBJECTS, Acknowledgment, machine_of
+from operations.swarm.site import Acknowledgment, machine_of
 from paxos.cli._divergence import _acknowledge
 from paxos.runtime._try_deploy.trial import try_deploy
 
@@ -89,13 +89,3 @@ async def delete_old_branch(operator):
     await take_snapshots(operator)
     await operator.deploy(operator.release | {"old_branch_deleted"})
     await operator.one_of([replace_member, replace_member, restart, back_up_running_node])
-
-
-@action("objects earlier_objects", weight=3)
-async def upgrade_objects(operator):
-    await operator.clients.connection.counter("upgrades").add(1)  # unused objects stay inactive
-    await operator.deploy(operator.release - {"earlier_objects"})
-    machine = (await operator.leader()).server.machine
-    await operator.until(
-        lambda: machine.objects.active_version > EARLIER_OBJECTS, "the new objects are active"
-    )

@@ -27,9 +27,8 @@ FEATURES = {
     "bare_rebuild": 0.3,
     "search": 0.7,
     # The cluster.
-    "older_peers": 0.3,
-    "previous_release": 0.6,  # otherwise, older peers run the one before it
-    "earlier_objects": 0.15,
+    "old_data": 0.3,
+    "previous_release": 0.6,  # otherwise, the cluster begins with an older one
     "one_node": 0.2,
     "five_nodes": 0.04,
     "stop_serving": 0.5,
@@ -66,12 +65,10 @@ FEATURES = {
 """The share of the seeds that have each feature."""
 
 CONFLICTS = {
-    "earlier_objects": {"idioms"},
-    "previous_release": {"earlier_objects"},  # that upgrade would lower the version of the objects
     "tries_replays": {"sqlite"},  # a database runs only its uncommitted commands again
-    "small_ticks": {"older_peers"},
-    "search": {"idioms", "older_peers"},
-    "older_peers": {"idioms", "atomic", "starts_at_newest", "message_network"},
+    "small_ticks": {"old_data"},
+    "search": {"idioms", "old_data"},
+    "old_data": {"idioms", "atomic", "starts_at_newest", "message_network"},
 }
 """A feature is off in a seed that has any of these."""
 

@@ -217,16 +217,16 @@ def never_compacts_early():
     return _without(Footprint, "claim_compaction")
 
 
-# Older peers.
+# Old data.
 
 
-@mutant("older_peers", "diverged")
+@mutant("old_data", "diverged")
 def changes_checksums():
     """Nodes of this release still agree with each other."""
     return patch.object(_checksums, "crc32", adler32)
 
 
-@mutant("older_peers sqlite", "incompatible|diverged")
+@mutant("old_data sqlite", "incompatible|diverged")
 def applies_new_rules_early():
     return patch.object(_revised_rules, "REVISED_RULES", 0)
 

@@ -39,13 +39,13 @@ from operations.swarm.features import (
     without_conflicts,
 )
 from operations.swarm.kernel import reporting_resources
-from operations.swarm.older_peers import older_library_simulated, upgrade_library
 from operations.swarm.operator import COMPARISON_SECONDS, Operator
 from operations.swarm.replays import replay_with_edits
 from operations.swarm.room import checking_room
 from operations.swarm.site import ShopMessageSite, ShopSite
 from operations.swarm.sql import run_random_sql
 from operations.swarm.sqlite_syncs import observed_syncs
+from operations.swarm.upgrades import older_library_simulated, upgrade_library
 from paxos.objects._machine.state import ObjectState
 from paxos.proof.rules.breakage import UNBROKEN
 from paxos.runtime._data_dir import recover
@@ -81,7 +81,7 @@ def run_seed(seed, switches=None, actions=None):
         sizes["kept_entries"] = 1
     with (
         _without_collections(),
-        older_library_simulated(switches, **sizes) if "older_peers" in switches else nullcontext(),
+        older_library_simulated(switches, **sizes) if "old_data" in switches else nullcontext(),
         tempfile.TemporaryDirectory() as root,
         simulated(seed, UNBROKEN, **sizes),
         observed_syncs(),
@@ -132,11 +132,13 @@ async def _operate(operator, actions):
     if "one_node" in operator.switches:
         size = 1
     operator.members = [operator.new_node() for _ in range(size)]
-    for node in operator.members:
-        node.is_older = "older_peers" in operator.switches
+    if "old_data" in operator.switches:
+        operator.clients.library = operator.site.older
+        for node in operator.members:
+            node.is_older = True
     await operator.start_cluster()
     await operator.clients.order("basic")
-    if "older_peers" in operator.switches:
+    if "old_data" in operator.switches:
         with operator.step("upgrade_library"):
             await upgrade_library(operator)
     await _use_tables(operator)

@@ -18,13 +18,12 @@ from operations.hosts import LogsByName, MessageSite, Node, Site
 from operations.swarm.app import ENVIRONMENT, Environment, shop_of
 from operations.swarm.kernel import Resources
 from operations.swarm.ledger import state_of
-from operations.swarm.older_library import OLDEST, older_library_of
+from operations.swarm.libraries import older_library_of
 from paxos import PaxosError, Timing
 from paxos.log.reads import Lease
 from paxos.objects import ticking, with_objects
 from paxos.runtime import serve_log
 from paxos.runtime._net import dial
-from paxos.state_machine._typed.versions import version_of
 from paxos.testing.virtual_network import HOST, current_host
 
 HEARTBEAT = 0.4
@@ -39,20 +38,12 @@ REPORT_SECONDS = 2.0
 
 NEEDS_OBJECTS = frozenset({"objects", "timers", "jobs", "idioms"})
 
-EARLIER_OBJECTS = OLDEST.objects_version
-
-
-@cache
-def _with_objects(shop, is_earlier):
-    machine = with_objects(shop)
-    if is_earlier:
-        machine.version = version_of(EARLIER_OBJECTS, shop.version)
-    return machine
+_with_objects = cache(with_objects)
 
 
 def machine_of(release):
     shop = shop_of(release)
-    return _with_objects(shop, "earlier_objects" in release) if release & NEEDS_OBJECTS else shop
+    return _with_objects(shop) if release & NEEDS_OBJECTS else shop
 
 
 @dataclass(eq=False)
@@ -288,7 +279,7 @@ class ShopSite(Site):
         worker = module("testing.virtual_threads").VirtualDiskThread
         older_settings = self.older.settings_like(settings)
         serve = partial(module("runtime").serve_log, older_settings, worker=worker)
-        machine = shop_of(node.release, older=self.older)
+        machine = self.older.shop_of(node.release)
         if node.release & NEEDS_OBJECTS:
             machine = module("objects").with_objects(machine)
         return Library(serve, machine, module("objects").ticking, module("errors").PaxosError)

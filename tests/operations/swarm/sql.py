@@ -73,10 +73,6 @@ REFUSED = (
 CHANGE = "insert into x_uses values (null, -1)"
 
 
-def _has_revised_rules(operator):
-    return "objects" in operator.situation and "earlier_objects" not in operator.release
-
-
 async def run_random_sql(operator):
     """Run a few commands. A seed does so before its actions, and again after them."""
     clients = operator.clients
@@ -86,7 +82,7 @@ async def run_random_sql(operator):
         await _run(operator, SCHEMA, "returns")
     for _ in range(2):
         await _run(operator, _draw_statements(operator), operator.rng.choice(ENDINGS))
-    if _has_revised_rules(operator):
+    if "objects" in operator.situation:
         scripts = operator.rng.sample(REFUSED, 4)
         await asyncio.gather(*(_check_refused(clients, script) for script in scripts))
     await clients.call_with_ending(clients.shop.run_batch.call([CHANGE], "crashes"), "crashes")
@@ -99,7 +95,7 @@ def _draw_statements(operator):
     rng = operator.rng
     templates = rng.choices(STATEMENTS, k=5)
     statements = [re.sub("#", lambda _: str(rng.randrange(5)), template) for template in templates]
-    if _has_revised_rules(operator):
+    if "objects" in operator.situation:
         for control in rng.sample(["savepoint a", "savepoint a", "rollback to a", "release a"], 3):
             statements.insert(rng.randrange(len(statements)), control)
     return statements

@@ -92,7 +92,7 @@ async def paxos_timers(operator, *keys, retry=False, discard=False, reset_clock=
     return sorted(int(timer["key"]) for timer in answer.get("timers", ()))
 
 
-@action("timers !earlier_objects", weight=4)
+@action("timers", weight=4)
 async def fail_timer(operator):
     """Timers hit a bug. After the cause is gone, the operator runs some of them again."""
     clients = operator.clients

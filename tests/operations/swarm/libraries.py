@@ -1,4 +1,4 @@
-"""The real code of an earlier release, which runs beside ours under another package name."""
+"""This code, and the real code of earlier releases, which is imported under other package names."""
 
 import atexit
 import re
@@ -11,13 +11,25 @@ from importlib import import_module
 from pathlib import Path
 from typing import NamedTuple
 
+from operations.swarm.app import shop_of
 from releases import RELEASES, extract_source
+
+
+class CurrentLibrary:
+    def module(self, name):
+        return import_module(f"paxos.{name}")
+
+    def settings_like(self, settings):
+        return settings
+
+    def shop_of(self, release):
+        return shop_of(release)
 
 
 class OlderLibrary(NamedTuple):
     release: str
-    objects_version: int
-    """The version that stays active while a member runs this release."""
+    memory_module: str
+    """The module of its `runtime` that measures the process."""
 
     @property
     def package(self):
@@ -30,6 +42,9 @@ class OlderLibrary(NamedTuple):
         """Return one of its modules, such as "runtime"."""
         _install(self)
         return import_module(f"{self.package}.{name}")
+
+    def shop_of(self, release):
+        return shop_of(release, older=self)
 
     def settings_like(self, settings):
         """Return the same settings, made of its classes."""
@@ -57,8 +72,9 @@ class OlderLibrary(NamedTuple):
         )
 
 
-OLDEST = OlderLibrary("0.8.0", objects_version=6)
-PREVIOUS = OlderLibrary("0.9.0", objects_version=7)
+CURRENT = CurrentLibrary()
+OLDEST = OlderLibrary("0.8.0", "_process_memory")
+PREVIOUS = OlderLibrary("0.11.0", "_capacity.process_memory")
 
 
 def older_library_of(switches):

@@ -1,0 +1,76 @@
+"""An upgrade from a real earlier release, with which some seeds begin."""
+
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from unittest.mock import patch
+
+import pytest
+
+from operations.swarm.features import ENTRY_BYTES, thresholds_of
+from operations.swarm.libraries import CURRENT, OLDEST, older_library_of
+from paxos.runtime._net import dial
+
+SHARED_THRESHOLDS = frozenset(
+    {"large_state", "huge_state", "frequent_samples", "frequent_scans", "small_chunks", "short_log"}
+)
+"""The thresholds that both releases have, and that decide what their nodes store."""
+
+
+@contextmanager
+def older_library_simulated(switches, *, segment_bytes, kept_entries):
+    """Give that release the same sizes and name server, and nothing that reads the real host."""
+    library = older_library_of(switches)
+    older = library.module
+    store = partial(
+        older("store").create_log_store, segment_bytes=segment_bytes, manifest_bytes=4096
+    )
+    replacements = {
+        "log_server": {"running_clock": lambda: older("engine.budget").stopped_clock},
+        "_bootstrap.first_start": {"create_log_store": store, "MANIFEST_BYTES": 4096},
+        "_data_dir.recover": {
+            "Archive": partial(older("store.archive").Archive, kept=kept_entries),
+            "collisions_of": lambda _: (),
+            "warnings_of": lambda _: (),
+        },
+        "cluster_file": {"MAX_ENTRY_BYTES": ENTRY_BYTES},
+        "_net.dial": {"look_up": dial.look_up},
+        library.memory_module: {"_read": lambda _: ""},
+    }
+    older("sqlite")  # it imports modules that have thresholds
+    with ExitStack() as stack:
+        for module, values in replacements.items():
+            stack.enter_context(patch.multiple(older(f"runtime.{module}"), **values))
+        stack.enter_context(thresholds_of(switches & SHARED_THRESHOLDS, library.package))
+        yield
+
+
+async def upgrade_library(operator):
+    """End all nodes, of which one may lag, and start them with this code. A quorum must suffice."""
+    await operator.clients.work(operator.rng.randint(0, 3))
+    await _log_refused_command(operator)
+    late = operator.shuffled(operator.members)[:1] if "peers" in operator.situation else []
+    if late and operator.chance(0.5):
+        await operator.end(*late)
+        await operator.clients.work(operator.rng.randint(1, 8))
+    await operator.clients.close()
+    await operator.end(*[node for node in operator.members if node.is_running])
+
+    for node in operator.members:
+        node.is_older = False
+    operator.clients.library = CURRENT
+    operator.start(*operator.others(*late))
+    await operator.clients.connect(operator.settings())
+    await operator.clients.work(operator.rng.randint(1, 3))
+    operator.start(*late)
+    await operator.check_replicas()
+
+
+async def _log_refused_command(operator):
+    """Log an order that only the rules of version 7 would accept. It must never appear."""
+    if "sqlite" not in operator.release or operator.site.older != OLDEST:
+        return
+    clients = operator.clients
+    number = next(clients.numbers)
+    clients.ledger.denied.add(number)
+    with pytest.raises(clients.library.module("state_machine").CommandError):
+        await clients.call(clients.shop.place_in_block.call(number))
