@@ -51,6 +51,11 @@ def content(state: DiskState) -> bytes:
     return state.content(STATE)
 
 
+def fixture(version: int) -> bytes:
+    """Return the file of a store in this format, after the saves `first` and `second`."""
+    return (Path(__file__).parent / f"fixtures/state-{version}").read_bytes()
+
+
 def reopened(state: DiskState) -> durable.Store:
     """Open the store on the disk that a crash has left."""
     return durable.open(DIRECTORY, disk=SimulatedDisk(state))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from pathlib import Path
 from zlib import crc32
 
@@ -18,6 +17,7 @@ from durable.stores import (
     STATE,
     content,
     filling,
+    fixture,
     store_with,
 )
 from paxos import durable
@@ -55,7 +55,7 @@ def test_the_header_is_laid_out_as_documented() -> None:
     header = content(STORE)[:BLOCK_BYTES]
     assert header == summed(
         b"PaxosMem"  # magic
-        b"\0\1"  # format version
+        b"\0\2"  # format version
         b"\0\0"
         b"\0\0\x10\0"  # bytes per slot
         + (b"\7cluster").ljust(65, b"\0")  # length, UTF-8
@@ -68,7 +68,7 @@ def test_the_header_is_laid_out_as_documented() -> None:
 def test_a_sector_is_laid_out_as_documented() -> None:
     last = content(STORE)[FILE_BYTES - SECTOR_BYTES :]
     assert last == summed(
-        b"\0\1"  # format version
+        b"\0\2"  # format version
         b"\1"  # slot
         b"\1"  # saved, not initial
         b"\0\0\0\7"  # sector
@@ -78,17 +78,20 @@ def test_a_sector_is_laid_out_as_documented() -> None:
     )
 
 
-def test_the_store_format_is_unchanged_since_the_first_release() -> None:
-    store = content(store_with(b"first", b"second"))
-    assert hashlib.sha256(store).hexdigest() == (
-        "d371adfb818fb83d3025648b21a288ce118ea1e85c14f067eac059fd3356ff49"
-    )
+def test_a_new_store_has_the_bytes_of_its_fixture() -> None:
+    assert content(store_with(b"first", b"second")) == fixture(2)
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_each_format_is_read(version: int) -> None:
+    report = inspected(with_file(fixture(version)))
+    assert (report.answer, report.owner, report.state) == (Answer.SOUND, OWNER, b"second")
 
 
 def test_a_store_with_a_later_format_is_foreign() -> None:
-    state = patched(12, b"\0\2")
+    state = patched(12, b"\0\3")
     assert inspected(state).answer is Answer.FOREIGN
-    with pytest.raises(durable.ForeignError, match="format 2, but this release reads 1"):
+    with pytest.raises(durable.ForeignError, match="format 3, but this release reads 1 to 2"):
         durable.open(DIRECTORY, disk=SimulatedDisk(state))
 
 
@@ -119,7 +122,7 @@ def test_an_impossible_header_is_reported_as_corrupt(offset: int, data: bytes) -
 @pytest.mark.parametrize(
     ("offset", "data"),
     [
-        (4, b"\0\2"),  # a sector of another format version
+        (4, b"\0\3"),  # a sector of a later format version
         (6, b"\0"),  # of the other slot
         (7, b"\2"),  # neither saved nor initial
         (7, b"\0"),  # initial, among saved ones

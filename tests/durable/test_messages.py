@@ -203,7 +203,7 @@ def closed_store() -> durable.Store:
     ("state", "words"),
     [
         (patched(4, b"PaxosLog"), "this is not a store. Nothing"),
-        (patched(12, b"\0\2"), "this store has format 2, but this release reads 1. Nothing"),
+        (patched(12, b"\0\3"), "this store has format 3, but this release reads 1 to 2. If a"),
         (
             patched(20, b"\0"),
             "damaged at byte 0: the header has invalid fields. This node",

@@ -352,7 +352,7 @@ def _show_bootstrap(record: BootstrapRecord, out: Output) -> Answer:
 
 def _show_report(
     data_dir: Path,
-    report: durable.Report | write_ahead_log.Report,
+    report: durable.Report | write_ahead_log.LogReport,
     condition: str,
     explanation: str,
     out: Output,

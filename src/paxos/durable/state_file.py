@@ -8,10 +8,14 @@ Fault model
     this model, and cannot be detected here.
 
 Format
-    A 4,096-byte header block, written once, names the owner. Two block-aligned slots follow. Each
-    sector of a slot has its own checksum and the serial number of its write. So a bad sector means
-    bit rot, and good sectors with different serials mean a torn write. The difference matters: a
-    torn write was never acknowledged, but a corrupted one may have been. Numbers are big-endian.
+    A 4,096-byte header block names the owner. Two block-aligned slots follow. Each sector of a slot
+    has its own checksum and the serial number of its write. So a bad sector means bit rot, and good
+    sectors with different serials mean a torn write. The difference matters: a torn write was never
+    acknowledged, but a corrupted one may have been. Numbers are big-endian.
+
+    The header and each sector carry the format version, which stands for the whole directory: every
+    reader starts here, and refuses a version that it does not know. All fields of the header are in
+    its first sector, so its version can change atomically.
 
 Invariant
     A write fills a whole slot under a new serial. A serial is never reused for different contents;
@@ -28,7 +32,10 @@ from zlib import crc32
 from paxos.durable.errors import CorruptError, ForeignError
 from paxos.errors import MisuseError
 
-FORMAT_VERSION = 1
+FORMAT_VERSION = 2
+"""Releases up to 0.11.0 read and write only format 1, which has the same layout."""
+
+READABLE_VERSIONS = range(1, FORMAT_VERSION + 1)
 SECTOR_BYTES = 512
 BLOCK_BYTES = 4096
 MAX_SLOT_BYTES = 1 << 20
@@ -45,6 +52,7 @@ corruption. From here, it takes another million years to reach `MAX_SERIAL`.
 
 _MAGIC = b"PaxosMem"
 _CHECKSUM = struct.Struct(">I")  # CRC-32 of all that follows it in the block or sector
+_VERSION = struct.Struct(">H")
 _HEADER = struct.Struct(">8sHxxI65p65p65p")  # magic, version, slot size; cluster, node, incarnation
 _SECTOR = struct.Struct(">HBBIIQ")  # version, slot, saved?, sector, bytes of the state, serial
 _PAYLOAD_BYTES = SECTOR_BYTES - _CHECKSUM.size - _SECTOR.size
@@ -91,20 +99,33 @@ def is_good(block: bytes) -> bool:
     return block.startswith(_CHECKSUM.pack(crc32(block[_CHECKSUM.size :])))
 
 
-def encode_header(owner: Owner, slot_bytes: int) -> bytes:
+def encode_header(owner: Owner, slot_bytes: int, version: int = FORMAT_VERSION) -> bytes:
     """Return the header block. Magic, version and checksum have the same place in all formats."""
     if slot_bytes % BLOCK_BYTES or not BLOCK_BYTES <= slot_bytes <= MAX_SLOT_BYTES:
         raise MisuseError(
             f"a slot must be a multiple of {BLOCK_BYTES} bytes and at most {MAX_SLOT_BYTES},"
             f" not {slot_bytes}"
         )
-    fields = _HEADER.pack(_MAGIC, FORMAT_VERSION, slot_bytes, *owner.encoded)
+    fields = _HEADER.pack(_MAGIC, version, slot_bytes, *owner.encoded)
     return with_checksum(fields, BLOCK_BYTES)
+
+
+def _without_torn_upgrade(block: bytes) -> bytes:
+    """Undo a short write that has changed a header's checksum, but has not reached its version."""
+    rest = block[_CHECKSUM.size + len(_MAGIC) + _VERSION.size :]
+    *earlier, new = (
+        with_checksum(_MAGIC + _VERSION.pack(version) + rest, BLOCK_BYTES)
+        for version in READABLE_VERSIONS
+    )
+    for old in earlier:
+        if any(block == new[:end] + old[end:] for end in range(1, _CHECKSUM.size + 1)):
+            return old
+    return block
 
 
 def decode_header(path: Path, file: bytes) -> tuple[Owner, int]:
     """Return the owner of a store, and the size of its slots in bytes."""
-    block = file[:BLOCK_BYTES]
+    block = _without_torn_upgrade(file[:BLOCK_BYTES])
     if len(block) < BLOCK_BYTES or not is_good(block):
         # It is still a store if the magic matches, or the first slot starts with a good sector.
         first_sector = file[BLOCK_BYTES : BLOCK_BYTES + SECTOR_BYTES]
@@ -115,13 +136,15 @@ def decode_header(path: Path, file: bytes) -> tuple[Owner, int]:
     magic, version, slot_bytes, *owner_fields = _HEADER.unpack_from(block, _CHECKSUM.size)
     if magic != _MAGIC:
         raise ForeignError(path, "this is not a store")
-    if version != FORMAT_VERSION:
+    if version not in READABLE_VERSIONS:
         raise ForeignError(
-            path, f"this store has format {version}, but this release reads {FORMAT_VERSION}"
+            path,
+            f"this store has format {version}, but this release reads 1 to {FORMAT_VERSION}. If a "
+            "newer release has written it, install that one",
         )
     try:
         owner = Owner(*(encoded.decode() for encoded in owner_fields))
-        if encode_header(owner, slot_bytes) == block:
+        if encode_header(owner, slot_bytes, version) == block:
             return owner, slot_bytes
     except (UnicodeDecodeError, MisuseError):
         pass
@@ -133,7 +156,15 @@ def capacity(slot_bytes: int) -> int:
     return slot_bytes // SECTOR_BYTES * _PAYLOAD_BYTES
 
 
-def encode_slot(slot: int, slot_bytes: int, serial: int, state: bytes, *, saved: bool) -> bytes:
+def encode_slot(
+    slot: int,
+    slot_bytes: int,
+    serial: int,
+    state: bytes,
+    *,
+    saved: bool,
+    version: int = FORMAT_VERSION,
+) -> bytes:
     """Return a slot's bytes. `saved` is False for the initial state."""
     if len(state) > capacity(slot_bytes):
         raise MisuseError(
@@ -143,7 +174,7 @@ def encode_slot(slot: int, slot_bytes: int, serial: int, state: bytes, *, saved:
     sectors: list[bytes] = []
     for number in range(slot_bytes // SECTOR_BYTES):
         payload = state[number * _PAYLOAD_BYTES : (number + 1) * _PAYLOAD_BYTES]
-        fields = _SECTOR.pack(FORMAT_VERSION, slot, saved, number, len(state), serial)
+        fields = _SECTOR.pack(version, slot, saved, number, len(state), serial)
         sectors.append(with_checksum(fields + payload, SECTOR_BYTES))
     return b"".join(sectors)
 
@@ -154,6 +185,12 @@ def decode_slot(image: bytes) -> tuple[bytes, bool]:
     payload = b"".join(image[end - _PAYLOAD_BYTES : end] for end in ends)
     _, _, saved, _, length, _ = _SECTOR.unpack_from(image, _CHECKSUM.size)
     return payload[:length], bool(saved)
+
+
+def version_of(image: bytes) -> int:
+    """Return the format version of a whole slot."""
+    version, *_ = _SECTOR.unpack_from(image, _CHECKSUM.size)
+    return int(version)
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,7 +221,8 @@ def read_slot(image: bytes, slot: int) -> SlotReading:
         fields = _SECTOR.unpack_from(sector, _CHECKSUM.size)
         version, sector_slot, saved_flag, sector_number, length, serial = fields
 
-        is_in_place = version == FORMAT_VERSION and sector_slot == slot and sector_number == number
+        is_readable = version in READABLE_VERSIONS
+        is_in_place = is_readable and sector_slot == slot and sector_number == number
         is_possible = saved_flag <= 1 and length <= max_length and 1 <= serial <= MAX_SERIAL
         if not (is_good(sector) and is_in_place and is_possible):
             bad_offsets.append(slot_offset + offset)

@@ -10,6 +10,7 @@ writes:
 - `save` writes the slot that does not hold the newest state, and returns when that is on stable
   storage. A failure is permanent, because it is unknown what reached the disk. A successful retry
   of the sync would prove nothing: the kernel may have dropped the data after the first one.
+- A store keeps an earlier format until its first `save`, or until `upgrade_format`.
 """
 
 from contextlib import ExitStack
@@ -27,6 +28,7 @@ from paxos.durable.errors import (
 )
 from paxos.durable.state_file import (
     BLOCK_BYTES,
+    FORMAT_VERSION,
     MAX_SERIAL_FOUND,
     MAX_SLOT_BYTES,
     SECTOR_BYTES,
@@ -40,6 +42,7 @@ from paxos.durable.state_file import (
     encode_slot,
     read_slot,
     recover,
+    version_of,
 )
 from paxos.errors import MisuseError
 
@@ -126,6 +129,17 @@ class StoreContent:
         state, _ = decode_slot(self.slots[self.newest()])
         return state
 
+    @property
+    def has_earlier_format(self) -> bool:
+        """Whether a whole slot has an earlier format.
+
+        The header is no evidence: after a failed sync, its new version may be only in the cache.
+        """
+        return any(
+            reading.is_whole and version_of(image) < FORMAT_VERSION
+            for image, reading in zip(self.slots, self.readings, strict=True)
+        )
+
     def report(self, *, locked: bool) -> Report:
         """Return a report of the contents."""
         try:
@@ -183,7 +197,8 @@ def _settle(file: File, content: StoreContent) -> tuple[int, int]:
         return newest, serial
 
     state, saved = decode_slot(image)
-    repaired = encode_slot(other, len(image), serial + 1, state, saved=saved)
+    version = version_of(image)
+    repaired = encode_slot(other, len(image), serial + 1, state, saved=saved, version=version)
     slot_offset = BLOCK_BYTES + other * len(image)
     for offset in other_reading.bad:
         start = offset - slot_offset
@@ -217,6 +232,7 @@ class Store:
         self._slot_bytes = content.slot_bytes
         self._slot, self._serial = newest
         self._state = content.state
+        self._has_earlier_format = content.has_earlier_format
         self._guard = Guard("store", file.path)
 
     @property
@@ -233,6 +249,7 @@ class Store:
             StorageError: The disk failed. The state may or may not be saved, and all further calls
                 raise `BrokenError`.
         """
+        self.upgrade_format()
         with self._guard.turn():
             slot = 1 - self._slot  # the one that does not hold the newest state
             serial = self._serial + 1
@@ -242,6 +259,27 @@ class Store:
                 self._slot = slot
                 self._serial = serial
                 self._state = state
+
+    def upgrade_format(self) -> None:
+        """Give the store the current format, which releases that lack it refuse to open.
+
+        `save` does this too. A crash leaves the same state in either format, and no space is
+        needed. Raises `StorageError`, as `save` does.
+        """
+        if not self._has_earlier_format:
+            return
+        with self._guard.turn(), self._guard.final:
+            # The header comes first, because an earlier release would take new slots for damage.
+            header = encode_header(self.owner, self._slot_bytes)
+            self._file.write(0, header[:SECTOR_BYTES])
+            self._file.sync()
+            # Both slots follow, because a salvage reads them even without a header.
+            saved = self.report.answer is Answer.SOUND
+            for slot in (1 - self._slot, self._slot):
+                self._serial += 1
+                image = encode_slot(slot, self._slot_bytes, self._serial, self._state, saved=saved)
+                _write_slot(self._file, slot, image)
+            self._has_earlier_format = False
 
     def close(self) -> None:
         """Close the files and release the lock. Idempotent."""

@@ -17,6 +17,7 @@ order of writes:
   `from_reserve` may use.
 - A snapshot is written to a separate file, and synced. `commit` installs it, changes the label and
   drops old segments atomically, by writing the manifest. The dropped files are removed afterward.
+- The format version of the store stands for the whole log, so every change begins with its upgrade.
 """
 
 from collections.abc import Callable
@@ -73,7 +74,7 @@ from paxos.durable.state_file import BLOCK_BYTES, SECTOR_BYTES, Owner
 from paxos.durable.store import Answer
 from paxos.errors import MisuseError
 
-__all__ = ["LogReport", "Replay", "Report", "WriteAheadLog", "init", "inspect", "open"]
+__all__ = ["LogReport", "Replay", "WriteAheadLog", "init", "inspect", "open"]
 
 SEGMENT_BYTES = 16 << 20
 """The default segment size. Larger segments are trimmed later; smaller ones rotate more often."""
@@ -114,10 +115,6 @@ class LogReport:
 
     note: bytes = b""
     """The last note that `WriteAheadLog.keep_note` stored."""
-
-
-Report = LogReport
-"""The name of `LogReport` in 0.1.0."""
 
 
 class WriteAheadLog:
@@ -170,6 +167,7 @@ class WriteAheadLog:
         self._readers: dict[int, File] = {}
         self._last_snapshot_number = manifest.snapshot.number
         self._has_note = False
+        self._is_upgraded = False
         self._guard = Guard("log", directory.path)
         self._settle(content)
 
@@ -197,6 +195,12 @@ class WriteAheadLog:
     def is_usable(self) -> bool:
         """Whether the log accepts batches: it is open, and nothing has failed."""
         return self._guard.is_usable
+
+    def upgrade_format(self) -> None:
+        """Give the log the current format: see `Store.upgrade_format`. Any change does this too."""
+        with self._guard.turn(), self._guard.final:
+            self._store.upgrade_format()
+            self._is_upgraded = True
 
     def fits(self, payload: bytes) -> bool:
         """Whether this batch fits in the current segment. If not, it starts a new one."""
@@ -227,6 +231,8 @@ class WriteAheadLog:
                 f"a batch of {len(payload)} bytes and a head of {len(head)} exceed this log's"
                 f" capacity of {self.capacity}. Append less at a time"
             )
+        if not self._is_upgraded:
+            self.upgrade_format()
         with self._guard.turn():
             fits = self.fits(payload)
             # Unless a spare exists or is being written, the rest of this segment is the reserve.
@@ -257,6 +263,7 @@ class WriteAheadLog:
 
         A failure here or in the returned writer does not affect the log.
         """
+        self.upgrade_format()
         with self._guard.turn():
             self._last_snapshot_number += 1
             return SnapshotWriter(self._directory, self.owner, self._last_snapshot_number)
@@ -328,6 +335,7 @@ class WriteAheadLog:
             raise MisuseError(
                 f"a note of {len(note)} bytes exceeds the limit of {NOTE_CAPACITY} bytes"
             )
+        self.upgrade_format()
         with self._guard.turn():
             is_new = not self._has_note or NOTE_FILE not in self._directory.names()
             name = f"{NOTE_FILE}.new" if is_new else NOTE_FILE
@@ -467,7 +475,8 @@ class WriteAheadLog:
         assert file is not None  # noqa: S101 - a batch that fits nowhere begins a segment
         image = encode_batch(payload, self.serial, self._salt)
         file.write(self._end, image)
-        self._sync(file)
+        file.sync()
+        self.sync_count += 1
         position = position_of(self._manifest.last, self._end)
         self._end += len(image)
         self.serial += 1

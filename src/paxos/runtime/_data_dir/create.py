@@ -114,7 +114,8 @@ def open_store(data_dir: Path, cluster: Cluster) -> durable.Store:
                 f'{data_dir} belongs to a log node: write mode = "log" in cluster.toml'
             )
         _check_capacity(store, data_dir, cluster)
-    except MisuseError:
+        store.upgrade_format()  # last, so that a refused start leaves the format as it was
+    except BaseException:
         store.close()
         raise
     return store
