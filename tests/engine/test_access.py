@@ -35,11 +35,9 @@ def test_a_node_waits_for_members_that_might_not_enforce_roles(
     connections: list[bool], at_start: str, later: str
 ) -> None:
     policy = AccessPolicy("A", now=0.0)
-    policy.peer_connected("a non-member")
+    policy.peer_connected("a non-member", enforces_roles=False)
     for enforces in connections:
-        policy.peer_connected("B")
-        if enforces:
-            policy.peer_enforces_roles("B")
+        policy.peer_connected("B", enforces_roles=enforces)
     assert policy.why_no_tokens("AB", 0.0).rpartition(": ")[2] == at_start
     assert policy.why_no_tokens("AB", STARTUP_PERIOD).rpartition(": ")[2] == later
 

@@ -5,12 +5,12 @@ from itertools import count, pairwise
 import pytest
 
 from paxos import Tick
-from paxos.codec.compatibility import STALE_DIRECTORY_TEXT
 from paxos.engine.admission import INITIAL_WINDOW
 from paxos.engine.budget import SLICE
 from paxos.engine.events import Called, RefusedByNode
 from paxos.engine.fair_queue import MAX_QUEUE_DELAY, STANDING_QUEUE_DELAY
 from paxos.engine.rpc import Answered, Ask, NotLeader, Overloaded, Submit
+from paxos.engine.wire_protocol import RefusalKind
 from paxos.heartbeat import NEVER
 from paxos.state_machine import command
 from paxos.state_machine.errors import MachineError
@@ -181,7 +181,8 @@ def test_queries_beyond_the_budget_are_answered_in_later_ticks_and_fairly():
 def test_a_node_with_a_stale_data_directory_keeps_answering_stale_queries():
     node = slow_node()
     node.give(
-        RefusedByNode("B", STALE_DIRECTORY_TEXT), *(ask("a", number) for number in range(100))
+        RefusedByNode("B", RefusalKind.STALE_DIRECTORY),
+        *(ask("a", number) for number in range(100)),
     )
     while node.service.deadline < NEVER:
         node.wait()

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from engine.cluster import COUNT, Cluster, add
 from paxos import Envelope, Identity
-from paxos.codec.compatibility import OlderPeers
 from paxos.codec.decision import MalformedError
 from paxos.engine import rpc
 from paxos.engine._client.caller import Caller, PendingOperation, Problem
@@ -24,15 +23,13 @@ from paxos.engine.handshakes import (
     PeerHandshake,
     SharedSettings,
 )
-from paxos.engine.identity import KNOWS_ORIGINS, ClusterPin, NodeInfo
-from paxos.engine.rollback_detection import SAVE_INTERVAL, PeerDisks, encode_position
+from paxos.engine.identity import ClusterPin
+from paxos.engine.rollback_detection import SAVE_INTERVAL, PeerDisks
 from paxos.engine.rpc import Identified, Identify
-from paxos.engine.wire_peers import Piece
+from paxos.engine.wire_peers import DiskPosition, DiskReport
+from paxos.engine.wire_reports import NodeInfo
 from paxos.errors import FaultError
-from paxos.log.entries import Commands
 from paxos.log.messages import Learn
-from paxos.state_machine._typed.versions import BOOTSTRAP, version_of
-from paxos.state_machine.sessions import MAX_POSITION, ActivateVersion, encode_request
 
 CLIENT = LogClientHandshake("shop")
 PEER = PeerHandshake("shop", "B", "of B")
@@ -93,16 +90,15 @@ class Node(PeerWorld):
 
     def __init__(self):
         cluster = Cluster("AB")
-        self.replica = cluster["A"].replica
         store = cluster.archives["A"].store
         self.policy = AccessPolicy("A", now=0.0)
-        self.gate = PeerGate(self, cluster["A"], store, PeerDisks(), OlderPeers(1, 2), self.policy)
+        self.gate = PeerGate(self, cluster["A"], store, PeerDisks(), self.policy)
         self.peer = replace(self.gate.handshake_to("A", ""), node_id="B", incarnation="of B")
         self.gate.admit(self.peer)
         self.saves = []
 
     def receive_report(self, run, synced):
-        self.gate.inputs(self.peer, [Piece(0, 0, encode_position(run, 0, synced))])
+        self.gate.inputs(self.peer, [DiskReport((DiskPosition(run, 0, synced),))])
 
     def now(self):
         return 0.0
@@ -112,19 +108,6 @@ class Node(PeerWorld):
 
     def save_positions_at(self, when):
         self.saves.append(when)
-
-
-@pytest.mark.parametrize(("in_origin", "supported"), list(product([0, 6, 7, 8], repeat=2)))
-def test_a_peer_is_refused_if_it_would_ignore_the_rules_of_the_origin(in_origin, supported):
-    node = Node()
-    origin = ActivateVersion(BOOTSTRAP + in_origin * MAX_POSITION, 1)
-    node.replica.apply(node.replica.applied_below, Commands((encode_request(origin),)))
-    peer = replace(node.peer, version=version_of(supported, 1))
-    if (in_origin, supported) in {(7, 6), (8, 6), (8, 7)}:
-        with pytest.raises(MalformedError, match="B has an older release"):
-            node.gate.admit(peer)
-    else:
-        assert node.gate.admit(peer).node_id == "B"
 
 
 @pytest.fixture
@@ -160,10 +143,10 @@ def test_a_peer_cannot_send_as_another_node(node):
             node.gate.inputs(node.peer, [envelope])
 
 
-def test_a_peer_enforces_roles_only_if_its_markers_say_so(node):
-    node.gate.inputs(node.peer, [KNOWS_ORIGINS])
+def test_a_peer_enforces_roles_only_if_its_handshake_says_so(node):
+    node.gate.admit(replace(node.peer, enforces_roles=False))
     assert node.policy.not_enforcing("AB") == ["B"]
-    node.gate.inputs(node.peer, node.gate.markers())
+    node.gate.admit(node.peer)
     assert node.policy.not_enforcing("AB") == []
 
 

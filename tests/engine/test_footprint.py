@@ -3,12 +3,10 @@
 import pytest
 
 from paxos import Envelope, Identity, Proposal, ProposalID
-from paxos.codec.decision import MalformedError
 from paxos.engine._capacity.footprint import Footprint, Free, disk_room, memory_room
-from paxos.engine._capacity.headroom import DISK, MEMORY, Headroom, decode_headroom, encode_headroom
+from paxos.engine._capacity.headroom import DISK, MEMORY, Headroom, headroom_in, report_of
 from paxos.engine._capacity.quota import quota_for
 from paxos.engine._deferred import MAX_DEFERRED_BYTES, DeferredMessages
-from paxos.engine.wire_peers import Offer
 from paxos.log import Limits
 from paxos.log.entries import NO_CONFIGURATIONS, Commands
 from paxos.log.messages import AcceptIn, Decisions
@@ -149,15 +147,10 @@ def test_a_short_node_notices_that_an_unmarked_class_has_shrunk(resource, log_by
     assert footprint.claim_recount(short, UNKNOWN, now=0) == is_due
 
 
-def test_the_format_of_a_report_is_fixed():
-    message = Offer(0, 3, b"\x83\xa7objects\x01\xa5state\x02\xa4room\x81\xa4disk\xff")
-    assert decode_headroom(message) == Headroom(1, 2, {DISK: -1})
-    assert encode_headroom(decode_headroom(message)) == message
-
-
-def test_an_invalid_report_is_malformed():
-    with pytest.raises(MalformedError):
-        decode_headroom(Offer(0, 3, b"\xc1"))
+@pytest.mark.parametrize("measured", [None, Headroom(1, 2, {MEMORY: 5})])
+def test_a_report_carries_the_whole_headroom(measured):
+    headroom = Headroom(1, 3, {DISK: -1}, measured)
+    assert headroom_in(report_of(headroom)) == headroom
 
 
 @pytest.mark.parametrize("kind", ["accepts", "decisions"])
@@ -169,13 +162,6 @@ def test_deferred_messages_are_bounded_in_bytes(kind):
         deferred.append(Envelope(Identity("shop", "B", "first"), "A", message))
     kept = [deferred.popleft().message.slot for _ in range(len(deferred.envelopes))]
     assert kept == list(range(101 - MAX_DEFERRED_BYTES // MIB, 100))
-
-
-def test_the_format_of_a_report_with_an_estimate_is_fixed():
-    fields = b"\xa7objects\x01\xa5state%c\xa4room\x80"
-    message = Offer(0, 3, b"\x84" + fields % 3 + b"\xa8measured\x83" + fields % 2)
-    assert decode_headroom(message) == Headroom(1, 3, {}, measured=Headroom(1, 2, {}))
-    assert encode_headroom(decode_headroom(message)) == message
 
 
 @pytest.mark.parametrize("keys", [1, 20], ids=["overwrites", "new keys"])

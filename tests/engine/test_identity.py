@@ -4,10 +4,8 @@ import pytest
 
 from engine.cluster import COUNT, TIMING, Cluster, add
 from paxos import Tick
-from paxos.codec.compatibility import lost_disk
-from paxos.engine.events import PartReceived, PeerConnected, PeerLost
+from paxos.engine.events import PeerConnected
 from paxos.engine.identity import (
-    KNOWS_ORIGINS,
     SLOTS_A_SECOND,
     Disputes,
     cluster_id_of,
@@ -19,6 +17,7 @@ from paxos.engine.rpc import Answered, AskToActivate
 from paxos.log.entries import Commands, NoOp
 from paxos.log.messages import AcceptedIn, AcceptIn
 from paxos.objects.combined import with_objects
+from paxos.objects.machine import Objects
 from paxos.state_machine._typed.versions import BOOTSTRAP, parts_of, version_of
 from paxos.state_machine.sessions import MAX_POSITION, ActivateVersion, Origin, encode_request
 from support.ledger import Ledger
@@ -27,12 +26,8 @@ ORIGIN = Origin(cluster_id=0xABC, position=77)
 WITH_OBJECTS = with_objects(Ledger)
 
 
-def new_cluster(names, make=Ledger, up_to_date="BC", **options):
-    """Return a cluster in which these peers have told A that they support origins."""
-    cluster = Cluster(names, make, origin=ORIGIN, **options)
-    for peer in up_to_date:
-        cluster.give("A", PartReceived(peer, KNOWS_ORIGINS))
-    return cluster
+def new_cluster(names, make=Ledger, **options):
+    return Cluster(names, make, origin=ORIGIN, **options)
 
 
 def test_the_first_leader_records_the_origin_without_waiting_for_a_client():
@@ -57,36 +52,30 @@ def test_the_origin_waits_for_a_missing_member_until_a_client_has_waited_too_lon
 
 
 def test_a_batch_that_is_held_for_the_origin_causes_no_busy_loop():
-    cluster = new_cluster("ABC", up_to_date="B").elect()
-    cluster.silent = {"B", "C"}
-    cluster.send("A", COUNT)  # after this slow read, batches wait for more requests
-    cluster.silent = set()
-    cluster.run(TIMING.interval)
-    cluster.silent = {"B", "C"}
+    cluster = new_cluster("ABC")
+    cluster.disconnect("C")
+    cluster.elect()
     cluster.send("A", COUNT)
     cluster.send("A", COUNT)
-    cluster.disconnect("C")  # without the older peer, an origin is possible
     cluster.now = cluster["A"].deadline
     cluster.give("A", Tick())
+    assert cluster["A"].replica.is_blank
     assert cluster["A"].deadline > cluster.now
 
 
-def test_a_peer_that_returns_with_an_earlier_release_prevents_the_origin():
-    cluster = new_cluster("AB")
-    cluster.give("A", PeerLost("B"))
-    cluster.give("A", PeerConnected("B", 1))
-    cluster.elect()
-    assert isinstance(cluster.call("A", add()), Answered)
-    assert cluster["A"].replica.origin is None
+def test_the_origin_records_the_objects_without_activating_them():
+    node = new_cluster("AB", WITH_OBJECTS).elect()["A"]
+    assert node.replica.origin == ORIGIN._replace(objects=Objects.version)
+    assert node.status().active_version == version_of(Objects.version, 1)
+    assert node.replica.machine.active_version == 1  # until the first write to an object
 
 
-def test_the_origin_has_only_the_objects_that_all_members_support():
+def test_the_origin_has_no_objects_if_a_member_runs_a_bare_class():
     cluster = new_cluster("AB", WITH_OBJECTS)
-    cluster.give("A", PeerConnected("B", version_of(1, 1)))
+    cluster.give("A", PeerConnected("B", Ledger.version))
     cluster.elect()
-    assert cluster["A"].replica.origin == ORIGIN._replace(objects=1)
-    assert cluster["A"].status().active_version == version_of(1, 1)
-    assert cluster["A"].replica.machine.active_version == 1  # until the first write to an object
+    assert cluster["A"].replica.origin == ORIGIN
+    assert cluster["A"].status().active_version == 1
 
 
 def test_the_objects_of_the_origin_can_be_activated_while_a_member_is_down():
@@ -149,11 +138,9 @@ def test_a_single_node_may_grow_only_if_its_file_names_other_nodes():
 
 def test_a_member_that_knows_another_disk_blocks_a_node_until_its_refusal_expires():
     disputes = Disputes("A")
-    disputes.refused("B", "too many connections", until=5.0)
-    disputes.refused("C", lost_disk("D"), until=5.0)
-    disputes.refused("X", lost_disk("A"), until=5.0)
+    disputes.record("X", until=5.0)
     is_member = "ABC".__contains__
     assert disputes.reason(is_member, 4.0) == ""
-    disputes.refused("B", lost_disk("A"), until=5.0)
+    disputes.record("B", until=5.0)
     assert disputes.reason(is_member, 4.0).startswith("B knows another data directory of A")
     assert disputes.reason(is_member, 5.0) == ""

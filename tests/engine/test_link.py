@@ -8,7 +8,7 @@ import pytest
 from paxos import Heartbeat, ProposalID, Timing
 from paxos.codec.decision import MalformedError
 from paxos.engine import link
-from paxos.engine.link import FIRST_PROBE, PROBE, Reassembler, SendQueue
+from paxos.engine.link import PROBE, Reassembler, SendQueue
 from paxos.engine.wire_peers import Piece, Want
 from paxos.heartbeat import NEVER
 from paxos.log.entries import NO_OP
@@ -32,7 +32,7 @@ WITH_ENTRIES = [
 def paced(round_trip=0.0):
     """Return a queue whose peer has acknowledged the first probe."""
     queue = SendQueue(Timing(), 0.0)
-    assert queue.take(0.0) == [FIRST_PROBE]
+    assert queue.take(0.0) == [PROBE]
     queue.acknowledged(round_trip)
     return queue
 
@@ -86,13 +86,13 @@ def test_messages_of_any_size_arrive_whole_and_in_order(seed):
 
 @pytest.mark.parametrize("message", WITH_ENTRIES, ids=lambda it: type(it).__name__)
 def test_retransmissions_back_off(message):
-    queue = SendQueue(Timing(), 0.0, probes=False)
+    queue = paced()
     sent_at = []
     for tick in range(24):
         now = tick * (WINDOW + 1e-6)
         put(queue, message, b"entry", now)
         put(queue, message, b"entry", now)
-        sent_at += [tick] * len(queue.take(now))
+        sent_at += [tick] * queue.take(now).count(b"entry")
     assert sent_at == [0, 1, 3, 7, 15, 23]
 
 
@@ -173,14 +173,11 @@ def test_a_full_queue_drops_its_oldest_entries_and_accepts_them_again():
     assert [body[0] - 10 for body in deliver_all(queue)] == [2, 0]
 
 
-def test_a_peer_of_an_earlier_release_gets_whole_messages_and_no_further_probe():
+def test_a_new_link_sends_one_window_before_its_first_acknowledgment():
     queue = SendQueue(Timing(), 0.0)
-    large = bytes(1 << 20)
-    put(queue, AcceptIn(0, PROPOSAL), b"small")
-    put(queue, AcceptIn(1, PROPOSAL), large)
-    assert queue.take(0.0) == [FIRST_PROBE, b"small"]
-    assert queue.take(queue.deadline) == [large]
-    assert queue.deadline == NEVER
+    put(queue, AcceptIn(0, PROPOSAL), bytes(1 << 20))
+    sent = sum(map(len, queue.take(0.0)))
+    assert link.INITIAL_WINDOW <= sent < 2 * link.INITIAL_WINDOW
     assert queue.take(1000.0) == []
 
 
@@ -321,9 +318,8 @@ def test_only_waiting_messages_count_toward_the_limit_of_a_queue(monkeypatch):
         assert queue.take(0.0) == [b"first", b"second", b"report"]
 
 
-@pytest.mark.parametrize("probes", [False, True])
-def test_one_write_has_a_limited_size_however_fast_the_link_is(probes):
-    queue = paced() if probes else SendQueue(Timing(), 0.0, probes=False)
+def test_one_write_has_a_limited_size_however_fast_the_link_is():
+    queue = paced()
     put(queue, WITH_ENTRIES[1], bytes(4 * link.MAX_WRITE_BYTES))
     deliver_all(queue)
     body = bytes(link.MAX_WRITE_BYTES // 4)
@@ -337,7 +333,7 @@ def test_the_first_window_covers_the_round_trip_at_the_lowest_rate(round_trip):
     queue = paced(round_trip)
     for slot in range(200):
         put(queue, AcceptIn(slot, PROPOSAL), bytes(1000))
-    window = link.INITIAL_WINDOW + link.MIN_RATE * min(round_trip, link.FIRST_PROBE_TIMEOUT)
+    window = link.INITIAL_WINDOW + link.MIN_RATE * min(round_trip, link.MAX_INITIAL_ROUND_TRIP)
     assert queue.take(round_trip).count(bytes(1000)) == math.ceil(window / 1000)
 
 
@@ -362,7 +358,7 @@ def test_a_slow_link_stays_busy_with_a_short_queue(rate):
 
 def test_an_acknowledgment_measures_the_round_trip_and_schedules_the_next_probe():
     queue = SendQueue(Timing(), 5.0)
-    assert queue.deadline == 5.0 + link.FIRST_PROBE_TIMEOUT
+    assert queue.deadline == NEVER
     assert queue.acknowledged(5.25) == 5.0
     assert (queue.round_trip, queue.deadline) == (0.25, 5.25 + link.PROBE_INTERVAL)
 

@@ -17,7 +17,6 @@ from paxos.engine._peers.rules import (
     Pair,
     Passes,
     Relation,
-    Source,
     relation_of,
     rule_for,
 )
@@ -57,29 +56,21 @@ STATES = "initialized", "blank", "joining", "bound", "member", "removed"
 # The rows are this node's states, and the columns those of its peer, in the same order.
 # A joining node is in no cluster yet.
 EXPECTED = {
-    ("ours", Source.MARKER): ["pS?SSS", "SS?SSS", "??????", "SS?SSS", "SS?SSS", "SS?SSS"],
-    ("ours", Source.STATUS): ["pSpSSS", "SSpSSS", "??????", "SSpSSS", "SSpSSS", "SSpSSS"],
-    ("ours", Source.HANDSHAKE): ["??????", "SS??SS", "??????", "SS??SS", "SS??SS", "SS??SS"],
-    ("ours", Source.OLD_HANDSHAKE): ["pp??pp", "SS??SS", "??????", "SS??SS", "SS??SS", "SS??SS"],
-    ("theirs", Source.MARKER): ["px?xxx", "xx?xxx", "??????", "xx?xxx", "xx?xxx", "xx?xxx"],
-    ("theirs", Source.STATUS): ["pxpxxx", "pxpxxx", "??????", "pxpxxx", "pxpxxx", "pxpxxx"],
-    ("theirs", Source.HANDSHAKE): ["??????"] * 6,
-    ("theirs", Source.OLD_HANDSHAKE): ["pp??pp", *["??????"] * 5],
+    "ours": ["pS?SSS", "SS?SSS", "??????", "SS?SSS", "SS?SSS", "SS?SSS"],
+    "theirs": ["px?xxx", "xx?xxx", "??????", "xx?xxx", "xx?xxx", "xx?xxx"],
 }
 
 
 @pytest.mark.parametrize("has_chosen_id", [True, False])
-@pytest.mark.parametrize(("cluster", "source"), [*product(["ours", "theirs"], Source)])
-def test_each_pair_of_nodes_has_the_expected_relation(cluster, source, has_chosen_id):
+@pytest.mark.parametrize("cluster", EXPECTED)
+def test_each_pair_of_nodes_has_the_expected_relation(cluster, has_chosen_id):
     def cell(own_state, peer_state):
         peer = node(peer_state, "B", cluster, has_chosen_id)
-        if source in (Source.HANDSHAKE, Source.OLD_HANDSHAKE):
-            peer = Affiliation(peer.node_id, peer.incarnation)
         own = node(own_state, "A", "ours", has_chosen_id)
-        return LETTERS[relation_of(Pair(own, peer, source))]
+        return LETTERS[relation_of(Pair(own, peer))]
 
     table = ["".join(cell(own, peer) for peer in STATES) for own in STATES]
-    assert table == EXPECTED[cluster, source]
+    assert table == EXPECTED[cluster]
 
 
 def test_chosen_ids_outweigh_the_members():
@@ -106,7 +97,6 @@ def all_facts():
         "predecessor": (None, "", "old"),
         "is_successor": (False, True),
         "differences": ("", "window"),
-        "staleness": ("", "stale"),
     }
     return [facts_of(**dict(zip(values, cell, strict=True))) for cell in product(*values.values())]
 
@@ -114,7 +104,7 @@ def all_facts():
 def test_only_a_sound_peer_of_the_same_cluster_gets_through():
     for facts in all_facts():
         is_addressed = (facts.peer_id, facts.handshake.recipient) == ("B", "A")
-        is_sound = not (facts.is_replaced or facts.differences or facts.staleness)
+        is_sound = not (facts.is_replaced or facts.differences)
         is_ours = facts.relation in (Relation.SAME, Relation.PRESUMED_SAME)
         allowed = {Passes.NOTHING, Passes.NOTHING_YET}
         if is_addressed and is_sound and is_ours:
@@ -135,8 +125,8 @@ def test_each_row_decides_some_cell():
     assert {rule_for(facts) for facts in all_facts()} == set(PEER_RULES)
 
 
-def test_a_foreign_node_is_told_both_ids_and_never_that_it_is_stale():
-    facts = facts_of(Relation.FOREIGN, staleness="stale")
+def test_a_foreign_node_is_told_both_ids():
+    facts = facts_of(Relation.FOREIGN)
     reason = rule_for(facts).reason(facts)
     assert "B at b:1 belongs to cluster ID of theirs, and A to cluster ID of ours" in reason
 

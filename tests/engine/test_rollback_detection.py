@@ -7,27 +7,26 @@ from random import Random
 
 import pytest
 
-from paxos.codec.compatibility import STALE_DIRECTORY_TEXT
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import MAX_MEMBERS
-from paxos.engine._extensions import kind_of
 from paxos.engine.link import INITIAL_WINDOW
-from paxos.engine.rollback_detection import MAX_RUNS, PeerDisks, encode_position
+from paxos.engine.rollback_detection import MAX_RUNS, PeerDisks
+from paxos.engine.wire_peers import DiskPosition, DiskReport
+from paxos.engine.wire_protocol import RefusalKind, refusal_for
 from paxos.runtime._net.log_protocol import encode_part
 from paxos.store.disk_tasks import SavePeerPositions
 
 
-def refusal(disks: PeerDisks, run: int, began: int, synced: int, node_id: str = "C") -> str:
-    """Why this report is refused, or an empty string."""
-    try:
-        disks.check(node_id, "of C", encode_position(run, began, synced))
-    except MalformedError as error:
-        return str(error)
-    return ""
+def report_of(run: int, began: int, synced: int) -> DiskReport:
+    return DiskReport((DiskPosition(run, began, synced),))
 
 
 def is_sound(disks: PeerDisks, run: int, began: int, synced: int, node_id: str = "C") -> bool:
-    return not refusal(disks, run, began, synced, node_id)
+    try:
+        disks.check(node_id, "of C", report_of(run, began, synced))
+    except MalformedError:
+        return False
+    return True
 
 
 @pytest.mark.parametrize("seed", range(100))
@@ -118,14 +117,17 @@ class Node:
         return Node(self.name, self.disks.encode(), self.synced)
 
     def report_to(self, peer):
-        """Return why the peer refuses this run, or an empty string."""
+        """Return the peer's refusal of this run, or None."""
+        report = self.disks.report(peer.name, self.synced)
         try:
-            for piece in self.disks.report(peer.name, self.synced):
-                assert kind_of(piece) is not None
-                peer.disks.receive(self.name, f"of {self.name}", piece, peer.synced)
+            peer.disks.check(self.name, f"of {self.name}", report, peer.synced)
         except MalformedError as error:
-            return str(error)
-        return ""
+            return refusal_for(error)
+        return None
+
+
+def accuses(refusal):
+    return refusal.kind is RefusalKind.STALE_DIRECTORY
 
 
 def test_a_node_that_missed_batches_learns_of_them_from_the_next_run() -> None:
@@ -134,7 +136,7 @@ def test_a_node_that_missed_batches_learns_of_them_from_the_next_run() -> None:
     copy = a.write(5).restarted()
     assert not a.write(5).restarted().report_to(c)
     c = c.restarted()
-    assert STALE_DIRECTORY_TEXT in copy.report_to(c)
+    assert accuses(copy.report_to(c))
     assert not a.restarted().report_to(c)
 
 
@@ -142,7 +144,7 @@ def test_a_stale_copy_that_has_caught_up_is_refused() -> None:
     a, c = Node("A").write(), Node("C")
     copy = a.restarted()
     assert not a.write().report_to(c)
-    assert STALE_DIRECTORY_TEXT in copy.write(60).restarted().report_to(c)
+    assert accuses(copy.write(60).restarted().report_to(c))
     assert not a.restarted().report_to(c)
 
 
@@ -158,8 +160,11 @@ def test_diverged_nodes_do_not_accuse_each_other() -> None:
     copy_of_a, copy_of_b = a.restarted(), b.restarted()
     assert not copy_of_a.write().report_to(copy_of_b)
     assert not b.write().report_to(a)
-    assert "of A and B have diverged" in a.report_to(copy_of_b)
-    assert "of B and A have diverged" in copy_of_b.report_to(a)
+    of_a, of_b = a.report_to(copy_of_b), copy_of_b.report_to(a)
+    assert "of A and B have diverged" in of_a.reason
+    assert "of B and A have diverged" in of_b.reason
+    assert not accuses(of_a)
+    assert not accuses(of_b)
 
 
 def test_a_run_that_could_not_save_its_lineage_causes_no_false_accusation() -> None:
@@ -183,45 +188,8 @@ def test_a_report_stays_a_small_frame_after_any_number_of_restarts() -> None:
     assert not c.report_to(a)
     for _ in range(2 * MAX_RUNS):
         a = a.restarted().write()
-    assert (
-        sum(len(encode_part(it)) for it in a.disks.report(c.name, a.synced)) <= INITIAL_WINDOW // 2
-    )
+    assert len(encode_part(a.disks.report(c.name, a.synced))) <= INITIAL_WINDOW // 2
     assert not a.report_to(c)
-
-
-def test_an_older_release_finds_its_own_format_in_a_report() -> None:
-    disks = PeerDisks()
-    disks.start(7, 10)
-    ignored, understood = disks.report("C", 12)
-    assert (ignored.chosen_below, understood.chosen_below) == ((1 << 63) - 1, 0)
-    assert understood.data == b"\x93\x07\x0a\x0c"
-
-
-def test_a_lineage_report_keeps_its_format() -> None:
-    disks = PeerDisks(b"\x81\x92\xa1C\xa4of C\x94\x01\x02\x03\x00")
-    disks.start(7, 10)
-    assert disks.report("C", 12)[0].data == (
-        b"\x82\xa7lineage\x91\x93\x07\x0a\x0c\xa8recorded\x81\xa4of C\x94\x01\x02\x03\x00"
-    )
-
-
-@pytest.mark.parametrize(
-    "note",
-    [
-        b"\x81\x92\xa1C\xa4of C\x93\x01\x0a\x14",
-        b"\x81\x92\xa1C\xa4of C\x94\x01\x0a\x14\x14",
-        b"\x92\x81\x92\xa1C\xa4of C\x94\x01\x0a\x14\x00\x91\x93\x07\x01\x01",
-    ],
-    ids=["0.2.0", "0.3.0", "0.4.0"],
-)
-def test_the_note_of_each_release_is_read(note: bytes) -> None:
-    assert not is_sound(PeerDisks(note), 2, 19, 19)
-    assert is_sound(PeerDisks(note), 2, 20, 20)
-
-
-def test_a_disk_rejected_by_an_earlier_version_stays_refused() -> None:
-    gone = b"\x81\x92\xa1C\xa4of C\x93\x00" + 2 * b"\xcf\x7f\xff\xff\xff\xff\xff\xff\xff"
-    assert not is_sound(PeerDisks(gone), 1, 10, 100)
 
 
 def test_a_virtual_machine_rolled_back_while_running_is_refused() -> None:
@@ -233,7 +201,7 @@ def test_a_virtual_machine_rolled_back_while_running_is_refused() -> None:
 def test_a_new_incarnation_is_tracked_as_a_separate_disk() -> None:
     disks = PeerDisks()
     assert is_sound(disks, 1, 10, 100)
-    disks.check("C", "another", encode_position(2, 1, 1))
+    disks.check("C", "another", report_of(2, 1, 1))
 
 
 def test_the_nodes_that_were_silent_for_longest_are_forgotten() -> None:
@@ -246,11 +214,6 @@ def test_the_nodes_that_were_silent_for_longest_are_forgotten() -> None:
     assert not is_sound(disks, 2, 1, 1, "D0")
 
 
-def test_an_invalid_report_is_refused_and_an_invalid_note_is_ignored() -> None:
-    with pytest.raises(MalformedError, match="cannot decode"):
-        PeerDisks(b"not ours").check("C", "of C", b"far")
-
-
 def test_positions_are_saved_with_the_first_report_and_then_once_in_a_while() -> None:
     disks = PeerDisks(interval=10.0)
     assert is_sound(disks, 1, 10, 100)
@@ -259,13 +222,12 @@ def test_positions_are_saved_with_the_first_report_and_then_once_in_a_while() ->
 
 
 def test_a_node_persists_that_it_was_refused_as_stale() -> None:
-    others, own = PeerDisks(), ("C", "of C")
-    assert is_sound(others, 1, 10, 100)
+    own = ("C", "of C")
     disks = PeerDisks(own=own)
-    assert disks.refused("too many connections") is None
-    saved = disks.refused(refusal(others, 2, 50, 50))
+    assert disks.refused(RefusalKind.OTHER) is None
+    saved = disks.refused(RefusalKind.STALE_DIRECTORY)
     assert saved is not None
-    assert disks.refused(refusal(others, 2, 50, 50)) is None
+    assert disks.refused(RefusalKind.STALE_DIRECTORY) is None
     assert PeerDisks(saved.note, own).is_outdated
     assert not PeerDisks(saved.note, ("C", "another")).is_outdated
 
@@ -278,9 +240,7 @@ def test_only_a_member_accuses_the_original_after_meeting_a_copy(is_member):
     peer = Node("Y")
     peer.disks.is_member = is_member
     assert not copy.report_to(peer)
-    reason = original.report_to(peer)
-    assert reason
-    assert (STALE_DIRECTORY_TEXT in reason) == is_member
+    assert accuses(original.report_to(peer)) == is_member
 
 
 @pytest.mark.parametrize("meets_copy_first", [True, False])
@@ -296,7 +256,7 @@ def test_a_node_that_met_both_before_joining_accuses_the_copy_and_not_the_origin
         directory.report_to(peer)
     peer.disks.is_member = True
     assert not original.report_to(peer)
-    assert STALE_DIRECTORY_TEXT in copy.report_to(peer)
+    assert accuses(copy.report_to(peer))
 
 
 def test_a_node_that_waits_to_join_keeps_its_record_until_another_can_replace_it():
@@ -313,4 +273,4 @@ def test_a_run_that_could_not_save_its_lineage_keeps_its_records_of_peers() -> N
     copy = a.restarted()
     assert not a.write().report_to(c)
     c.disks.start_failed()
-    assert STALE_DIRECTORY_TEXT in copy.report_to(c.restarted())
+    assert accuses(copy.report_to(c.restarted()))

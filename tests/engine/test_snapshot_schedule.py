@@ -17,10 +17,6 @@ from paxos.engine.snapshot_taking import SnapshotTaking
 from paxos.heartbeat import NEVER
 from paxos.log import Configuration, Configurations, Member
 from paxos.state_machine import Replica
-from paxos.state_machine._typed import chunking
-from paxos.state_machine.snapshots import differing
-from state_machine.machines import apply_next, plain, restarted
-from state_machine.test_digests import digests_of
 from support.ledger import Ledger, Node, StillLedger
 
 
@@ -61,21 +57,6 @@ def test_members_take_turns_snapshotting_the_same_slot(waiting):
 def test_a_backup_does_not_wait_for_the_turn(waiting):
     asked(waiting, 20)
     assert isinstance(asked(waiting, 20), SnapshotPart)
-
-
-def test_digests_agree_after_restoring_a_differently_chunked_snapshot(monkeypatch):
-    one = Replica(Ledger)
-    apply_next(one, plain(*(Ledger.add.call(f"{n:0999}").payload for n in range(20))))
-    as_released = {one.applied_below: one.state_digest()}
-    taking = one.snapshot()
-    chunks = [*taking]
-    monkeypatch.setattr(chunking, "PART_BYTES", 5000)
-    monkeypatch.setattr("paxos.state_machine.replica.MAX_COMPARED", 0)
-    other = Replica(Ledger)
-    other.restore(taking.description, chunks)
-    new = digests_of(restarted(one))
-    assert digests_of(other) == new
-    assert not differing({"old": as_released, "new": new})
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,10 @@
 """A node with a stale data directory replies to clients, but neither votes nor leads."""
 
-from paxos.codec.compatibility import STALE_DIRECTORY_TEXT
 from paxos.engine.events import Called, RefusedByNode, Stop
 from paxos.engine.long_poll import when_changed
 from paxos.engine.rollback_detection import StaleDataError
 from paxos.engine.rpc import Answered, Ask, AskForMembers, AskLogStatus, NotLeader, Unclear
+from paxos.engine.wire_protocol import RefusalKind
 from paxos.heartbeat import NEVER
 from paxos.log.events import LogEvent
 from paxos.messages import Stopped
@@ -12,7 +12,7 @@ from paxos.store.disk_tasks import SavePeerPositions
 from support.ledger import Ledger, Node
 
 COUNT = Ledger.count.call("tea").payload
-OUTDATED = RefusedByNode("B", f"the folder of A {STALE_DIRECTORY_TEXT}")
+OUTDATED = RefusedByNode("B", RefusalKind.STALE_DIRECTORY)
 
 
 def test_an_outdated_node_answers_only_status_and_stale_queries() -> None:
@@ -57,7 +57,7 @@ def test_an_outdated_node_sets_no_timers_and_runs_until_stopped() -> None:
 
 def test_a_refusal_for_another_reason_only_changes_the_status() -> None:
     node = Node()
-    node.give(RefusedByNode("B", "too many connections"))
+    node.give(RefusedByNode("B", RefusalKind.OTHER))
     assert isinstance(node.add(), Answered)
     assert node.service.status().leads
 

@@ -3,10 +3,9 @@
 from itertools import product
 
 import pytest
-from msgspec.msgpack import encode
 
-from paxos.engine._extensions import OfferKind
 from paxos.engine._wall_clocks import MAX_PEERS, MAX_SKEW, WallClocks
+from paxos.engine.wire_peers import ClockReport
 
 RIGHT = 2e9
 AHEAD = RIGHT + 3600
@@ -36,18 +35,12 @@ def test_only_members_count():
     assert recorded(RIGHT, BEHIND, BEHIND, members="") == RIGHT
 
 
-@pytest.mark.parametrize("payload", [b"", *map(encode, ["x", 0.0, -1.0, float("nan"), 1e300])])
-def test_an_impossible_report_is_ignored(payload):
+@pytest.mark.parametrize("time", [0.0, -1.0, float("nan"), 1e300])
+def test_an_impossible_report_is_ignored(time):
     clocks = WallClocks(lambda: RIGHT)
     for peer in "BC":
-        clocks.record(peer, OfferKind.CLOCK.wrap(payload), now=0)
+        clocks.record(peer, ClockReport(time), now=0)
     assert clocks.majority_time("BC", recorded=0, now=0) == RIGHT
-
-
-def test_the_format_of_a_report():
-    report = WallClocks(lambda: RIGHT).report()
-    assert (report.chosen_below, report.size) == (0, 7)
-    assert report.description.hex() == "cb41ddcd6500000000"
 
 
 def test_a_leader_whose_clock_is_behind_records_its_own_time():

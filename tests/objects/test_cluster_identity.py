@@ -11,9 +11,7 @@ import pytest
 
 import paxos
 from paxos import Timing
-from paxos.codec.compatibility import lost_disk
-from paxos.engine._peers.gate import PeerGate
-from paxos.engine.identity import IDENTIFY, KNOWS_ORIGINS, cluster_id_of
+from paxos.engine.identity import cluster_id_of
 from paxos.log.entries import Commands, Member
 from paxos.objects import connect, join, with_objects
 from paxos.objects.combined import MARK
@@ -29,7 +27,6 @@ from paxos.runtime import (
     serve_log,
     write_cluster_file,
 )
-from paxos.runtime._net import log_protocol as wire
 from paxos.state_machine import TypedStateMachine, UnknownCommandError, command
 from paxos.state_machine._typed.versions import BOOTSTRAP, knows, requested, version_of
 from paxos.state_machine.replica import OutdatedError, Replica, adapted
@@ -88,9 +85,6 @@ def test_the_formats_of_the_origin_never_change():
     apply_next(replica, first)
     assert first.commands == (b"\x01\x93\xa8activate\xcf\x7f\xf3\0\0\0\0\0\x07\x05",)
     assert b"".join(replica.snapshot()).startswith(b"\x01\0\0\0\x05\xc1\x93\x05\x07\x03")
-    assert wire.encode_part(KNOWS_ORIGINS).endswith(b"\x94\xa5offer\0\0\xc4\0")
-    assert IDENTIFY == b"\0identify"
-    assert lost_disk("A") == "A has lost its disk, or runs twice: replace it"
     assert added(Bank).version - with_objects(Bank).version == 0x2002104400000000
 
 
@@ -112,14 +106,6 @@ def test_a_cluster_without_an_origin_derives_its_id_from_its_name():
     assert cluster_id_of(replica, "shop") == ""
     apply_next(replica, plain(ADD.payload))
     assert cluster_id_of(replica, "shop") == cluster_id_of(restarted(replica), "shop") == SHOP_ID
-
-
-@in_event_loop
-async def test_a_peer_of_an_earlier_release_prevents_the_origin(three, monkeypatch):
-    monkeypatch.setattr(PeerGate, "markers", lambda _: [])
-    async with three.serving("AB") as servers, three.client() as client:
-        await client.call(ADD)
-        assert [server.replica.origin for server in servers.values()] == [None, None]
 
 
 @in_event_loop

@@ -10,11 +10,10 @@ import pytest
 
 from paxos.cli.periods import Period
 from paxos.engine._client.caller import Caller
-from paxos.engine.rpc import CLUSTER_FULL_PREFIX, Unclear
-from paxos.engine.stats import NODE_METRICS
+from paxos.engine.rpc import Unclear
 from paxos.objects import ClusterFullError, _memory
 from paxos.objects.machine import Objects
-from paxos.runtime._capacity.memory_report import memory_in
+from paxos.runtime._capacity.memory_report import describe_memory
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop
 from variants import first_quick
@@ -79,10 +78,6 @@ async def test_a_write_that_arrives_during_an_election_is_refused_too(delay):
         writes = [program.queue[bytes]("jobs").put(ITEM) for program in survivors]
         outcomes = await asyncio.gather(*writes, return_exceptions=True)
         assert [type(outcome) for outcome in outcomes] == [ClusterFullError] * 2
-
-
-def test_the_refusal_keeps_the_prefix_that_clients_match():
-    assert CLUSTER_FULL_PREFIX == "the cluster is full: "
 
 
 @in_event_loop
@@ -152,9 +147,9 @@ async def test_a_node_reports_its_largest_objects_and_warns_once(caplog):
     async with full_cluster() as cluster:
         async with cluster.lock("renewed"):
             await asyncio.sleep(10)
-        report = memory_in(await cluster.ask(NODE_METRICS, stale=True))
-    assert "objects: 1.0 MiB of 1.0 MiB" in str(report)
-    assert "largest: 'jobs' 0." in str(report)
+        report = describe_memory((await cluster.client.metrics()).memory)
+    assert "objects: 1.0 MiB of 1.0 MiB" in report
+    assert "largest: 'jobs' 0." in report
     assert caplog.text.count("is running out of memory") == 1
 
 

@@ -7,7 +7,6 @@ from unittest.mock import patch
 import pytest
 
 from paxos.engine._database_checks import MAX_CHECKS, REPORT_INTERVAL, DatabaseChecks
-from paxos.engine._extensions import OfferKind
 from paxos.engine._migration_trials import MAX_REASON_LENGTH
 from paxos.engine.events import Outputs
 from paxos.engine.rpc import Answered, AskToActivate, Declined, Overloaded
@@ -274,12 +273,6 @@ def test_a_client_without_unique_numbers_cannot_take_a_failure_for_a_success():
     a.begin(number=1)
     a.step()
     assert [type(reply) for reply in a.caller] == [Declined]
-
-
-def test_a_message_of_a_later_release_is_ignored():
-    b = Member("B", TABLE)
-    b.checks.receive("A", OfferKind.DATABASE.wrap(b"\x91\xa3new"))
-    assert b.out == Outputs()
 
 
 # Adapters.

@@ -1,15 +1,11 @@
-"""What releases store and send for a class with a database. Never edit these bytes."""
+"""What releases store for a class with a database. Never edit these bytes."""
 
 import json
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from msgspec import msgpack
 
-from paxos.engine._database_checks import _Answer, _Conversions, _messages, _Question
-from paxos.engine._extensions import OfferKind
-from paxos.engine.wire_peers import Offer
 from paxos.objects import join, with_objects
 from paxos.runtime import restore
 from paxos.runtime._data_dir.earlier_database import files_to_keep, keep_database
@@ -117,15 +113,3 @@ async def test_a_backup_is_restored(tmp_path, backup, items):
 
 def test_refused_commands_and_a_cascading_migration_keep_their_effects():
     assert effects() == json.loads((FIXTURES / "effects-0.8.0.json").read_text())
-
-
-def test_the_checks_between_members_keep_their_encoding():
-    question = _Question(7, (b"sum",))
-    messages = {
-        b"\x93\xa8question\7\x91\xc4\3sum": question,
-        b"\x93\xa6answer\x93\xa8question\7\x91\xc4\3sum\xa2no": _Answer(question, "no"),
-        b"\x92\xabconversions\x81\xa3int\xa4same": _Conversions({"int": "same"}),
-    }
-    for data, message in messages.items():
-        assert _messages.decode(data) == message
-        assert OfferKind.DATABASE.wrap(msgpack.encode(message)) == Offer(0, 8, data)

@@ -9,7 +9,6 @@ from msgspec import Meta, UnsetType, defstruct, field, to_builtins
 
 from paxos.state_machine import Replica, Since, SnapshotError, TypedStateMachine
 from paxos.state_machine._typed import chunking
-from paxos.state_machine.snapshots import digest_key
 from state_machine.machines import restarted
 
 
@@ -249,12 +248,6 @@ def test_a_restore_that_loses_a_part_is_refused():
 
     with pytest.raises(SnapshotError):
         restarted(replica_with(old, [*range(41)]), Forgetful)
-
-
-def test_large_states_are_compared_only_if_they_are_chunked_identically():
-    large = 1 << 20
-    assert len({digest_key(7, 10, 1, 1), digest_key(7, 10, 1, 2)}) == 1
-    assert len({7, digest_key(7, large, 1, 1), digest_key(7, large, 1, 2)}) == 3
 
 
 def test_a_struct_with_a_list_that_may_be_unset_stays_whole_for_earlier_releases():
