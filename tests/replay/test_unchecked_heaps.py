@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
+from paxos._history.heap_checks import AmbiguousCommandError
 from paxos.log import Commands
 from paxos.objects import with_objects
 from paxos.state_machine import ActivateVersion, ClientRequest, Replica, encode_request
-from paxos.state_machine._heap_checks import AmbiguousCommandError
 from paxos.state_machine._typed.versions import BOOTSTRAP, version_of
 from paxos.state_machine.sessions import MAX_POSITION
 from paxos.store import open_log_store

@@ -8,6 +8,7 @@ import pytest
 
 from engine.cluster import Cluster, add
 from paxos import MisuseError
+from paxos._history.heap_checks import CHECKS_HEAPS, without_heap_checks
 from paxos.engine._divergence.findings import Span
 from paxos.engine._divergence.verdict import RESULTS, NodeHistory, QuorumVerdict
 from paxos.engine.events import SnapshotWanted
@@ -20,7 +21,6 @@ from paxos.runtime._backup.create import MAX_DAMAGE_SHOWN, Rescue, rescue
 from paxos.runtime._backup.format import BackupChunks
 from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.state_machine import ActivateVersion, ClientRequest, command, encode_request
-from paxos.state_machine._heap_checks import CHECKS_HEAPS, without_heap_checks
 from paxos.state_machine._typed.versions import BOOTSTRAP
 from paxos.state_machine.sessions import MAX_POSITION
 from paxos.state_machine.snapshots import machine_parts

@@ -2,10 +2,10 @@
 
 import pytest
 
+from paxos._history.scenario_behavior import BEHAVIORS, CURRENT_BEHAVIOR, OVERRIDES
 from paxos.errors import MisuseError
 from paxos.objects.machine import Objects
 from paxos.proof.scenario.header import parse_opening
-from paxos.proof.sim.log._behavior import BEHAVIORS, CURRENT_BEHAVIOR, OVERRIDES
 
 
 def features(options):

@@ -7,12 +7,12 @@ from dataclasses import replace
 
 import pytest
 
+from paxos._history.scenario_behavior import BEHAVIORS, CURRENT_BEHAVIOR
 from paxos.engine.rpc import Overloaded
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.trace import Replied, TraceEvent
 from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.log import sharing
-from paxos.proof.sim.log._behavior import BEHAVIORS, CURRENT_BEHAVIOR
 from paxos.proof.sim.log.calls import ClientTransport
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.key_value import WITH_OBJECTS

@@ -8,7 +8,7 @@ from msgspec import Struct, field
 
 from paxos import MisuseError
 from paxos.state_machine import CommandError, Outbox, Since, Timers, TypedStateMachine, command
-from paxos.state_machine._revised_rules import incidents_of
+from paxos.state_machine._journals import incidents_of
 from paxos.state_machine.sessions import ActivateVersion
 from paxos.testing import LocalCluster
 from state_machine.replicas import logged, replica_of, restarted, run, submit

@@ -2,13 +2,13 @@
 
 import pytest
 
+from paxos._history.rules import has_revised_rules
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import StateMachine, TypedStateMachine, command
 from paxos.state_machine._effects import effects_of
-from paxos.state_machine._heap_checks import journal_of
-from paxos.state_machine._revised_rules import has_revised_rules
+from paxos.state_machine._journals import journal_of
 from paxos.state_machine._typed.versions import BOOTSTRAP, version_of
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import (

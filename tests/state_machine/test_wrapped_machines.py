@@ -6,6 +6,7 @@ from heapq import heappush
 
 import pytest
 
+from paxos._history.heap_checks import AmbiguousCommandError, without_heap_checks
 from paxos.engine._tracked_queries import TrackedQueries
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
@@ -14,7 +15,6 @@ from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import CommandError, StateMachine, TypedStateMachine, command, query
 from paxos.state_machine._checksums import Checksummer
 from paxos.state_machine._composite import OWN
-from paxos.state_machine._heap_checks import AmbiguousCommandError, without_heap_checks
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import ClientRequest, OpenSession, encode_request
 from runtime.event_loop import in_event_loop

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
+from paxos._history.rules import objects_version_of
 from paxos.engine._migration_trials import MAX_REASON_LENGTH, MigrationTrials
 from paxos.engine._preface import newest_objects
 from paxos.engine.events import Client, Note, Outputs
@@ -41,7 +42,6 @@ from paxos.state_machine._disk.migrations import (
 )
 from paxos.state_machine._disk.scripted import ScriptedStorage
 from paxos.state_machine._disk.stored import disk_machine_in
-from paxos.state_machine._heap_checks import objects_version_of
 from paxos.state_machine._typed.versions import knows, parts_of, version_of
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import ActivateVersion, Verdict, encode_request

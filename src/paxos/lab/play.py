@@ -12,6 +12,7 @@ from functools import lru_cache
 
 import msgspec
 
+from paxos._history.scenario_behavior import CURRENT_BEHAVIOR
 from paxos.codec.decoders import json_decoder
 from paxos.errors import MisuseError
 from paxos.lab._html import page
@@ -30,7 +31,6 @@ from paxos.proof.rules.mutants import LOG_MUTANTS
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.syntax import text_of_value
 from paxos.proof.scenario.transcript import numbered, shipped
-from paxos.proof.sim.log._behavior import CURRENT_BEHAVIOR
 
 SNAPSHOT_EVERY = 8
 NODES = "ABCDEFGH"

@@ -4,9 +4,9 @@ from collections.abc import Iterable, Sequence
 from sqlite3 import Connection
 from typing import ClassVar, cast
 
+from paxos._history.sqlite_statistics import without_statistics
 from paxos.errors import MisuseError
 from paxos.sqlite._database import Database
-from paxos.sqlite._rows import without_statistics
 from paxos.sqlite._storage import SQLiteStorage
 from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 from paxos.state_machine._disk.storage import Place, Storage

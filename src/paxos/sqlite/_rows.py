@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from msgspec import Raw, Struct, msgpack
 
+from paxos._history.sqlite_statistics import without_statistics
 from paxos.codec.decoders import msgpack_decoder
 from paxos.sqlite._files import begin_load
 from paxos.sqlite._rules import OWN_TABLES
@@ -70,9 +71,6 @@ class _Rows(Struct, array_like=True, tag="rows"):
 _encode = msgpack.Encoder().encode
 _migrations = msgpack_decoder(Migrations)
 _chunks: msgpack.Decoder[_Statement | _Table | _Rows] = msgpack_decoder(_Statement | _Table | _Rows)
-
-_ROWS_HEAD: Final = _encode(_Rows([]))[:-1]
-_STATISTICS_HEADS: Final = tuple(_encode(_Table(name, []))[:-1] for name in sorted(STATISTICS))
 
 
 def decode_migrations(chunk: bytes) -> list[bytes]:
@@ -141,16 +139,6 @@ def drop_statistics(execute: Callable[[str], object]) -> None:
     execute("analyze sqlite_master")  # makes the query planner forget them
     for name in sorted(STATISTICS):
         execute(f"drop table if exists {name}")
-
-
-def without_statistics(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Omit the rows of `STATISTICS`, which release 0.8.0 included in its copies."""
-    is_omitted = False
-    for chunk in chunks:
-        if not chunk.startswith(_ROWS_HEAD):
-            is_omitted = chunk.startswith(_STATISTICS_HEADS)
-        if not is_omitted:
-            yield chunk
 
 
 def _decode_text(data: bytes) -> str | msgpack.Ext:

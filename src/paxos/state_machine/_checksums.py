@@ -15,12 +15,12 @@ from zlib import crc32
 
 from msgspec import msgpack
 
+from paxos._history.running_rules import hosts_machines
 from paxos.state_machine._composite import OBJECTS, OWN, components_of, own_machine
 from paxos.state_machine._disk.machine import DiskStateMachine
 from paxos.state_machine._disk.receipts import PARTIAL_HEAD
 from paxos.state_machine._disk.storage import LOCAL_HEAD
 from paxos.state_machine._type_checksums import meanings_in, schema_of
-from paxos.state_machine._typed.running_rules import hosts_machines
 from paxos.state_machine._typed.shapes import Shape
 from paxos.state_machine._typed.versions import OBJECTS_MARK
 from paxos.state_machine.application import (

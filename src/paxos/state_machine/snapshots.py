@@ -20,7 +20,7 @@ from paxos.codec.decoders import msgpack_decoder
 from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import Configuration, Configurations
-from paxos.state_machine._revised_rules import follow_log
+from paxos.state_machine._journals import follow_log
 from paxos.state_machine.application import CommandError, MachineError, StateMachine
 from paxos.state_machine.errors import is_from_signal, words
 from paxos.state_machine.sessions import SessionLimits

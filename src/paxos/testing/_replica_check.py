@@ -23,8 +23,8 @@ from paxos.objects.combined import EmptyMachine
 from paxos.state_machine._checksums import Checksummer, Checksums, checksums_of, differing_names
 from paxos.state_machine._composite import own_machine
 from paxos.state_machine._incidents import describe_drop
+from paxos.state_machine._journals import incidents_of
 from paxos.state_machine._logged_calls import calls_in, name_of_call
-from paxos.state_machine._revised_rules import incidents_of
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.executor import ReplicaObserver
 from paxos.state_machine.replica import (

@@ -9,6 +9,7 @@ from unittest.mock import patch
 from zlib import adler32
 
 from operations.swarm import sqlite_syncs
+from paxos._history import rules
 from paxos.engine._capacity import footprint
 from paxos.engine._capacity.footprint import Footprint
 from paxos.engine._capacity.quota import Quota
@@ -30,7 +31,7 @@ from paxos.runtime._net.outbound import Link
 from paxos.runtime._try_deploy import trial_verdict
 from paxos.sqlite import _files, _guard, _lint, _rows, _storage
 from paxos.sqlite._guard import Guard
-from paxos.state_machine import _checksums, _revised_rules
+from paxos.state_machine import _checksums
 from paxos.state_machine._disk.receipts import Receipts
 from paxos.state_machine._typed.item_index import ItemIndex
 from paxos.state_machine._typed.undo import Journal
@@ -228,7 +229,7 @@ def changes_checksums():
 
 @mutant("old_data sqlite", "incompatible|diverged")
 def applies_new_rules_early():
-    return patch.object(_revised_rules, "REVISED_RULES", 0)
+    return patch.object(rules, "REVISED_RULES", 0)
 
 
 # Bad calls.

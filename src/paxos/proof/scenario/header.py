@@ -4,11 +4,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import fields
 from typing import Any, TypeAlias
 
+from paxos._history.scenario_behavior import OVERRIDES
 from paxos.errors import MisuseError
 from paxos.heartbeat import Timing
 from paxos.proof.scenario.cluster import ClusterModel, Kind
 from paxos.proof.scenario.syntax import parse_count, parse_node_id, parse_seconds, split_words
-from paxos.proof.sim.log._behavior import OVERRIDES
 from paxos.proof.sim.log.cluster import LogCluster
 
 USAGE = (

@@ -17,6 +17,12 @@ from pathlib import Path
 from typing import Final, TypeAlias, TypeVar
 
 from paxos import durable
+from paxos._history.heap_checks import without_heap_checks
+from paxos._history.heap_repair import (
+    checked_snapshot,
+    require_unchecked_past,
+    warn_of_ambiguous_commands,
+)
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.errors import CorruptError, StorageError
 from paxos.durable.segment_files import Manifest, is_of_a_log
@@ -43,7 +49,6 @@ from paxos.runtime._backup.round_trip import checked_chunks
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.runtime._backup.survivor import Survivor, newest_state
 from paxos.runtime._data_dir.machine import machine_for_entries
-from paxos.runtime._data_dir.unchecked_heaps import checked_snapshot, warn_of_ambiguous_commands
 from paxos.runtime._net.message_network import MessageNetwork
 from paxos.runtime._net.settings import on_network
 from paxos.runtime._private_files import for_owner_only
@@ -51,7 +56,6 @@ from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.errors import OverloadedError, UnreachableError
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.state_machine._disk.stored import is_ahead, skip_ahead
-from paxos.state_machine._heap_checks import CHECKS_HEAPS, without_heap_checks
 from paxos.state_machine.application import StateMachine, name_of
 from paxos.state_machine.replica import Make, Replica
 from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
@@ -469,8 +473,7 @@ def _report_unrestorable(problem: str, *, salvage: bool) -> str:
 
 def _require_earlier_state(replica: Replica[M]) -> None:
     """Refuse the result of a replay without heap checks if it never existed, or cannot be used."""
-    if replica.origin is not None and replica.origin.objects >= CHECKS_HEAPS:
-        raise MisuseError("this cluster has always checked heaps: omit --no-heap-checks")
+    require_unchecked_past(replica)
     try:
         checked_snapshot(replica)
     except SnapshotError as error:

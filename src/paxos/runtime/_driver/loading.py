@@ -18,6 +18,7 @@ from time import perf_counter
 from traceback import clear_frames
 from typing import Final, TypeVar
 
+from paxos._history.running_rules import hosts_machines
 from paxos.engine.catch_up import catch_up
 from paxos.engine.events import Restore
 from paxos.log.entries import Entry
@@ -25,7 +26,6 @@ from paxos.runtime._capacity.allocator import release_free_memory
 from paxos.runtime._driver.disk_thread import is_off_the_loop, on_the_loop
 from paxos.state_machine._composite import own_machine
 from paxos.state_machine._disk.machine import DiskStateMachine
-from paxos.state_machine._typed.running_rules import hosts_machines
 from paxos.state_machine.application import StateMachine, TypedStateMachine
 from paxos.state_machine.errors import MachineError, causes_of, is_from_signal, words
 from paxos.state_machine.executor import stream_of

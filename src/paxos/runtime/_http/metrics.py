@@ -30,7 +30,7 @@ from paxos.runtime._metrics.queue_lengths import QueueLengths, longest_queues
 from paxos.runtime._net.message_network import MessageEndpoint
 from paxos.runtime.tls import first_expiry
 from paxos.state_machine._composite import Composite, TimerCounts
-from paxos.state_machine._revised_rules import incidents_of
+from paxos.state_machine._journals import incidents_of
 from paxos.state_machine._typed.versions import version_text
 
 DISK_TIMEOUT = 0.5

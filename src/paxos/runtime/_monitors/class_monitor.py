@@ -13,7 +13,7 @@ from paxos.runtime._monitors.class_report import (
 from paxos.runtime._monitors.clock_exchange import ClockExchange, timed_machine
 from paxos.state_machine._composite import own_machine
 from paxos.state_machine._disk.migrations import scripted_storage_of
-from paxos.state_machine._revised_rules import incidents_of
+from paxos.state_machine._journals import incidents_of
 
 log = logging.getLogger("paxos.runtime")
 

@@ -36,8 +36,8 @@ from paxos.state_machine._composite import OWN, Composite, components_of, own_ma
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.migrations import try_migrations
 from paxos.state_machine._interface import Interface, interface_of
+from paxos.state_machine._journals import follow_log
 from paxos.state_machine._logged_calls import calls_in, commands_of
-from paxos.state_machine._revised_rules import follow_log
 from paxos.state_machine._tracing import Tracer
 from paxos.state_machine._type_checksums import signature_of
 from paxos.state_machine._typed.versions import joined, requested

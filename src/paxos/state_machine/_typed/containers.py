@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, Final, Self, SupportsIndex, TypeAlias, Ty
 
 from msgspec.msgpack import encode
 
+from paxos._history.running_rules import check_may_rebuild, is_under_earlier_rules
 from paxos.errors import MisuseError
-from paxos.state_machine._typed.running_rules import is_under_earlier_rules
 from paxos.state_machine._typed.undo import MISSING, Journal, Step
 
 if TYPE_CHECKING:
@@ -40,16 +40,6 @@ _get_list_item: Final[Callable[[list[Any], Any], Any]] = _LIST.__getitem__
 _iterate_list: Final = _LIST.__iter__
 _new_dict: Final[Callable[..., Any]] = _DICT.__new__
 _new_list: Final[Callable[..., Any]] = _LIST.__new__
-
-
-def _check_may_rebuild() -> None:
-    """Fail as earlier releases do. The type of this error is part of a command's result."""
-    if is_under_earlier_rules():
-        raise TypeError(
-            "before version 7 of the shared objects is active, a command cannot call the class of "
-            "a dict or list of the state, as `asdict` does. Upgrade all members, and write to "
-            "any shared object to activate it. Or use `copy.deepcopy` in a new command"
-        )
 
 
 class _Logged:
@@ -123,7 +113,7 @@ class StateDict(_Logged, dict[K, V]):
 
     def __new__(cls, /, *items: Any, **named: Any) -> Any:
         """Return a plain dict, for functions that copy with `type(value)(items)`."""
-        _check_may_rebuild()
+        check_may_rebuild()
         return _DICT(*items, **named)
 
     @classmethod
@@ -355,7 +345,7 @@ class StateList(_Logged, list[V]):
 
     def __new__(cls, *items: Any) -> Any:
         """Return a plain list, for functions that copy with `type(value)(items)`."""
-        _check_may_rebuild()
+        check_may_rebuild()
         return _LIST(*items)
 
     @classmethod

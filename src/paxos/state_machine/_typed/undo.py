@@ -19,10 +19,10 @@ from operator import is_
 from traceback import clear_frames
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeAlias, TypeVar
 
+from paxos._history.running_rules import is_in_replica, runs_commands
 from paxos.errors import MisuseError
 from paxos.state_machine._incidents import Incidents
 from paxos.state_machine._typed.item_index import ItemIndex
-from paxos.state_machine._typed.running_rules import is_in_replica, runs_commands
 from paxos.state_machine.errors import CommandError, MachineError, Reach, TooEarlyError, reach_of
 
 if TYPE_CHECKING:
@@ -105,10 +105,10 @@ class Journal:
         """Checks the changes that the running command makes with `heapq`, which are not logged."""
 
         self.checks_heaps = True
-        """False while the log may have nodes that accept invalid values from `heapq`."""
+        """False for entries that may push invalid values: see `paxos._history.heap_checks`."""
 
         self.has_revised_rules = True
-        """False while the log may have nodes that lack them: see `_revised_rules`."""
+        """False until the log has activated them: see `paxos._history.rules`."""
 
         self.has_version_8 = not is_in_replica()
         """Likewise for version 8. It stays false if a user's wrapper hides the machine."""

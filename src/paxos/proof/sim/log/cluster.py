@@ -4,6 +4,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import ClassVar
 
+from paxos._history.scenario_behavior import BEHAVIORS, CURRENT_BEHAVIOR, OVERRIDES, Behavior
 from paxos.errors import MisuseError
 from paxos.heartbeat import Timing
 from paxos.log.entries import Configuration, Configurations, Member
@@ -12,7 +13,6 @@ from paxos.messages import Identity
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.rules.mutants import LOG_MUTANTS
 from paxos.proof.scenario.cluster import options_of
-from paxos.proof.sim.log._behavior import BEHAVIORS, CURRENT_BEHAVIOR, OVERRIDES, Behavior
 from paxos.quorum import Quorums
 
 CLUSTER_NAME = "simulated"

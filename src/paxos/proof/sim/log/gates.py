@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from paxos import __version__
+from paxos._history.scenario_stand_ins import LenientGate
 from paxos.engine._peers.gate import PeerGate, PeerWorld
 from paxos.engine.access import AccessPolicy, Grant
 from paxos.engine.authentication import Authenticator, Credentials
@@ -15,7 +16,6 @@ from paxos.engine.log_service import LogService
 from paxos.engine.rollback_detection import PeerDisks
 from paxos.engine.wire_reports import NodeInfo
 from paxos.heartbeat import NEVER
-from paxos.proof.sim.log._stand_ins import LenientGate
 from paxos.proof.sim.log.cluster import CLUSTER_NAME, LogCluster
 from paxos.proof.sim.plan import rng_for
 from paxos.proof.sim.server import Server

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
+from paxos._history.scenario_stand_ins import fixed_service, with_stand_ins
 from paxos.codec.decision import MalformedError
 from paxos.durable import Owner
 from paxos.durable.errors import FullError
@@ -42,7 +43,6 @@ from paxos.proof.scenario.commands import Link
 from paxos.proof.scenario.trace import AnyEnvelope, TraceEvent
 from paxos.proof.sim.clock import WorkClock
 from paxos.proof.sim.disk_state import DiskState
-from paxos.proof.sim.log._stand_ins import fixed_service, with_stand_ins
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Applied, Arrive, CopyRefused, LoseNewest, TookOn
 from paxos.proof.sim.log.gates import Gates

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, TypeAlias, TypeVar, get_args, get_type_hints
 
+from paxos._history.scenario_behavior import CURRENT_BEHAVIOR
 from paxos.engine.log_service import MAX_WAITING
 from paxos.engine.thrifty import DELAY as THRIFTY_DELAY
 from paxos.engine.wire_peers import Part
@@ -21,7 +22,6 @@ from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.sim import plan as cluster_plan
 from paxos.proof.sim.claims import OF_A_LOG, SITUATIONS
 from paxos.proof.sim.faults import CRASHES, FAILURES, LOG_FAULTS, Fault
-from paxos.proof.sim.log._behavior import CURRENT_BEHAVIOR
 from paxos.proof.sim.log.cluster import LogCluster, mutants_of_a_log
 from paxos.proof.sim.log.key_value import WITH_OBJECTS, WITH_TIMERS
 from paxos.proof.sim.log.triggers import Trigger

@@ -5,6 +5,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from paxos._history.scenario_behavior import Behavior
 from paxos.engine import rpc as calls
 from paxos.engine._peers.gate import PeerGate
 from paxos.engine._peers.rules import OTHER_DIRECTORY
@@ -19,7 +20,6 @@ from paxos.proof.rules.breakage import Breakage, with_mutant
 from paxos.proof.rules.connections import peer_rules_without
 from paxos.proof.rules.members import PipelinesChanges
 from paxos.proof.rules.progress import CountsStalePreVotes
-from paxos.proof.sim.log._behavior import Behavior
 from paxos.proof.sim.log.key_value import KeyValueMachine
 
 

@@ -1,6 +1,6 @@
 """Tells code that a replica cannot reach whether it runs under the revised rules.
 
-It searches the stack, so that other commands pay nothing. `_revised_rules` explains the rules.
+It searches the stack, so that other commands pay nothing. `rules` explains the rules.
 """
 
 from collections.abc import Callable
@@ -27,6 +27,16 @@ def is_under_earlier_rules() -> bool:
         if frame.f_code in _RUNNERS and not frame.f_locals["self"].has_revised_rules:
             return True
     return False
+
+
+def check_may_rebuild() -> None:
+    """Fail as earlier releases do. The type of this error is part of a command's result."""
+    if is_under_earlier_rules():
+        raise TypeError(
+            "before version 7 of the shared objects is active, a command cannot call the class of "
+            "a dict or list of the state, as `asdict` does. Upgrade all members, and write to "
+            "any shared object to activate it. Or use `copy.deepcopy` in a new command"
+        )
 
 
 def hosts_machines(function: F) -> F:

@@ -1,11 +1,14 @@
-"""Recovers the state that a release without heap checks had: see `state_machine._heap_checks`."""
+"""Recovers the state that a release without heap checks had: see `heap_checks`."""
 
 import logging
 from collections.abc import Collection
 from functools import partial
 from typing import TypeVar
 
+from paxos._history.heap_checks import CHECKS_HEAPS, AmbiguousCommandError, without_heap_checks
+from paxos._history.rules import objects_version_of
 from paxos.durable import FullError
+from paxos.errors import MisuseError
 from paxos.log.entries import NO_OP, Commands
 from paxos.messages import Proposal, ProposalID
 from paxos.runtime._driver.disk_thread import on_the_loop
@@ -15,12 +18,6 @@ from paxos.runtime._driver.loading import (
     read_on_the_loop,
     replay,
     restored,
-)
-from paxos.state_machine._heap_checks import (
-    CHECKS_HEAPS,
-    AmbiguousCommandError,
-    objects_version_of,
-    without_heap_checks,
 )
 from paxos.state_machine.application import MachineError, StateMachine
 from paxos.state_machine.replica import Make, Replica
@@ -55,6 +52,12 @@ def warn_of_ambiguous_commands(replica: Replica[M], node_id: str) -> None:
     for error in _ambiguous_commands(replica):
         replica.mistakes.remove(error)
         log.error("%s may have lost acknowledged commands: %s", node_id, error)
+
+
+def require_unchecked_past(replica: Replica[M]) -> None:
+    """Raise `MisuseError` if no release without heap checks can have applied this log."""
+    if replica.origin is not None and replica.origin.objects >= CHECKS_HEAPS:
+        raise MisuseError("this cluster has always checked heaps: omit --no-heap-checks")
 
 
 def checked_snapshot(replica: Replica[M]) -> tuple[Description, list[bytes]]:

@@ -1,4 +1,4 @@
-"""What `behavior=N` selects in a log's scenario. `_stand_ins` has what earlier rows need.
+"""What `behavior=N` selects in a log's scenario. Earlier rows need `scenario_stand_ins`.
 
 A saved scenario names each message and timer, so it replays only on nodes that behave as they did
 when it was recorded. If a change to the library alters a run, add a field to `Behavior` and a row

@@ -8,15 +8,9 @@ they do on a member that runs 0.6.0, and are reported as `AmbiguousCommandError`
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from paxos.state_machine._composite import own_machine
+from paxos._history.rules import objects_version_of
 from paxos.state_machine._typed.undo import Changes, Journal
-from paxos.state_machine._typed.versions import parts_of
-from paxos.state_machine.application import (
-    MachineError,
-    StateMachine,
-    TypedStateMachine,
-    changes_of,
-)
+from paxos.state_machine.application import MachineError, StateMachine
 from paxos.state_machine.sessions import Origin
 
 M = TypeVar("M", bound=StateMachine)
@@ -34,12 +28,6 @@ AMBIGUOUS: Final = (
 
 class AmbiguousCommandError(MachineError):
     """A command has failed, but an earlier release may have applied it with another effect."""
-
-
-def objects_version_of(machine: StateMachine, origin: Origin | None) -> int:
-    """Return the newest version of shared objects that the log has recorded, or 0."""
-    active, _ = parts_of(machine.active_version)
-    return active if origin is None else max(active, origin.objects)
 
 
 def is_ambiguous(machine: StateMachine, origin: Origin | None) -> bool:
@@ -60,14 +48,8 @@ def without_heap_checks(make: Callable[[], M]) -> M:
     return machine
 
 
-def journal_of(machine: StateMachine) -> Journal | None:
-    """Return the journal of the user's machine, if that is typed."""
-    own = own_machine(machine)
-    return changes_of(own).journal if isinstance(own, TypedStateMachine) else None
-
-
 def _heap_journal_of(machine: StateMachine) -> Journal | None:
-    """Like `journal_of`, but also look through a user's wrapper that forwards attributes."""
+    """Return a typed machine's journal, even through a user's wrapper that forwards attributes."""
     for candidate in (machine, getattr(machine, "own", None)):
         changes = getattr(candidate, Changes.KEY, None)
         if isinstance(changes, Changes):
