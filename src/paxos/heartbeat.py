@@ -684,7 +684,7 @@ class HeartbeatNode(Immutable, Generic[V]):
         return Step(state, messages, events)
 
 
-# This lists the constants of `paxos.timing` too, because earlier releases defined them here.
+# This lists the constants of `paxos.timing` too, for the users of `Heartbeats`.
 __all__ = [
     "MAX_CHALLENGE_WINDOWS",
     "MAX_DOUBLINGS",

@@ -5,14 +5,13 @@ creating a struct is ten times faster than creating a frozen dataclass. The func
 `dataclasses` accept them too.
 """
 
-from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from dataclasses import Field, make_dataclass, replace
 from functools import cache
 from typing import Any, ClassVar, Self, dataclass_transform
 
 from msgspec import NODEFAULT, Struct
-from msgspec.structs import fields, force_setattr
+from msgspec.structs import fields
 
 __all__ = ["Encodable", "Immutable", "replace"]  # callers may import `replace` from here
 
@@ -50,42 +49,12 @@ class Immutable(Struct, frozen=True, gc=False):
     __dataclass_fields__: ClassVar[dict[str, Field[Any]]] = _DataclassAttribute()  # type: ignore[assignment] # a descriptor
     __dataclass_params__: ClassVar[Any] = _DataclassAttribute()
 
-    def __setstate__(self, state: Mapping[str, object] | Sequence[object]) -> None:
-        """Load a pickle written by 0.1.0, when these classes were dataclasses."""
-        if not isinstance(state, Mapping):
-            state = dict(zip(self.__struct_fields__, state, strict=False))
-        complete = type(self)(**state)
-        for name in self.__struct_fields__:
-            force_setattr(self, name, getattr(complete, name))
-
     def __deepcopy__(self, memo: dict[int, object]) -> Self:
         """Return this object, or a copy if it contains something mutable."""
         if not self.__struct_config__.gc:
             return self
         values = [deepcopy(getattr(self, name), memo) for name in self.__struct_fields__]
         return type(self)(*values)
-
-
-def _blank(kind: type[Immutable]) -> Immutable:
-    """Return an instance that `__setstate__` will fill."""
-    placeholders = [None] * len(kind.__struct_fields__)
-    blank = _without_checks(kind)(*placeholders)
-    force_setattr(blank, "__class__", kind)
-    return blank
-
-
-@cache
-def _without_checks(kind: type[Immutable]) -> type[Immutable]:
-    """Return a subclass whose `__post_init__` does nothing."""
-
-    def accept_anything(_: Immutable) -> None:
-        return
-
-    return type(kind.__name__, (kind,), {"__post_init__": accept_anything})
-
-
-# Only `pickle` calls `__new__` on a struct, and msgspec forbids defining it in a class body.
-Immutable.__new__ = _blank  # type: ignore[assignment, method-assign] # see above
 
 
 class Encodable(Immutable, array_like=True, forbid_unknown_fields=True):

@@ -341,14 +341,6 @@ def test_an_interrupted_exploration_is_reported(
     assert capsys.readouterr().err == "paxos: interrupted\n"
 
 
-@pytest.mark.parametrize("option", ["--depth-first", "--checkpoint x", "--resume x"])
-def test_options_without_effect_are_accepted(option: str, capsys: Capture) -> None:
-    assert main([*QUICK, "--json"]) == 0
-    states = told(capsys)["states"]
-    assert main([*QUICK, *option.split(), "--json"]) == 0
-    assert told(capsys)["states"] == states
-
-
 # Limits and progress.
 
 

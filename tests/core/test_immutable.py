@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import dataclasses
+import pickle  # noqa: TID251 - users may pickle messages
 import pprint
 from typing import Any
 
@@ -11,14 +12,12 @@ import pytest
 
 from paxos import Accept, HeartbeatNode, Identity, Node, Proposal, ProposalID, Quorums, Timing
 from paxos.immutable import Immutable
-from paxos.log import Configuration, Member
 from paxos.log.events import LogStep
 from paxos.machine import Ready
 
 NODE = Node[str].recover(Identity("test", "A", "first"), Quorums.majority("ABC"))
 BEATING = HeartbeatNode[str].recover(NODE.identity, NODE.quorums, timing=Timing(), now=0.0)
 ACCEPT = Accept(Proposal(ProposalID(1, "A"), "value"))
-MEMBERS = Configuration((Member("A", "first"),))
 
 
 def test_dataclasses_fields_lists_the_fields_with_their_defaults() -> None:
@@ -46,28 +45,13 @@ def test_a_copy_is_equal(value: Any) -> None:
     assert copy.deepcopy(value) == value
 
 
+@pytest.mark.parametrize("value", [ACCEPT, NODE, BEATING], ids=["Accept", "Node", "all"])
+def test_a_pickled_value_is_equal(value: Any) -> None:
+    assert pickle.loads(pickle.dumps(value)) == value  # noqa: S301 - our own bytes
+
+
 def test_pprint_shows_a_node() -> None:
     assert repr(NODE.identity) in pprint.pformat(NODE)
-
-
-@pytest.mark.parametrize(
-    ("value", "state"),
-    [
-        (ACCEPT, {"proposal": ACCEPT.proposal}),
-        (
-            Identity("test", "A", "first"),
-            {"cluster": "test", "node_id": "A", "incarnation": "first"},
-        ),
-        (MEMBERS, [MEMBERS.members, 0, 0, "what it no longer has"]),
-    ],
-    ids=["a dict", "a new field", "a list"],
-)
-def test_a_pickled_dataclass_of_this_name_can_be_loaded(value: Any, state: object) -> None:
-    """`pickle` does it in these two steps."""
-    kind = type(value)
-    loaded = kind.__new__(kind)
-    loaded.__setstate__(state)
-    assert (loaded, type(loaded), hash(loaded)) == (value, kind, hash(value))
 
 
 def test_a_subclass_may_replace_a_method() -> None:

@@ -162,7 +162,7 @@ def test_a_log_campaign_reports_unexercised_invariants() -> None:
 def test_the_command_runs_a_log(capsys: Capture) -> None:
     assert main(["sim", "--kind", "log", "--seeds", "3", "--workers", "1", "--json"]) == 0
     told = json.loads(capsys.readouterr().out)
-    assert (told["runs"], told["failures"], told["undecided"]) == (3, [], 0)
+    assert (told["runs"], told["failures"]) == (3, [])
 
 
 def test_the_parts_option_requires_a_single_log_seed(capsys: Capture) -> None:

@@ -144,9 +144,6 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     search.add_argument(
         "--seconds", type=positive_duration, metavar="S", help="stop after this time"
     )
-    search.add_argument("--depth-first", action="store_true", help=argparse.SUPPRESS)
-    for name in ("--workers", "--checkpoint", "--resume"):  # ignored, kept for compatibility
-        search.add_argument(name, help=argparse.SUPPRESS)
 
 
 def _options_of(kind: type[Any]) -> dict[str, Field[Any]]:

@@ -160,6 +160,3 @@ def watch_over(shared_group: int | None) -> None:
 
 if __name__ == "__main__":
     watch_over(int(sys.argv[1]) if sys.argv[1:] else None)
-
-
-Process = ProcessInfo  # its name in earlier releases

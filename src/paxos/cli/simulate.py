@@ -95,7 +95,6 @@ def _run_one(options: argparse.Namespace, config: SimOptions, out: Output) -> An
     if outcome.slots is not None:
         history = b"".join(encode_history(outcome.events)).decode()  # for `paxos check`
         _save(options.save, f"history-{options.seed}.jsonl", history, out)
-        answer["undecided"] = False  # kept for compatibility
     if outcome.broken is None:
         out.print("nothing is broken", style="green")
         if config.rule is None:
@@ -253,7 +252,6 @@ def _answer(
         "situations": {name: summary.situations[name] for name in config.situations},
         "happened": {fault.label: summary.happened[fault.label] for fault in config.faults},
         "never_happened": summary.never_happened,
-        "undecided": 0,  # kept for compatibility
         "interrupted": summary.interrupted,
         "failures": failures,
     }

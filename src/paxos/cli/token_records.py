@@ -1,7 +1,7 @@
 """The records of issued tokens, beside the key of their CA. A token itself is never stored.
 
-`*.issued` has the ID, role and date of each token. `*.issuers` has the keys of its CAs, because
-earlier releases refuse further columns. Keys, unlike certificates, survive the renewal of a CA.
+`*.issued` has the ID, role and date of each token. `*.issuers` has the keys of its CAs.
+Keys, unlike certificates, survive the renewal of a CA.
 """
 
 import os

@@ -42,11 +42,6 @@ class _Details(Struct, array_like=True):
     """None stands for the message alone."""
 
     attributes: dict[str, _Scalar] = {}
-
-
-class _FullDetails(_Details, array_like=True):
-    """Clients of 0.8.0 ignore the additional field."""
-
     other_attributes: dict[str, Tagged] = {}
 
 
@@ -76,7 +71,7 @@ def _with_other_attributes(details: _Details, error: CommandError) -> _Details:
             continue
         with suppress(Exception):
             extended = others | {name: tag_attribute(value, max_items=MAX_DETAILS_BYTES)}
-            candidate = _FullDetails(details.classes, details.args, details.attributes, extended)
+            candidate = _Details(details.classes, details.args, details.attributes, extended)
             _encode(candidate)
             details = candidate
             others = extended
@@ -97,7 +92,7 @@ def _encode(details: _Details) -> bytes:
 def rebuild_error(description: bytes, base: type[Exception], message: str) -> Exception | None:
     """Return an error of the closest known subclass of `base` that has this message, or None."""
     try:
-        details: _FullDetails = msgpack_decoder(_FullDetails).decode(description)
+        details: _Details = msgpack_decoder(_Details).decode(description)
     except UNREADABLE:
         return None
     known = list(dict.fromkeys(_subclasses(base)))

@@ -250,7 +250,7 @@ NO_REQUEST: Final = Outcome(None, 0, Verdict.MALFORMED, b"this is no request")
 class DetailedOutcome(Outcome, frozen=True, eq=False):
     """The outcome of a call that raised a subclass of `CommandError`.
 
-    Only `replicated` may be stored or hashed. Clients of earlier releases skip the extra field.
+    Only `replicated` may be stored or hashed.
     """
 
     details: bytes = b""

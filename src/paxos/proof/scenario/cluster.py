@@ -87,11 +87,6 @@ class ClusterModel:
         return " ".join((*words, *options_of(self.timing)))
 
     @property
-    def cluster(self) -> ClusterModel:
-        """The cluster itself, for older code that reads `counterexample.opening.cluster`."""
-        return self
-
-    @property
     def node_ids(self) -> tuple[str, ...]:
         """All nodes, members first."""
         return self.members + self.proposers

@@ -72,6 +72,3 @@ class SimulatedProcess:
     is_stopping: bool = False
     is_closed: bool = False
     """Whether the process accepts no more input, and is only finishing its disk work."""
-
-
-Process = SimulatedProcess  # its name in earlier releases

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 from typing import Any, Generic, Self, TypeVar
 
 from paxos.errors import MisuseError
@@ -79,15 +78,8 @@ class Explored(Generic[AnyBounds, AnyCounterexample]):
         return self.stopped is None and self.violation is None
 
     @classmethod
-    def by(
-        cls,
-        search: Search,
-        only: object = None,  # noqa: ARG003 - kept for compatibility, like the next two
-        always: object = None,  # noqa: ARG003 - as above
-        sometimes: object = None,  # noqa: ARG003 - as above
-        counterexample: AnyCounterexample | None = None,
-    ) -> Self:
-        """Summarize a search. `only`, `always` and `sometimes` have no effect."""
+    def by(cls, search: Search, counterexample: AnyCounterexample | None = None) -> Self:
+        """Summarize a search."""
         table = search.table
         model = table.model
         violation = None if search.broken is None else search.broken.violation
@@ -152,25 +144,17 @@ class Result(Explored[Bounds, Counterexample]):
 
 @dataclass(frozen=True)
 class SearchPlan:
-    """Options for a search.
-
-    `depth_first`, `forgetting`, `workers`, `checkpoint` and `resume` have no effect.
-    """
+    """Options for a search."""
 
     only: str | None = None
     """The ID of the only invariant to check, or None for all. Use it when a mutant violates other
     invariants first.
     """
 
-    depth_first: bool = False
     symmetry: bool = True
     """Whether to merge states that differ only in node names, where that saves time."""
 
-    forgetting: bool = True
     watch: Watch = field(default=lambda _: None)
-    workers: int = 1
-    checkpoint: Path | None = None
-    resume: Path | None = None
     after: tuple[Action, ...] = ()
     """Actions to apply before the search starts. They count toward the bounds."""
 

@@ -53,9 +53,6 @@ class LogBounds:
     once: bool = option(False, "let each proposer start at most one ballot")
     """Setting `once` reduces the states, but misses runs in which one node starts two ballots."""
 
-    late: tuple[str, ...] = ()
-    """Kept for compatibility, and has no effect: any proposer may start at any time."""
-
     crashes: int = option(0, "maximum number of crashes (default: 0)")
 
     crashing: tuple[str, ...] | None = option(
@@ -102,11 +99,6 @@ class LogBounds:
     # There are no timers here, and a disk's speed does not matter.
     timeouts: ClassVar[int] = 0
     slow_disks: ClassVar[bool] = False
-
-    # Kept for compatibility. They have no effect.
-    begins_at_once: ClassVar[bool] = False
-    who_begins_at_once: ClassVar[tuple[str, ...]] = ()
-    has_needless_promises: ClassVar[bool] = False
 
     def __post_init__(self) -> None:
         check_counts(self.ballots, self.crashes, self.reads, self.number or 0)

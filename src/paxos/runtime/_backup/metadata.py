@@ -1,4 +1,4 @@
-"""What a backup records about itself. Earlier releases ignore the fields that they lack."""
+"""What a backup records about itself."""
 
 from hashlib import blake2b
 
@@ -55,7 +55,7 @@ class LogBackup(Immutable):
     def id(self) -> str:
         """The backup's unique ID. Only copies of the same file share it."""
         fields = asdict(self)
-        # Nodes of all releases must derive the same ID.
+        # A restored directory stores this ID, so it covers only the original fields.
         del fields["cluster_id"], fields["is_suspect"]
         return blake2b(msgspec.msgpack.encode(fields), digest_size=DIGEST_BYTES).hexdigest()
 

@@ -1,4 +1,4 @@
-"""The file that binds a joining node to its cluster. Earlier releases ignore it."""
+"""The file that binds a joining node to its cluster."""
 
 from contextlib import suppress
 from dataclasses import dataclass

@@ -15,7 +15,7 @@ from paxos.state_machine._disk.storage import STORAGE_DIR
 from paxos.store.snapshot_info import SnapshotInfo
 
 OWN_COPY_FILE: Final = "own-copy"
-"""The descriptions of up to two snapshots, concatenated. Old releases ignore it."""
+"""The descriptions of up to two snapshots, concatenated."""
 
 VERSION: Final = 1
 

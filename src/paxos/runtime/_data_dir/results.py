@@ -1,4 +1,4 @@
-"""The file with the results against which a replay is checked. Earlier releases ignore it."""
+"""The file with the results against which a replay is checked."""
 
 import logging
 from contextlib import suppress

@@ -2,7 +2,7 @@
 
 A file exists while the node runs, and so reveals a crash to the next start. Only that start writes
 each command to the file before it runs, and only for a while. Nothing is synced, because the
-kernel keeps the writes of a process that dies. Earlier releases ignore the file.
+kernel keeps the writes of a process that dies.
 """
 
 import logging

@@ -124,7 +124,7 @@ MAX_ADDED: Final = 1 << 32
 
 BOOTSTRAP: Final = WITH_OBJECTS + 1023 * MAX_BESIDE_OBJECTS
 """Versions at or above this one do not enable commands: they record the cluster's `Origin`. No code
-supports such a version, so a node of an earlier release stops instead of diverging.
+supports such a version.
 """
 
 

@@ -60,7 +60,7 @@ PACE_WITH_OBJECTS = 0.2
 """The mean time between a client's requests in a run with shared objects, in seconds."""
 
 SHARE_WITH_ORIGINS = 0.5
-"""The fraction of runs with a cluster ID. The others are like clusters from before 0.4.0."""
+"""The fraction of runs with a cluster ID. The others have none, as an old log may."""
 
 SHARE_WITH_REPORTS = 0.15
 """The fraction of runs with rollback detection, besides those with a stale data directory."""
