@@ -31,7 +31,6 @@ FOUND_BY_SIMULATOR = {
     "other-recipient": "handshakes-name-the-recipient",
     "other-settings": "peers-share-their-settings",
     "lost-disk": "peers-keep-their-disk",
-    "stale": "older-folders-are-refused",
 }
 """Rows of `PEER_RULES`, with the rule for `paxos sim --break`."""
 
@@ -94,6 +93,7 @@ def test_the_sequences_notice_a_missing_peer_rule(name):
 
 def test_each_refusing_peer_rule_has_a_mutant():
     refusing = {it.name for it in PEER_RULES if it.passes in (Passes.NOTHING, Passes.NOTHING_YET)}
+    refusing.remove("other-directory")  # without it, the next row refuses the same peers
     assert refusing == {*FOUND_BY_SIMULATOR, *FOUND_BY_SEQUENCES}
     assert set(FOUND_BY_SIMULATOR.values()) <= set(SIMULATED)
 

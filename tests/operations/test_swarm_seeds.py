@@ -1,6 +1,7 @@
 """The swarm test passes with the seeds from `PAXOS_SEED` on, which change with the source code."""
 
 import os
+from unittest.mock import patch
 
 import pytest
 
@@ -20,40 +21,54 @@ def test_a_random_mix_violates_nothing(seed):
     run_seed(seed)
 
 
+def run_actions(features_of, *names):
+    """Perform these actions in order, with the features of a seed, and with several timings.
+
+    A seed alone would choose other actions after each change of the protocol.
+    """
+    steps = [ACTIONS[name].perform for name in names]
+
+    async def perform(operator):
+        for step in steps:
+            await step(operator)
+            await operator.check_replicas()
+
+    features = switches_of(features_of).difference(ACTIONS)
+    with patch.dict(ACTIONS, directed=Action(perform, "", weight=1)):
+        for seed in range(features_of, features_of + 3):
+            assert run_seed(seed, features | {"directed"}, actions=1)["perform"] == 1
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [22540319, 22540418])
 def test_a_doubt_about_an_earlier_edit_outlasts_the_rollback_of_a_later_one(seed):
-    performed = run_seed(seed)
-    assert performed["upgrade"] == performed["edit_history"] == 1
+    run_actions(seed, "upgrade", "edit_history")
 
 
 @pytest.mark.long
 def test_a_timer_fires_once_even_if_a_crash_leaves_its_firing_only_in_the_database():
-    assert run_seed(26560050)["crash_before_sync"] >= 1
+    run_actions(26560050, "crash_before_sync")
 
 
 @pytest.mark.long
 def test_states_are_equal_after_the_removal_of_a_leader():
-    performed = run_seed(27561312)
-    assert performed["replace_member"] >= 1
-    assert performed["compare_equal_states"] >= 1
+    run_actions(27561312, "replace_member", "compare_equal_states")
 
 
 @pytest.mark.long
 def test_the_end_of_a_deploy_is_no_rollback():
-    assert run_seed(22550446)["forget_since"] == 1
+    run_actions(22550446, "forget_since")
 
 
 @pytest.mark.long
 def test_a_former_leader_with_a_large_database_leaves_its_repair_to_the_operator():
-    performed = run_seed(21500207, switches_of(21500207) - {"compare_equal_states"})
-    assert performed["edit_one_follower"] == performed["repairs"] == 1
+    run_actions(21500207, "edit_one_follower")
 
 
 @pytest.mark.long
 def test_a_database_that_stays_large_after_a_delete_is_writable_once_its_hosts_have_inodes():
     assert {"search", "sqlite"} <= switches_of(21501339)
-    assert run_seed(21501339)["fill_class"] == 1
+    run_actions(21501339, "fill_class")
 
 
 @pytest.mark.long
@@ -76,9 +91,9 @@ def test_an_alarm_that_a_power_cut_brings_back_ends_by_itself(monkeypatch, featu
 
 @pytest.mark.long
 def test_a_power_cut_of_the_leader_before_an_equal_comparison_does_not_prevent_a_replacement():
-    assert run_seed(28560315)["edit_one_follower"] == 1
+    run_actions(28560315, "edit_one_follower")
 
 
 @pytest.mark.long
 def test_a_slow_scan_finds_a_difference():
-    assert run_seed(28561882)["misconfigure_host"] == 1
+    run_actions(28561882, "misconfigure_host")

@@ -227,7 +227,7 @@ def changes_checksums():
     return patch.object(_checksums, "crc32", adler32)
 
 
-@mutant("old_data sqlite", "incompatible|diverged")
+@mutant("old_data sqlite", "wrong replica|diverged")
 def applies_new_rules_early():
     return patch.object(rules, "REVISED_RULES", 0)
 
