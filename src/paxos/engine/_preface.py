@@ -70,6 +70,12 @@ def activation(replica: Replica[Any], may_activate: Callable[[int], bool]) -> li
     return [encode_request(ActivateVersion(newest_objects(replica), 0))]
 
 
+def may_have_unseen_objects(replica: Replica[Any]) -> bool:
+    """Whether `activation` cannot tell what is due before the replica has applied the whole log."""
+    machine: object = replica.machine
+    return isinstance(machine, Composite) and (replica.is_blank or not machine.has_objects)
+
+
 class Preface:
     """Decides on these commands. No client waits for them, and it is safe to lose any."""
 
