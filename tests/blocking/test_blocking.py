@@ -42,7 +42,7 @@ def test_each_kind_of_object_works(paxos_cluster: LocalCluster) -> None:
     cluster = paxos_cluster
     stock, seen = cluster.dict[str, int]("stock"), cluster.set[str]("seen")
     stock.set("bolt", 3)
-    assert stock.replace("bolt", 3, 2)
+    assert stock.compare_and_set("bolt", 3, 2)
     assert (stock.get("bolt"), stock.get("nut", 0), stock.size()) == (2, 0, 1)
     assert (stock.copy(), [*stock], stock.name) == ({"bolt": 2}, ["bolt"], "stock")
     assert seen.add("a")

@@ -61,6 +61,7 @@ class Contest:
     def __post_init__(self) -> None:
         self.draw = random.Random(self.seed)
         self.log = Objects()
+        self.log.active_version = Objects.version
         self.events: list[tuple[float, int, Callable[[], None]]] = []
         self.numbers = count()
         self.programs = [

@@ -1,7 +1,6 @@
 """Real clients that call the real state machine without a node, so that single requests can fail.
 
-Time is virtual, and the log's clock is stopped, so the log never expires a lease. No version is
-activated unless a client asks for it.
+Time is virtual, and the log's clock is stopped, so the log never expires a lease.
 """
 
 from __future__ import annotations
@@ -69,11 +68,11 @@ class DirectLog:
         self.machine = with_objects(Ledger)()
         self.objects = self.machine.objects
         self.changed = asyncio.Event()
-        self.start_at(Objects.version)
+        self.machine.active_version = version_of(Objects.version, 1)
 
-    def start_at(self, version: int) -> None:
-        """Set the active version of the objects, as in a log that an earlier release created."""
-        self.machine.active_version = version_of(version, 1)
+    def start_without_objects(self) -> None:
+        """Be a log that has had only the commands of the `Ledger`."""
+        self.machine.active_version = 1
 
     def apply(self, command: bytes) -> bytes:
         self.changed.set()

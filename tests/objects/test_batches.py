@@ -40,21 +40,18 @@ async def test_a_batch_from_a_busy_queue_costs_one_call(local: DirectCluster) ->
     assert local.client.sent == ["take_many"]
 
 
-@pytest.mark.parametrize("version", [4, 5])
 @pytest.mark.parametrize("limit", [1, 4])
 @pytest.mark.parametrize(("ordered", "expected"), [(False, "abcaca"), (True, "aaabcc")])
 @without_nodes
 async def test_queues_take_turns_unless_they_are_ordered(
-    local: DirectCluster, version: int, limit: int, ordered: bool, expected: str
+    local: DirectCluster, limit: int, ordered: bool, expected: str
 ) -> None:
-    local.log.start_at(version)
     queues = [await filled(local, name, expected.count(name)) for name in "abc"]
     order = ""
     while len(order) < len(expected):
         jobs = await local.receive_many(queues, limit, timeout=0, ordered=ordered)
         order += "".join(job.queue for job in jobs)
     assert order == expected
-    assert local.log.objects.active_version == version
 
 
 @without_nodes
@@ -202,12 +199,8 @@ def test_a_thread_that_handles_an_unrelated_error_uses_no_attempt(
     assert [job.attempts for job in node.queue[int]("jobs").jobs("ready")] == [0]
 
 
-@pytest.mark.parametrize("version", [4, 5])
 @without_nodes
-async def test_a_task_that_handles_an_unrelated_error_uses_no_attempt(
-    local: DirectCluster, version: int
-) -> None:
-    local.log.start_at(version)
+async def test_a_task_that_handles_an_unrelated_error_uses_no_attempt(local: DirectCluster) -> None:
     try:
         int("unrelated")
     except ValueError:

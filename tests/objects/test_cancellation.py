@@ -12,6 +12,7 @@ import pytest
 
 from objects.local import on_local_nodes
 from paxos.objects import ObjectCluster, join
+from paxos.objects.records import Retry
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop, other_tasks
 from runtime.log_loopback import LogLoopback
@@ -116,9 +117,9 @@ async def receive(cluster: ObjectCluster, run: Run) -> None:
 
 
 async def receive_singly(cluster: ObjectCluster, run: Run) -> None:
-    """Use a claim instead of a batch, as when waiting in line, or with older nodes."""
-    cluster.optional._refused_until["take_many"] = float("inf")
-    job = await cluster.receive([cluster.queue[int](run.name, retry_delay=0)])
+    """Use a claim instead of a batch, as when waiting in line."""
+    consumer = cluster.queue[int](run.name)._consumer(Retry(0, None, None))
+    job = await consumer.try_receive(None, max_wait=5)
     run.is_done = True
     await job.ack()
 

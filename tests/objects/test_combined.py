@@ -33,7 +33,7 @@ OBJECTS = activate(version_of(1, 1))
 
 
 def test_without_objects_a_log_keeps_its_digests_and_snapshots() -> None:
-    """This lets nodes of the previous release and of this one run together."""
+    """This lets a rolling deploy add the objects to a running cluster."""
     old, new = Replica(Inventory), Replica(InventoryWithObjects)
     for entry in (OWN_PUT, PUT, NOTE, OWN_PUT):
         assert apply_next(old, entry) == apply_next(new, entry)

@@ -88,7 +88,7 @@ def test_an_ephemeral_write_takes_no_lock_and_no_ttl(
 # Stale reads.
 
 PRICE = Decimal("2.50")
-"""A key that takes an extra read, because an earlier release stored it in another form."""
+"""A key that takes an extra read, because old data may have it in another form."""
 
 READS = {
     "Dict.get": (lambda it: partial(it.dict[Decimal, int]("prices").get, PRICE), 1),

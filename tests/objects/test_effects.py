@@ -252,7 +252,7 @@ def test_a_timer_fires_once_and_not_early():
 )
 def test_a_full_batch_gets_the_time_only_if_that_is_old(age, is_full, requests):
     """Otherwise, the time would take every second slot of a log with `batch=1`."""
-    node = Node()
+    node = Node(objects=Objects.version)
     node.record_time(NOON)
     preface = Preface(lambda: NOON.timestamp() + age)
     assert len(preface.commands(node.replica, lambda _: True, is_full=is_full)) == requests

@@ -11,7 +11,6 @@ from paxos.objects._leases import ephemeral_keys
 from paxos.objects._leases.ephemeral_keys import EphemeralKeys, KeyWrite
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects.machine import Objects
-from paxos.state_machine import UnknownCommandError
 
 ALIVE = "alive", "dict"
 KEY = b"web"
@@ -20,9 +19,9 @@ KEY = b"web"
 class Owner:
     """A client's ephemeral keys, its lease, and the log."""
 
-    def __init__(self, version: int = 4) -> None:
+    def __init__(self) -> None:
         self.log = Objects()
-        self.log.active_version = version
+        self.log.active_version = Objects.version
         self.ended_leases: list[int] = []
         self.keys = EphemeralKeys(self.ended_leases.append)
         self.lease = 0
@@ -56,12 +55,7 @@ class Owner:
         return pending.call.decode(self.log.apply(pending.call.payload))
 
     def answer(self, pending: PendingCall) -> None:
-        try:
-            result = self.apply(pending)
-        except UnknownCommandError:
-            pending.refuse(Refusal.UNSUPPORTED, 0.0)
-        else:
-            pending.answered(result, 0.0)
+        pending.answered(self.apply(pending), 0.0)
 
     def settle(self, now: float = 0.0) -> list[str]:
         """Answer calls until there are none, and return their names."""
@@ -83,8 +77,8 @@ class Owner:
         return self.log.get(*ALIVE, key)
 
 
-def with_key(version: int = 4) -> Owner:
-    owner = Owner(version)
+def with_key() -> Owner:
+    owner = Owner()
     owner.write(b"own")
     assert owner.settle() == ["put_under"]
     return owner
@@ -247,23 +241,11 @@ def test_the_check_for_a_swap_goes_after_writes_and_before_other_restores() -> N
     assert [pending.about.key for pending in owner.calls()] == [b"written", b"swapped", b"restored"]
 
 
-def test_under_version_3_a_swap_that_cannot_have_succeeded_is_not_restored() -> None:
-    owner = with_key(version=3)
-    owner.write(b"new", is_swap=True, expected=b"other")
-    owner.answer(owner.only_call())  # the log cannot check the key
-    owner.lose_reply(is_applied=True)
-    owner.reconnect()
-    owner.log.active_version = 4
-    owner.settle()
-    assert owner.stored() == b"own"
-
-
 # Restores.
 
 
-@pytest.mark.parametrize("version", [3, 4])
-def test_a_displaced_key_is_given_up(version: int) -> None:
-    owner = with_key(version)
+def test_a_displaced_key_is_given_up() -> None:
+    owner = with_key()
     owner.log.put(*ALIVE, KEY, b"other")
     owner.reconnect()
     owner.settle()
@@ -329,27 +311,6 @@ def test_a_key_is_given_up_if_its_restore_can_never_succeed() -> None:
     assert owner.keys.is_empty
 
 
-def test_under_version_3_a_key_that_was_never_confirmed_is_not_restored() -> None:
-    owner = Owner(version=3)
-    owner.write(b"1")
-    owner.lose_reply(is_applied=False)
-    owner.reconnect()
-    owner.settle()
-    assert owner.stored() is None
-    assert owner.keys.is_empty
-
-
-@pytest.mark.parametrize("is_applied", [False, True])
-def test_under_version_3_a_key_keeps_its_value_after_a_lost_reply(is_applied: bool) -> None:
-    owner = with_key(version=3)
-    owner.write(b"new")
-    owner.lose_reply(is_applied=is_applied)
-    owner.open_lease()
-    owner.settle()
-    assert owner.stored() == (b"new" if is_applied else b"own")
-    assert owner.log.objects["alive"].leased == {KEY: owner.lease}
-
-
 # Overwrites.
 
 
@@ -371,10 +332,9 @@ def test_an_overwrite_takes_its_turn_among_the_writes_of_its_keys(key: bytes | N
     assert owner.stored() == b"later"
 
 
-@pytest.mark.parametrize("version", [3, 4])
 @pytest.mark.parametrize("reply", ["removed", "lost", "no effect"])
-def test_a_key_is_restored_only_if_its_removal_had_no_effect(reply: str, version: int) -> None:
-    owner = with_key(version)
+def test_a_key_is_restored_only_if_its_removal_had_no_effect(reply: str) -> None:
+    owner = with_key()
     overwrite = owner.keys.begin_overwrite([("alive", KEY)])
     if reply != "no effect":
         owner.log.remove(*ALIVE, KEY)
@@ -384,19 +344,3 @@ def test_a_key_is_restored_only_if_its_removal_had_no_effect(reply: str, version
     owner.reconnect()
     owner.settle()
     assert owner.stored() == (b"own" if reply == "no effect" else None)
-
-
-def test_a_key_that_was_forgotten_during_a_write_can_be_remembered() -> None:
-    owner = with_key()
-    write = owner.write(b"new")
-    (ephemeral,) = owner.keys.find("alive", KEY)
-    forgotten = owner.keys.forget(ephemeral)
-    owner.keys.withdraw(write)
-    assert owner.keys.is_empty
-    owner.keys.remember(forgotten)
-    assert owner.keys.find("alive", KEY) == [forgotten]
-    owner.reconnect()
-    owner.settle()
-    assert owner.stored() == b"own"
-    owner.write(b"newer")
-    assert owner.settle() == ["put_under"]

@@ -5,12 +5,11 @@ from contextlib import AsyncExitStack, aclosing
 
 import pytest
 
-from objects.local import on_local_nodes, programs
-from paxos.engine import long_poll, poll_timeouts, thrifty
+from objects.local import programs
+from paxos.engine import poll_timeouts, thrifty
 from paxos.engine.long_poll import LongPolls
 from paxos.engine.poll_timeouts import MAX_POLL_TIMEOUT
 from paxos.objects.machine import Objects
-from paxos.state_machine import UnknownCommandError
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 
 
@@ -25,9 +24,9 @@ def polls(monkeypatch):
     """The long polls that nodes have received."""
     received, begin = [], LongPolls.begin
 
-    def recording(self, query, applied_below):
-        received.append(query)
-        begin(self, query, applied_below)
+    def recording(self, query, poll, applied_below):
+        received.append(poll)
+        begin(self, query, poll, applied_below)
 
     monkeypatch.setattr(LongPolls, "begin", recording)
     return received
@@ -67,7 +66,7 @@ async def seconds_to_notice(fault, *, on_leader):
 )
 def test_a_watcher_in_a_long_poll_sees_a_write_promptly(fault, bound, on_leader, polls):
     assert run_in_virtual_time(seconds_to_notice(fault, on_leader=on_leader)) <= bound
-    assert any(query.payload.startswith(long_poll.EXTENDED) for query in polls)
+    assert any(poll.timeout for poll in polls)
 
 
 @pytest.mark.usefixtures("crowded")
@@ -113,7 +112,7 @@ def test_many_waiters_do_not_delay_a_handover_after_the_leader_freezes(polls):
     few = run_in_virtual_time(seconds_to_hand_over(1))
     many = run_in_virtual_time(seconds_to_hand_over(100))
     assert many <= few + 0.5
-    assert any(query.payload.startswith(long_poll.EXTENDED) for query in polls)
+    assert any(poll.timeout for poll in polls)
 
 
 @pytest.mark.parametrize("is_queue", [False, True], ids=["lock", "queue"])
@@ -136,26 +135,3 @@ def test_a_waiters_poll_gets_priority_once_it_is_next_in_the_queue(is_queue):
     objects.release(0, 1)
     assert urgent() == [2]
     assert 2 in objects.take_touched()
-
-
-@pytest.fixture
-def _earlier_release(monkeypatch):
-    """Nodes do not know the query `first_in_line`."""
-    query, name = Objects.query, Objects.first_in_line.encoded_name
-
-    def older(self, payload):
-        if name in payload:
-            raise UnknownCommandError("nothing of this name can be called")
-        return query(self, payload)
-
-    monkeypatch.setattr(Objects, "query", older)
-
-
-@pytest.mark.usefixtures("_earlier_release")
-@on_local_nodes
-async def test_an_election_can_be_observed_on_nodes_of_an_earlier_release(local):
-    async with programs(local, "asker", "watcher") as (asker, watcher):
-        leaders = watcher.election("scheduler").watch()
-        async with aclosing(leaders), local.election("scheduler").lead("10.0.0.5"):
-            assert await asker.election("scheduler").leader() == "10.0.0.5"
-            assert await anext(leaders) == "10.0.0.5"

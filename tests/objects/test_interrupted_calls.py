@@ -12,12 +12,11 @@ from typing import Any
 import pytest
 from msgspec.msgpack import decode, encode
 
-from objects.direct import DirectCluster, DirectLog, without_nodes
+from objects.direct import DirectCluster, DirectLog
 from objects.local import in_virtual_time
 from objects.test_cancellation import MOMENTS, Run
 from paxos.objects import DecodeError, Queue, UnreachableError
 from paxos.objects._queues.queue_hints import MIN_READY_STREAK
-from paxos.objects.machine import Objects
 
 KIND = "queue[int]"
 RETRIED = {"max_attempts": 2, "dead_letters": "dead"}
@@ -28,9 +27,8 @@ CONTENTS = [[1, 2], ["bad", 1, "worse", 2], ["bad"], []]
 class Worker:
     """A client with a queue in a log of its own. Each public method is one way to use them."""
 
-    def __init__(self, version: int, items: list[Any], options: dict[str, Any]) -> None:
+    def __init__(self, items: list[Any], options: dict[str, Any]) -> None:
         self.log = DirectLog()
-        self.log.start_at(version)
         for item in items:
             self.log.objects.append("jobs", KIND, encode(item))
         self.log.objects.append("dead", KIND, encode(0))
@@ -150,10 +148,9 @@ async def run_cancelled(worker: Worker, use: str, run: Run, where: object, *, cl
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("version", [4, 5])
 @pytest.mark.parametrize("use", USES)
 @in_virtual_time
-async def test_a_cancellation_neither_loses_nor_duplicates_an_item(use: str, version: int) -> None:
+async def test_a_cancellation_neither_loses_nor_duplicates_an_item(use: str) -> None:
     all_options = OPTIONS if use.startswith(("take", "receive")) else [{}]
     contents = [[]] if use == "locks" else CONTENTS
     runs = 0
@@ -161,7 +158,7 @@ async def test_a_cancellation_neither_loses_nor_duplicates_an_item(use: str, ver
         items, options, moment, closes = case
         for point in count():
             run = Run(point, moment)
-            worker = Worker(version, items, options)
+            worker = Worker(items, options)
             await run_cancelled(worker, use, run, (case, point), closes=closes)
             runs += 1
             if not run.was_cancelled:
@@ -211,27 +208,25 @@ async def seconds_to_return(worker: Worker, wait: str, timeout: float, answers: 
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("version", [4, 5])
 @pytest.mark.parametrize("wait", WAITS)
 @in_virtual_time
-async def test_a_timeout_holds_whenever_an_outage_begins(wait: str, version: int) -> None:
+async def test_a_timeout_holds_whenever_an_outage_begins(wait: str) -> None:
     is_lock = wait in {"lock", "acquire"}
     queues = [([], {})] if is_lock else product(CONTENTS, ({}, RETRIED))
     for case in product(queues, (0, 0.3), range(12)):
         (items, options), timeout, answers = case
-        worker = Worker(version, items, options)
+        worker = Worker(items, options)
         worker.log.objects.open_lease(1, 10**9)
         worker.log.objects.claim("busy", 1, 1, "")
         assert await seconds_to_return(worker, wait, timeout, answers) < timeout + 1.6, case
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("version", [4, 5])
 @pytest.mark.parametrize("state", ["undecodable", "failing", "spent", "suspects"])
 @pytest.mark.parametrize("wait", ["take", "take_from_backlog", "receive", "receive_many"])
 @in_virtual_time
-async def test_a_timeout_holds_while_items_are_skipped(wait: str, state: str, version: int) -> None:
-    worker = Worker(version, [], {} if state == "undecodable" else RETRIED)
+async def test_a_timeout_holds_while_items_are_skipped(wait: str, state: str) -> None:
+    worker = Worker([], {} if state == "undecodable" else RETRIED)
     objects = worker.log.objects
     item = encode("bad" if state in {"undecodable", "failing"} else 1)
     for _ in range(1500):
@@ -247,14 +242,3 @@ async def test_a_timeout_holds_while_items_are_skipped(wait: str, state: str, ve
         await worker.queue.receive()
     objects.append("jobs", KIND, encode(2))
     assert await seconds_to_return(worker, wait, 0.1, answers=1e9) < 1
-
-
-@without_nodes
-async def test_take_skips_an_undecodable_item_without_version_4(local: DirectCluster) -> None:
-    local.log.start_at(3)
-    for item in ("bad", 1):
-        await local.change(Objects.append.call("jobs", KIND, encode(item)))
-    async with local.queue[int]("jobs").take(timeout=0) as taken:
-        assert taken == 1
-    assert await local.queue[int]("jobs").size() == 1
-    assert local.log.objects.active_version == 3

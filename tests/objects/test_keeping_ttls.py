@@ -169,12 +169,9 @@ def test_get_many_names_a_key_that_it_cannot_decode(paxos_cluster: LocalCluster)
         paxos_cluster.dict[str, old]("jobs").get_many(["a"])
 
 
-def test_version_3_rejects_a_whole_transaction_that_has_newer_writes() -> None:
-    """So the client activates version 4, and sends it again."""
-    from paxos.objects._transactions.buffer import TransactionBuffer
-
-    draft, objects = TransactionBuffer(), Objects()
+def test_an_old_entry_with_newer_writes_is_rejected_as_a_whole_under_version_3() -> None:
+    objects = Objects()
     objects.active_version = 3
-    draft.run(Objects.put_keeping.call("seen", "dict", b"a", b"1", 0))
+    write = Objects.put_keeping.call("seen", "dict", b"a", b"1", 0)
     with pytest.raises(UnknownCommandError):
-        objects.apply(draft.commit().payload)
+        objects.apply(Objects.transact_4.call({}, [write.payload]).payload)

@@ -16,8 +16,6 @@ from objects.local import on_local_nodes, programs
 from objects.test_cluster import joined
 from paxos import MisuseError
 from paxos.engine import requests
-from paxos.engine._peers.gate import PeerGate
-from paxos.engine.identity import NodeInfo
 from paxos.engine.rpc import Answered, Unclear
 from paxos.log.entries import Commands
 from paxos.objects import connect, with_objects
@@ -25,9 +23,7 @@ from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
 from paxos.runtime import (
     Cluster,
-    RefusedError,
     UnreachableError,
-    log_server,
     read_cluster_file,
     write_cluster_file,
 )
@@ -41,7 +37,7 @@ from paxos.state_machine.sessions import (
     encode_request,
 )
 from paxos.testing import AsyncLocalCluster
-from runtime.event_loop import in_event_loop, until
+from runtime.event_loop import in_event_loop
 from runtime.log_loopback import LogLoopback
 
 LARGE = bytes(260_000)
@@ -49,22 +45,22 @@ PAGES = "pages", "dict[str, bytes]"
 
 
 @pytest.mark.parametrize(
-    ("lines", "limit", "older_limit"),
+    ("lines", "limit"),
     [
-        ("", 3000, 3000),
-        ('mode = "log"', 266_240, 3000),
-        ('mode = "log"\nlimits.value_bytes = 3000', 3000, 3000),
-        ('mode = "log"\nlimits.value_bytes = 262144', 262_144, 262_144),
+        ("", 3000),
+        ('mode = "log"', 266_240),
+        ('mode = "log"\nlimits.value_bytes = 3000', 3000),
+        ('mode = "log"\nlimits.value_bytes = 262144', 262_144),
     ],
 )
 def test_a_rewritten_file_keeps_a_default_or_explicit_limit(
-    tmp_path: Path, lines: str, limit: int, older_limit: int
+    tmp_path: Path, lines: str, limit: int
 ) -> None:
     path = tmp_path / "cluster.toml"
     path.write_text(f'cluster = "shop"\nnodes.A.address = "127.0.0.1:1"\n{lines}')
     for _ in range(2):
         cluster = replace(read_cluster_file(path), name="copy")
-        assert (cluster.value_bytes, cluster.older_value_bytes) == (limit, older_limit)
+        assert cluster.value_bytes == limit
         write_cluster_file(path, cluster)
 
 
@@ -125,7 +121,7 @@ async def test_pop_returns_a_large_value_although_its_reply_is_lost(
 
 @pytest.mark.parametrize(("version", "verdict"), [(2, Verdict.TOO_LARGE), (3, Verdict.ANSWERED)])
 def test_large_results_are_cached_from_version_3_on(version: int, verdict: Verdict) -> None:
-    """The cache is replicated, so it must match that of earlier releases until they are gone."""
+    """The cache is replicated, so an old entry must leave in it what it always has."""
     replica = Replica(with_objects())
     replica.machine.active_version = version_of(version, 1)
     replica.machine.objects.put(*PAGES, b"a", LARGE)
@@ -165,37 +161,6 @@ def test_large_commands_in_flight_are_bounded(monkeypatch: pytest.MonkeyPatch) -
     on_local_nodes(flood, nodes="A", seed=1)()
     assert len(LARGE) < peaks["client"] < WINDOW_BYTES + (256 << 10)
     assert 31 << 20 < peaks["node"] < 33 << 20
-
-
-@in_event_loop
-async def test_large_values_are_refused_until_the_last_member_is_upgraded(
-    three: LogLoopback, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async with joined(three, "AB", timeout=60) as (a, b):
-        pages = a.dict[str, bytes]("pages")
-        await pages.set("small", b"")
-        with monkeypatch.context() as earlier:
-            earlier.setattr(PeerGate, "markers", lambda _: [])
-            async with joined(three, "C"):
-                await until(lambda: all(it.server._service.is_connected("C") for it in (a, b)))
-        with pytest.raises(RefusedError, match=r"more than 3000 bytes .*: upgrade C$"):
-            await pages.set("large", LARGE)
-        async with joined(three, "C"):
-            await until(lambda: not (a.server._older.node_ids or b.server._older.node_ids))
-        await pages.set("large", LARGE)
-
-
-@in_event_loop
-async def test_a_large_call_is_not_sent_to_a_node_of_an_earlier_release(
-    one: LogLoopback, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(log_server, "NodeInfo", lambda *_, **__: NodeInfo())
-    async with joined(one, "A"), connect(one.cluster, timeout=60) as client:
-        pages = client.dict[bytes, bytes]("pages")
-        for call in pages.set(b"", LARGE), pages.get(LARGE):
-            with pytest.raises(RefusedError, match=r"upgrade A$"):
-                await call
-        await pages.set(b"", bytes(2900))
 
 
 async def first_call(cluster: Cluster, kind: str, size: int, timeout: float) -> None:

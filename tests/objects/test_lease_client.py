@@ -243,7 +243,7 @@ def test_a_lock_that_is_granted_and_lost_during_a_pause_is_reported() -> None:
 
 @pytest.mark.parametrize("is_first_unanswered", [False, True])
 def test_a_release_that_finds_no_claim_reports_a_loss(is_first_unanswered: bool) -> None:
-    """Unless an earlier release may have removed the claim."""
+    """Unless an earlier `release` may have removed the claim."""
     holder, wanted = holding(0.1)
     holder.give_back(wanted)
     if is_first_unanswered:

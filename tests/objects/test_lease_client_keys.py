@@ -8,9 +8,7 @@ import pytest
 
 from paxos.objects._leases.ephemeral_keys import KeyWrite
 from paxos.objects._leases.lease_client import LeaseClient
-from paxos.objects._leases.pending_call import Refusal
 from paxos.objects.machine import Objects
-from paxos.state_machine import UnknownCommandError
 
 
 def holder_of_a_key() -> LeaseClient:
@@ -56,13 +54,10 @@ def test_a_key_has_one_write_in_flight() -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
-@pytest.mark.parametrize("version", [3, 4])
-def test_a_key_is_kept_although_calls_are_delayed_and_reordered_across_leases(
-    seed: int, version: int
-) -> None:
+def test_a_key_is_kept_although_calls_are_delayed_and_reordered_across_leases(seed: int) -> None:
     """The log never ends a lease here, so only the holder's own writes can get in its way."""
     rng, holder, objects = random.Random(seed), holder_of_a_key(), Objects()
-    calls, replies, objects.active_version = [], [], version
+    calls, replies, objects.active_version = [], [], Objects.version
     for step in range(100):
         now, is_calm = step / 4, step >= 90
         calls += holder.orders(now)
@@ -70,14 +65,10 @@ def test_a_key_is_kept_although_calls_are_delayed_and_reordered_across_leases(
         rng.shuffle(replies)
         while calls and (is_calm or rng.random() < 0.5):
             order = calls.pop()
-            try:
-                replies.append((order, order.call.decode(objects.apply(order.call.payload))))
-            except UnknownCommandError:
-                order.refuse(Refusal.UNSUPPORTED, now)
+            replies.append((order, order.call.decode(objects.apply(order.call.payload))))
         while replies and (is_calm or rng.random() < 0.5):
             order, result = replies.pop()
-            is_first_write = isinstance(order.about, KeyWrite)
-            if is_calm or (is_first_write and version < 4) or rng.random() < 0.9:
+            if is_calm or rng.random() < 0.9:
                 order.answered(result, now)
             else:
                 order.failed(now)

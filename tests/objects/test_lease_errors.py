@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import sys
 
 import pytest
 
-from objects.direct import DirectCluster, Request, without_nodes
+from objects.direct import DirectCluster, without_nodes
 from objects.local import logged
 from paxos.objects import (
     CommandError,
@@ -19,8 +18,6 @@ from paxos.objects import (
     UnreachableError,
 )
 from paxos.runtime import RefusedError
-from paxos.state_machine import UnknownCommandError
-from paxos.state_machine._typed.versions import version_of
 from runtime.event_loop import other_tasks
 
 # Ephemeral keys.
@@ -66,12 +63,12 @@ async def test_a_refused_lease_fails_all_waiting_locks_and_keys(local: DirectClu
 
 @without_nodes
 async def test_a_timeout_names_the_node_that_blocks_an_activation(local: DirectCluster) -> None:
-    local.log.start_at(0)
-    local.client.fail("activate", RefusedError("C runs older code"))
-    with pytest.raises(UnavailableError, match="and reachable, or C runs older code"):
+    local.log.start_without_objects()
+    local.client.fail("activate", RefusedError("C has no objects"))
+    with pytest.raises(UnavailableError, match="and reachable, or C has no objects"):
         await local.acquire("x", timeout=0)
     local.timeout = 0.1
-    with pytest.raises(RefusedError, match="C runs older code"):
+    with pytest.raises(RefusedError, match="C has no objects"):
         await local.dict[str, int]("alive").set("web", 1, ephemeral=True)
 
 
@@ -146,13 +143,12 @@ async def test_closing_tells_each_write_whether_it_was_sent(local: DirectCluster
 @pytest.mark.parametrize(
     ("error", "restores", "warnings"),
     [
-        (UnknownCommandError("too new"), ["put_again", "put_under"], []),
         (OverloadedError("too busy"), ["put_again", "put_again"], ["put_again failed: too busy"]),
         (CommandError("wrong type"), ["put_again"], ["put_again failed: wrong type"]),
     ],
 )
 @without_nodes
-async def test_a_failed_restore_falls_back_retries_or_gives_up(
+async def test_a_failed_restore_is_retried_or_given_up(
     local: DirectCluster,
     error: Exception,
     restores: list[str],
@@ -202,7 +198,6 @@ async def test_a_release_is_repeated_unless_that_cannot_help(local: DirectCluste
     client = local.client
     for name, error, is_released in [
         ("overloaded", OverloadedError("too busy"), True),
-        ("not active", UnknownCommandError("too new"), True),
         ("denied", RefusedError("this token may only read"), False),
     ]:
         async with local.lock(name):
@@ -221,25 +216,10 @@ async def test_a_release_whose_reply_is_lost_reports_no_lost_lock(local: DirectC
 
 
 @without_nodes
-async def test_the_first_lock_activates_only_the_version_that_records_its_process(
-    local: DirectCluster,
-) -> None:
-    local.log.start_at(2)
-    async with local.lock("x"):
-        assert local.log.machine.active_version == version_of(objects=3, own=1)
-        assert local.client.requests.count(Request("activate", 0.5)) == 1
-        (lock,) = await local.list_locks()
-        assert lock.holders[0].pid == os.getpid()
-
-
-@pytest.mark.parametrize("is_active", [True, False])
-@without_nodes
 async def test_a_block_starts_without_a_warning_if_its_process_cannot_be_recorded(
-    local: DirectCluster, is_active: bool, caplog: pytest.LogCaptureFixture
+    local: DirectCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     client = local.client
-    if not is_active:
-        client.fail("identify", UnknownCommandError("too new"), times=1)
     client.time_out("identify")
     started = local.now
     async with local.lock("x"):

@@ -208,13 +208,8 @@ KEYS = [set_over_a_permanent_key, create, update, swap, make_permanent, pop, res
 
 
 @pytest.mark.parametrize("outage", OUTAGES)
-@pytest.mark.parametrize(
-    ("operation", "version"), [(it, 4) for it in CLAIMS + KEYS] + [(it, 3) for it in KEYS]
-)
-def test_an_operation_has_the_effect_that_it_reports(
-    operation: Any, version: int, outage: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Objects, "version", version)
+@pytest.mark.parametrize("operation", CLAIMS + KEYS)
+def test_an_operation_has_the_effect_that_it_reports(operation: Any, outage: str) -> None:
     seconds, session = OUTAGES[outage]
 
     async def sweep(local: AsyncLocalCluster) -> None:

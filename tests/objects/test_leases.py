@@ -97,9 +97,10 @@ def test_a_node_ticks_only_while_a_lease_exists(objects: Objects) -> None:
 
 
 def test_only_time_since_the_last_tick_counts(objects: Objects) -> None:
+    objects.active_version = Objects.version
     ticker = Ticker()
     assert ticker.due(objects, 10.0) is None
-    objects.tick(0, 700)  # of another node
+    objects.elapse(0, 700, objects.timers_set)  # a tick of another node
     assert ticker.due(objects, 10.9) is None
     objects.apply(ticker.due(objects, 11.5).payload)
     assert 1200 < objects.now <= 1300
@@ -259,6 +260,7 @@ def test_a_former_holder_cannot_affect_the_new_one(objects: Objects) -> None:
 
 def test_leases_end_although_leaders_change_all_the_time(objects: Objects) -> None:
     """No node stays the leader for a whole tick interval."""
+    objects.active_version = Objects.version
     tickers, now = [Ticker() for _ in range(3)], 100.0
     while objects.leases:
         now += 0.1

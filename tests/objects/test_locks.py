@@ -101,7 +101,7 @@ async def test_a_partitioned_client_loses_its_lock_before_another_gets_it(
         await until(lambda: told)
         async with b.lock("invoices") as held:
             assert told[1:] == ["lost"]
-            assert held.fencing_token > told[0].token
+            assert held.fencing_token > told[0].fencing_token
             with pytest.raises(CommandError, match="no longer held with token 1"):
                 await b.dict[str, int]("stock").set("bolt", 3, holding=told[0])
             assert await b.dict[str, int]("stock").size() == 0
@@ -440,9 +440,9 @@ async def test_a_key_stays_ephemeral_if_it_is_not_changed(local: AsyncLocalClust
                 await alive.set("a", 2, ephemeral=True)
 
         for change, result in (
-            (lambda: alive.replace("a", 5, 6), False),
-            (lambda: alive.replace("a", 1, 1), True),
-            (lambda: alive.replace("a", 1, "x"), MisuseError),
+            (lambda: alive.compare_and_set("a", 5, 6), False),
+            (lambda: alive.compare_and_set("a", 1, 1), True),
+            (lambda: alive.compare_and_set("a", 1, "x"), MisuseError),
             (lambda: alive.set("a", 2, holding=old), CommandError),
             (lambda: alive.pop("a", holding=old), CommandError),
             (lambda: alive.delete(holding=old), CommandError),
@@ -489,7 +489,7 @@ async def test_a_task_that_lost_a_lock_does_not_release_the_next_holder(
     local: AsyncLocalCluster,
 ) -> None:
     async def enter() -> int:
-        return (await lock.__aenter__()).token
+        return (await lock.__aenter__()).fencing_token
 
     lock = local.lock("invoices")
     await asyncio.wait_for(enter(), 1)  # in a task of its own

@@ -10,7 +10,7 @@ from paxos.objects._machine.state import ITEM_BYTES, LARGEST, ObjectState
 from paxos.objects.machine import Objects
 from paxos.objects.reader import applied
 from paxos.objects.records import RawChange, Watched
-from paxos.state_machine import CommandError, UnknownCommandError
+from paxos.state_machine import CommandError
 from paxos.state_machine._typed.heaps import uses_heapq
 from support.scale import newest
 
@@ -334,19 +334,6 @@ def test_deleting_a_dict_keeps_the_ephemeral_keys_of_other_dicts() -> None:
     assert objects.size("kept", "dict") == 2
     objects.end_lease(2)
     assert objects.size("kept", "dict") == 0
-
-
-def test_a_query_is_unknown_until_its_version_is_active() -> None:
-    objects = Objects()
-    for version, call, result in [
-        (3, Objects.catalog.call(None), (0, [])),
-        (4, Objects.held_for.call([]), []),
-    ]:
-        objects.active_version = version - 1
-        with pytest.raises(UnknownCommandError, match="nothing of this name"):
-            objects.query(call.payload)
-        objects.active_version = version
-        assert call.decode(objects.query(call.payload)) == result
 
 
 def test_no_command_uses_heapq_as_the_class_declares() -> None:

@@ -13,7 +13,6 @@ import pytest
 
 from objects.local import in_virtual_time, logged, on_local_nodes, programs, until
 from paxos.objects import CommandError, DecodeError, MisuseError, UnreachableError, reader
-from paxos.objects._fallbacks import UNSUPPORTED
 from paxos.objects._machine.state import ITEM_BYTES
 from paxos.objects._mirror.entries import LocalEntries
 from paxos.objects.machine import Objects
@@ -306,11 +305,11 @@ def perform(step, node, *, has_views):
     if not isinstance(step, Call):
         return None
     if step.name == "view" and not has_views:
-        return UNSUPPORTED
+        return None
     return step.decode(node.query(step.payload))
 
 
-@pytest.mark.parametrize("has_views", [True, False], ids=["with views", "an older node"])
+@pytest.mark.parametrize("has_views", [True, False], ids=["with views", "views are evicted"])
 @pytest.mark.parametrize("seed", range(25))
 def test_a_mirror_never_shows_a_part_of_a_command(seed, has_views, monkeypatch):
     """Replies hold five changes and the history 40, so both end in the middle of commands."""

@@ -34,8 +34,9 @@ async def dead_letters(cluster, given, text):
     await jobs.put(1)
     await (await jobs.receive()).fail()
     assert await cluster.queue[int](text).copy() == [1]
-    with pytest.raises(MisuseError, match="name another queue"):
-        cluster.queue[int](given, max_attempts=1, dead_letters=given)
+    for name in given, text:
+        with pytest.raises(MisuseError, match="name another queue"):
+            cluster.queue[int](name, max_attempts=1, dead_letters=given)
 
 
 async def watch(cluster, given, text):
@@ -77,11 +78,3 @@ async def test_a_name_and_its_string_are_interchangeable(use):
         await cluster.queue[int]("unused").delete_if_empty()  # activates batches
         for given, text in NAMES:
             await use(cluster, given, text)
-
-
-@in_virtual_time
-async def test_a_queue_that_names_itself_in_another_form_for_dead_letters_warns(caplog):
-    given, text = NAMES[0]
-    async with AsyncLocalCluster(nodes="A") as cluster:
-        await cluster.queue[int](text, max_attempts=1, dead_letters=given).put(1)
-    assert "gets its own dead letters" in caplog.text

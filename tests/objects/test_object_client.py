@@ -1,4 +1,4 @@
-"""How a client of objects activates versions, falls back for older nodes, and limits its waits."""
+"""How a client of objects adds objects or a machine to a log, and limits its waits."""
 
 from __future__ import annotations
 
@@ -23,14 +23,13 @@ from paxos.objects import (
     join,
 )
 from paxos.objects import cluster as cluster_module
-from paxos.objects._fallbacks import OLDER_NODE_PERIOD
 from paxos.objects.client import RETRY_DELAY, WARN_AFTER
 from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES
 from paxos.runtime.log_client import DEFAULT_TIMEOUT
 from paxos.state_machine import Call
-from paxos.state_machine._typed.versions import parts_of, version_of
+from paxos.state_machine._typed.versions import parts_of
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, LogLoopback
 
@@ -65,53 +64,35 @@ async def test_a_call_says_why_its_machine_cannot_be_activated(local: DirectClus
         await local.call(Ledger.add.call("tea"))
 
 
-# Versions.
+# Adding objects to a log.
 
 
 @pytest.mark.parametrize(
-    ("call", "version", "priority"),
+    ("call", "priority"),
     [
-        (Objects.put.call(*STOCK, b"key", b"1"), 2, Priority.NORMAL),
-        (Objects.refund.call(1, 1), 3, Priority.RELEASE),
-        (Objects.create.call(*STOCK), 4, Priority.NORMAL),
+        (Objects.put.call(*STOCK, b"key", b"1"), Priority.NORMAL),
+        (Objects.refund.call(1, 1), Priority.RELEASE),
     ],
 )
 @without_nodes
-async def test_a_command_activates_only_the_version_that_it_needs(
-    local: DirectCluster, call: Call[Any], version: int, priority: Priority
+async def test_the_first_command_adds_the_current_objects(
+    local: DirectCluster, call: Call[Any], priority: Priority
 ) -> None:
-    local.log.start_at(0)
+    local.log.start_without_objects()
     await local.change(call)
-    assert parts_of(local.log.machine.active_version) == (version, 1)
+    assert parts_of(local.log.machine.active_version) == (Objects.version, 1)
     command = Request(call.name, TIMEOUT, priority=priority)
     activation = Request("activate", time_left(TIMEOUT, 1))
     repeated = command._replace(timeout=time_left(TIMEOUT, 2))
     assert local.client.requests == [command, activation, repeated]
 
 
-@pytest.mark.parametrize(
-    ("call", "version"),
-    [(Objects.since.call(*STOCK, 0, b"prefix"), 3), (Objects.get_many.call(*STOCK, []), 4)],
-)
-@without_nodes
-async def test_a_query_activates_the_version_that_it_needs_and_then_asks_the_leader(
-    local: DirectCluster, call: Call[Any], version: int
-) -> None:
-    """Another node may not have applied the activation yet."""
-    local.log.start_at(2)
-    assert await local.read(call, stale=True) == []
-    assert local.log.objects.active_version == version
-    assert local.client.requests[0] == Request(call.name, TIMEOUT, stale=True)
-    *earlier, last = local.client.requests
-    assert last == Request(call.name, time_left(TIMEOUT, len(earlier)), stale=False)
-
-
 @without_nodes
 async def test_a_refused_activation_is_retried_until_the_timeout(local: DirectCluster) -> None:
-    local.log.start_at(2)
-    local.client.fail("activate", RefusedError(f"version {version_of(3, 1)} is unknown to C"))
+    local.log.start_without_objects()
+    local.client.fail("activate", RefusedError("C has no objects"))
     started = local.now
-    with pytest.raises(RefusedError, match=r"^version 1 with objects 3 is unknown to C$"):
+    with pytest.raises(RefusedError, match=r"^C has no objects$"):
         await local.counter("hits").add(ttl=60)
     assert TIMEOUT <= local.now - started <= TIMEOUT + 1.5 * RETRY_DELAY
     local.client.heal()
@@ -123,25 +104,21 @@ async def test_a_refused_activation_is_retried_until_the_timeout(local: DirectCl
 async def test_an_unanswered_activation_does_not_make_the_outcome_of_a_command_unknown(
     local: DirectCluster,
 ) -> None:
-    local.log.start_at(2)
+    local.log.start_without_objects()
     local.client.fail("activate", UnknownOutcomeError("no reply"))
-    with pytest.raises(UnreachableError, match=r"^nothing was done: .* version 1 with objects 3$"):
+    with pytest.raises(UnreachableError, match=r"^nothing was done: .* add objects$"):
         await local.counter("hits").add(ttl=60)
-
-
-# Older nodes.
 
 
 @without_nodes
 async def test_objects_read_as_empty_on_a_node_that_does_not_support_them(
     local: DirectCluster,
 ) -> None:
-    local.log.start_at(0)
-    for name in ("size", "line"):
-        local.client.fail(name, UnknownCommandError("no objects"))
+    local.log.start_without_objects()
+    local.client.fail("size", UnknownCommandError("no objects"))
     size = Objects.size.call(*STOCK)
     assert await local.read(size) == 0
-    assert local.client.requests == [Request("size", TIMEOUT), Request("line", TIMEOUT)]
+    assert local.client.requests == [Request("size", TIMEOUT)]
     known = await local.read_when_changed(size, None)
     assert size.decode(known) == 0
     started = local.now
@@ -155,39 +132,22 @@ async def test_a_long_poll_outlasts_a_short_call_timeout(
     local: DirectCluster, timeout: float, expected: float
 ) -> None:
     local.timeout = timeout
-    assert await local.poll_first_in_line("invoices", encode([])) is None
+    assert await local.read_when_changed(Objects.first_in_line.call("invoices"), encode([])) is None
     assert local.client.requests == [Request("first_in_line", expected)]
 
 
 @without_nodes
-async def test_an_older_node_is_asked_for_the_whole_line_for_a_while(local: DirectCluster) -> None:
-    local.client.fail("first_in_line", UnknownCommandError("too new"))
-    local.log.objects.open_lease(1, 1000)
-    local.log.objects.claim("invoices", 1, 1, "web-1")
-    for pause, first_query in [(OLDER_NODE_PERIOD - 1, "first_in_line"), (2, "line")] * 2:
-        local.client.requests.clear()
-        (claim,) = await local.read_first_in_line("invoices")
-        assert (claim.note, local.client.sent[0]) == ("web-1", first_query)
-        await asyncio.sleep(pause)
-
-
-@pytest.mark.parametrize("version", [3, 4])
-@without_nodes
-async def test_all_holders_are_listed_with_their_hold_times_from_version_4(
-    local: DirectCluster, version: int, monkeypatch: pytest.MonkeyPatch
+async def test_all_holders_are_listed_with_their_hold_times(
+    local: DirectCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cluster_module, "TOKENS_PER_READ", 2)
-    local.log.start_at(version)
     local.log.objects.open_lease(1, 60_000)
     for number, name in enumerate("abcde"):
         local.log.objects.claim(name, 1, number, "")
         elapse(local.log.objects, 1, 999)
     times = [lock.holders[0].held_for for lock in await local.list_locks()]
-    if version == 3:
-        assert (times, local.log.objects.active_version) == ([None] * 5, 3)
-    else:
-        assert times == [4.999, 3.999, 2.999, 1.999, 0.999]
-        assert local.client.requests[1:] == [Request("held_for", TIMEOUT, stale=False)] * 3
+    assert times == [4.999, 3.999, 2.999, 1.999, 0.999]
+    assert local.client.requests[1:] == [Request("held_for", TIMEOUT, stale=False)] * 3
 
 
 # Sizes.
@@ -217,10 +177,9 @@ async def test_a_higher_limit_is_suggested_only_if_one_would_help(
 async def test_the_guard_of_a_lock_counts_toward_the_size_of_a_command(
     local: DirectCluster,
 ) -> None:
-    assert local.fits(put_of_size(1000), None)
-    assert not local.fits(put_of_size(1001), None)
+    assert local.fits(put_of_size(1000))
+    assert not local.fits(put_of_size(1001))
     async with local.lock("invoices") as held:
-        assert not local.fits(put_of_size(1000), held)
         with pytest.raises(MisuseError, match="write less"):
             await local.change(put_of_size(500), held, sized_as=put_of_size(1000))
 

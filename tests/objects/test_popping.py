@@ -48,18 +48,14 @@ async def test_draining_a_queue_costs_one_call_per_item(local: DirectCluster) ->
     assert local.client.sent == ["first_item", "pop_first", "pop_first"]
 
 
-@pytest.mark.parametrize("version", [4, 5])
 @without_nodes
-async def test_a_removed_item_returns_after_a_long_outage(
-    local: DirectCluster, version: int
-) -> None:
+async def test_a_removed_item_returns_after_a_long_outage(local: DirectCluster) -> None:
     outage = 3 * TIMEOUT
 
     async def send_after_outage(send: Any, timeout: float) -> Any:
         await asyncio.wait_for(asyncio.sleep(outage), timeout)
         return await send()
 
-    local.log.start_at(version)
     queue = queue_with(local, 7, "bad")
     await queue.pop()
     local.client._planned["append"].append(send_after_outage)

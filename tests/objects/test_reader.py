@@ -13,7 +13,6 @@ import pytest
 from paxos import FaultError, MisuseError
 from paxos.objects import Changed, ObjectCluster, reader
 from paxos.objects._machine import history, state, views
-from paxos.objects.client import OlderNodeError
 from paxos.objects.machine import Objects
 from paxos.state_machine import Call
 from runtime.event_loop import in_event_loop, turns
@@ -27,17 +26,19 @@ class Direct(ObjectCluster):
         super().__init__(None, client)
         self.state = Objects()
         self.has_views = True
+        self.has_polled = asyncio.Event()
 
     async def change(self, call: Call[Any], holding: None = None, **_: object) -> Any:
         return call.decode(self.state.apply(call.payload))
 
     async def read(self, call: Call[Any], *, stale: bool = False) -> Any:
         if call.name == "view" and not self.has_views:
-            raise OlderNodeError
+            return None
         await self.meanwhile()
         return call.decode(self.state.query(call.payload))
 
     async def read_when_changed(self, call: Call[Any], known: bytes | None) -> bytes | None:
+        self.has_polled.set()
         await self.meanwhile()
         await asyncio.sleep(0)
         answer = self.state.query(call.payload)
@@ -52,7 +53,7 @@ class LargePages(Objects):
     page_bytes: ClassVar[int] = 500_000
 
 
-@pytest.fixture(params=[True, False], ids=["with views", "an older node"])
+@pytest.fixture(params=[True, False], ids=["with views", "views are evicted"])
 def cluster(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Direct:
     monkeypatch.setattr(Objects, "page_bytes", 5 * (state.ITEM_BYTES + 2))
     monkeypatch.setattr(Objects, "max_changes", 60)
@@ -96,7 +97,7 @@ def test_a_copy_is_consistent(seed: int, cluster: Direct) -> None:
 
 
 @in_event_loop
-async def test_only_an_older_node_fails_to_copy_under_any_load(cluster: Direct) -> None:
+async def test_a_copy_succeeds_under_any_load_unless_its_views_are_evicted(cluster: Direct) -> None:
     stock, rounds = cluster.dict[int, int]("stock"), count()
 
     async def meanwhile() -> None:
@@ -209,7 +210,7 @@ async def test_a_watcher_of_an_empty_object_receives_each_change(cluster: Direct
     hits = cluster.counter("hits")
     numbers = hits.watch()
     first = asyncio.ensure_future(anext(numbers))
-    await turns(9)
+    await cluster.has_polled.wait()
     for _ in range(3):
         await hits.add()
     assert [await first, await anext(numbers), await anext(numbers)] == [1, 2, 3]
@@ -217,7 +218,8 @@ async def test_a_watcher_of_an_empty_object_receives_each_change(cluster: Direct
 
 
 @in_event_loop
-async def test_all_watchers_of_a_client_share_a_few_polls(cluster: Direct) -> None:
+async def test_all_watchers_of_a_client_share_a_few_polls() -> None:
+    cluster = Direct()
     cluster.state = LargePages()
     asked, has_changed = list[int](), asyncio.Event()
     real = cluster.read_when_changed
@@ -245,7 +247,9 @@ async def test_all_watchers_of_a_client_share_a_few_polls(cluster: Direct) -> No
 
 
 @in_event_loop
-async def test_closing_the_cluster_makes_a_watcher_raise(cluster: Direct) -> None:
+async def test_closing_the_cluster_makes_a_watcher_raise() -> None:
+    cluster = Direct()
+
     async def never(*_: object) -> None:
         await asyncio.Event().wait()
 

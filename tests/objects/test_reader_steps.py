@@ -15,7 +15,6 @@ from paxos.objects.machine import Objects
 from paxos.objects.reader import (
     MAX_TRIES,
     RETRY_DELAY,
-    UNSUPPORTED,
     MissedError,
     ObjectReader,
     Steps,
@@ -155,10 +154,10 @@ def test_a_copy_with_a_prefix_never_falls_back_to_live_pages(objects: Objects) -
 
 
 def test_live_pages_of_an_idle_log_need_no_changes(objects: Objects) -> None:
-    driver = Driver(objects, view=lambda _: UNSUPPORTED)
+    driver = Driver(objects, view=lambda _: None)
     entries = driver.run(ObjectReader(*STOCK).copy())
     assert list(entries.items()) == list(ENTRIES.items())
-    assert (driver.queries, driver.pauses) == (["view", *["page"] * 3], [0.0] * 3)
+    assert (driver.queries, driver.pauses) == (["view"] * VIEW_TRIES + ["page"] * 3, [0.0] * 3)
 
 
 def test_live_pages_are_read_once_although_other_objects_change(objects: Objects) -> None:
@@ -166,7 +165,7 @@ def test_live_pages_are_read_once_although_other_objects_change(objects: Objects
         objects.add("hits", "counter", 1)
         return driver.query(call)
 
-    driver = Driver(objects, view=lambda _: UNSUPPORTED, page=page)
+    driver = Driver(objects, view=lambda _: None, page=page)
     assert driver.run(ObjectReader(*STOCK).copy()) == ENTRIES
     assert driver.queries.count("page") == 3
 
@@ -177,6 +176,6 @@ def test_changes_between_live_pages_are_applied_in_batches(objects: Objects) -> 
             objects.put(*STOCK, key, b"%d" % driver.queries.count("page"))
         return driver.query(call)
 
-    driver = Driver(objects, view=lambda _: UNSUPPORTED, page=page)
+    driver = Driver(objects, view=lambda _: None, page=page)
     assert driver.run(ObjectReader(*STOCK).copy()) == dict.fromkeys(ENTRIES, b"3")
     assert driver.pauses == [0.0] * (3 + 6)  # three pages, and twelve changes

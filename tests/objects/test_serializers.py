@@ -309,7 +309,7 @@ def test_a_timeout_is_converted_to_seconds(timeout: Any, seconds: Any, is_strict
 
 def test_the_largest_integer_and_a_negative_timeout_are_accepted() -> None:
     check_integer("amount", (1 << 63) - 1)
-    assert check_seconds(-1) == -1, "as in release 0.3.0"
+    assert check_seconds(-1) == -1
 
 
 @pytest.mark.parametrize(

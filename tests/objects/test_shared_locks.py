@@ -16,14 +16,11 @@ from typing import Any
 
 import pytest
 
-from objects.local import on_local_nodes, programs, until
-from objects.test_cluster import joined
+from objects.local import on_local_nodes, programs
 from paxos import blocking
-from paxos.objects import CommandError, LockLostError, MisuseError, RefusedError, connect, join
+from paxos.objects import CommandError, LockLostError, MisuseError, connect, join
 from paxos.objects.machine import Objects
-from paxos.runtime import log_server
 from paxos.testing import AsyncLocalCluster, LocalCluster
-from runtime.event_loop import in_event_loop
 from runtime.log_loopback import LogLoopback
 from variants import first_quick
 
@@ -251,21 +248,3 @@ async def test_list_locks_reads_all_pages_and_omits_queues(local: AsyncLocalClus
         ("c", "semaphore(limit=2)", 1, 0),
     ]
     assert [it.exclusive for it in found[0].holders + found[0].waiters] == [False, True]
-
-
-@pytest.mark.long
-@in_event_loop
-async def test_only_plain_locks_work_until_all_nodes_support_the_others(
-    three: LogLoopback, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A holder from that time reports its process afterward."""
-    monkeypatch.setattr(log_server, "new_origin", lambda *_: None)  # as an earlier release
-    async with joined(three, "AB", timeout=60) as (a, _), a.lock("plain"):
-        a.timeout = 0.5
-        for attempt in (a.list_locks(), enter(BLOCKS["semaphore"](a)), enter(BLOCKS["read"](a))):
-            with pytest.raises(RefusedError, match="C is not connected"):
-                await attempt
-        objects = a.server.replica.machine.objects
-        assert objects.active_version < 3
-        async with joined(three, "C"):
-            await until(lambda: any(lease.process for lease in objects.leases.values()))

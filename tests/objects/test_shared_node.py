@@ -379,14 +379,6 @@ async def test_a_plain_node_reports_the_queries_that_it_runs_and_not_a_newer_fil
         await until_ready(await hosts.start("A", machine=deploy(CLINIC)))
 
 
-@in_event_loop
-async def test_a_node_that_reports_no_directory_and_no_queries_passes(tmp_path, deploy):
-    async with hosts_of(tmp_path, "A") as hosts, hosts.join("A", machine=deploy(CLINIC)) as plain:
-        plain.server._ids = {"code_id": plain.server._ids["code_id"]}  # as in 0.10.0
-        edited = deploy(CLINIC.replace("20", "30"))
-        await until_ready(await hosts.start("A", machine=edited, directory="other"))
-
-
 @pytest.mark.parametrize("directory", ["new", "copy", "missing/parent"])
 @in_event_loop
 async def test_a_worker_is_not_ready_with_the_node_of_another_directory(

@@ -67,11 +67,9 @@ async def test_a_worker_that_has_caught_up_tries_only_one_more_batch(local: Dire
     assert local.client.sent.count("take_many") == 1
 
 
-@pytest.mark.parametrize(("version", "size"), [(4, 1), (5, MAX_BATCH_BYTES)])
 @without_nodes
-async def test_a_batch_that_cannot_work_is_tried_once(local: DirectCluster, version, size) -> None:
-    local.log.start_at(version)
-    items = [bytes([number]) * size for number in range(2 * MIN_READY_STREAK)]
+async def test_a_batch_that_cannot_work_is_tried_once(local: DirectCluster) -> None:
+    items = [bytes([number]) * MAX_BATCH_BYTES for number in range(2 * MIN_READY_STREAK)]
     queue = await backlog(local, items)
     assert [await take(queue) for _ in items] == items
     assert local.client.sent.count("take_many") == 1

@@ -10,7 +10,7 @@ import pytest
 
 from objects.local import in_virtual_time
 from objects.test_timers import DAY, SEEN, elapse, has_key, with_key
-from paxos.engine.rpc import AskToActivate, Submit
+from paxos.engine.rpc import Submit
 from paxos.heartbeat import NEVER
 from paxos.objects import MisuseError, ticking, with_objects
 from paxos.objects._machine.timers import LONGEST_TICK, RESOLUTION
@@ -45,10 +45,9 @@ def after(milliseconds: int) -> float:
     return START + (milliseconds + 1.5) / 1000
 
 
-def with_deadline_in(milliseconds: int, version: int = 4) -> Objects:
+def with_deadline_in(milliseconds: int) -> Objects:
     """Return objects whose only timer is running, and fires after this much more log time."""
-    objects = Objects()
-    objects.active_version = version
+    objects = newest()
     objects.put_for(*SEEN, b"key", b"1", 2 * DAY)
     elapse(objects, 1)
     elapse(objects, objects.schedule[0] - objects.now - milliseconds)
@@ -82,13 +81,11 @@ def test_there_is_no_tick_without_a_timer() -> None:
     assert interval(newest()) == NEVER
 
 
-@pytest.mark.parametrize(
-    ("version", "time_left", "due_after"), [(4, 30_000, 3000), (4, 200, 200), (3, 200, 500)]
-)
-def test_a_tick_is_due_after_the_interval_or_at_an_earlier_deadline_in_version_4(
-    version: int, time_left: int, due_after: int
+@pytest.mark.parametrize(("time_left", "due_after"), [(30_000, 3000), (200, 200)])
+def test_a_tick_is_due_after_the_interval_or_at_an_earlier_deadline(
+    time_left: int, due_after: int
 ) -> None:
-    objects = with_deadline_in(time_left, version)
+    objects = with_deadline_in(time_left)
     ticker = watching(objects)
     assert ticker.due(objects, after(due_after - 1)) is None
     before = objects.now
@@ -110,12 +107,12 @@ def test_a_backlog_of_timers_gets_frequent_ticks_but_no_empty_one(
     assert ticker.due(objects, after(1)) is not None
 
 
-@pytest.mark.parametrize(("version", "name"), [(1, "tick"), (2, "tick"), (3, "elapse")])
-def test_a_tick_uses_the_newest_command_of_the_active_version(version: int, name: str) -> None:
+@pytest.mark.parametrize("version", [1, 2, Objects.version])
+def test_a_lease_of_any_version_gets_a_tick(version: int) -> None:
     objects = Objects()
     objects.active_version = version
     objects.open_lease(1, 1000)
-    assert watching(objects).due(objects, after(500)).name == name
+    assert watching(objects).due(objects, after(500)).name == "elapse"
 
 
 def test_a_long_pause_advances_the_clock_little_more_than_the_interval() -> None:
@@ -177,34 +174,19 @@ def test_only_the_leader_wakes_up_for_a_deadline(now: float, leads: bool, pause:
 # The ticker of a running node.
 
 
-def node_with(version: int, *, leads: bool = True) -> tuple[Any, list[Any]]:
+def running_node() -> tuple[Any, list[Any]]:
     """Return what `ticking` needs of a node, and the list of the calls that it feeds to it."""
     calls: list[Any] = []
     machine = with_objects(Ledger)()
-    machine.active_version = version_of(version, 1)
+    machine.active_version = version_of(Objects.version, 1)
     world = SimpleNamespace(is_closed=False, feed_soon=lambda called: calls.append(called.call))
     replica = SimpleNamespace(machine=machine)
-    return SimpleNamespace(replica=replica, world=world, leads=leads), calls
-
-
-@pytest.mark.parametrize("leads", [False, True])
-@pytest.mark.parametrize("version", range(Objects.version + 1))
-@in_virtual_time
-async def test_only_the_leader_of_a_log_with_older_objects_activates_the_newest(
-    version: int, leads: bool
-) -> None:
-    node, calls = node_with(version, leads=leads)
-    async with ticking(node):
-        await asyncio.sleep(0.75 * TICK)
-    await asyncio.sleep(10 * TICK)
-    is_activated = leads and 0 < version < Objects.version
-    newest_version = version_of(Objects.version, 1)
-    assert calls == ([AskToActivate(0, newest_version)] if is_activated else [])
+    return SimpleNamespace(replica=replica, world=world, leads=True), calls
 
 
 @in_virtual_time
 async def test_a_node_sees_new_timers_at_once_but_at_most_once_per_interval() -> None:
-    node, _ = node_with(Objects.version)
+    node, _ = running_node()
     objects = node.replica.machine.objects
     await asyncio.sleep(START)
     async with ticking(node) as ticker:
@@ -218,7 +200,7 @@ async def test_a_node_sees_new_timers_at_once_but_at_most_once_per_interval() ->
 
 @in_virtual_time
 async def test_a_short_timer_does_not_wait_for_the_regular_poll() -> None:
-    node, calls = node_with(Objects.version)
+    node, calls = running_node()
     async with ticking(node):
         await asyncio.sleep(0.6 * TICK)
         node.replica.machine.objects.put_for(*SEEN, b"key", b"1", 10)

@@ -71,7 +71,6 @@ def test_time_counts_from_a_measurement_only_if_that_tick_was_applied() -> None:
 
 
 def test_a_write_without_a_ttl_makes_a_key_permanent() -> None:
-    """This is also the command that clients of 0.3.0 send."""
     objects = with_key(1000)
     objects.put(*SEEN, b"key", b"2")
     elapse(objects, 1, DAY)

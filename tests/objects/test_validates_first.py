@@ -14,8 +14,8 @@ from msgspec.msgpack import decode, encode
 from msgspec.structs import astuple
 
 from objects.commands import random_calls
+from paxos._history.objects import KEEPS_REWRITTEN
 from paxos.objects._machine import locks, suspects
-from paxos.objects._machine.ephemeral import KEEPS_REWRITTEN
 from paxos.objects._machine.state import LARGEST, digest_of
 from paxos.objects.machine import Objects
 from paxos.objects.records import Retry, Source, Watched

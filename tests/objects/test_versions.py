@@ -1,85 +1,127 @@
-"""Versions of objects in clusters whose nodes run different releases."""
+"""The objects of a log whose active version is old, as just after an upgrade."""
 
 from __future__ import annotations
 
 import pytest
+from msgspec.msgpack import encode
 
-from objects.local import on_local_nodes
 from objects.test_cluster import joined
-from paxos.objects import ObjectCluster, with_objects
-from paxos.objects.client import OlderNodeError
+from objects.upgrades import NEW_CALLS, Use, upgrade_without_c, version_in
 from paxos.objects.machine import Objects
-from paxos.runtime import RefusedError, UnreachableError, log_server
-from paxos.testing import AsyncLocalCluster
+from paxos.objects.records import Watched
+from paxos.objects.ticking import Ticker
+from paxos.runtime import LogClient
 from runtime.event_loop import in_event_loop, until
-from runtime.log_loopback import Ledger, LogLoopback
+from runtime.log_loopback import LogLoopback
+
+STOCK = "stock", "dict[str, int]"
+JOBS = "jobs", "queue[int]"
+BOLT = encode("bolt")
+
+WRITES = [
+    Objects.put.call(*STOCK, BOLT, encode(3)),
+    Objects.put.call(*STOCK, encode("nut"), encode(4)),
+    Objects.append.call(*JOBS, encode(7)),
+    Objects.open_lease.call(1, 500),
+    Objects.claim.call("invoices", 1, 1, "web-1"),
+]
+"""Every version has these commands."""
+
+QUERIES = [
+    Objects.catalog.call(None),
+    Objects.changed_locks.call([("invoices", 0)]),
+    Objects.delayed_page.call(*JOBS, None),
+    Objects.delivery.call(1, 1),
+    Objects.first_in_line.call("invoices"),
+    Objects.first_item.call(*JOBS),
+    Objects.get.call(*STOCK, BOLT),
+    Objects.get_many.call(*STOCK, [BOLT]),
+    Objects.held_for.call([1]),
+    Objects.held_page.call(*JOBS, None),
+    Objects.is_current.call({}),
+    Objects.item.call(1, 1),
+    Objects.lifetimes.call(*STOCK, [BOLT]),
+    Objects.line.call("invoices"),
+    Objects.list_failed.call(None),
+    Objects.lock_page.call(None),
+    Objects.news.call([Watched(*STOCK, 0, b"b")]),
+    Objects.page.call(*STOCK, None, 0),
+    Objects.ready_page.call(*JOBS, None),
+    Objects.ready_queues.call([JOBS]),
+    Objects.since.call(*STOCK, 0, b"b"),
+    Objects.size.call(*STOCK),
+    Objects.stats.call(*JOBS),
+    Objects.time_left.call(*STOCK, BOLT),
+    Objects.token_of.call(1, 1),
+    Objects.tokens.call(1),
+    Objects.view.call(*STOCK, 0, 0, b"b"),
+]
 
 
-def version_in(cluster: ObjectCluster) -> int:
-    return cluster.server.replica.machine.objects.active_version
+def test_all_queries_are_listed() -> None:
+    assert {call.name for call in QUERIES} == {query.name for query in Objects()._queries}
+
+
+@pytest.mark.parametrize("version", range(1, Objects.version))
+def test_a_query_has_the_same_result_before_and_after_an_activation(version: int) -> None:
+    objects = Objects()
+    objects.active_version = version
+    for write in WRITES:
+        objects.apply(write.payload)
+    before = {call.name: objects.query(call.payload) for call in QUERIES}
+    objects.active_version = Objects.version
+    assert {call.name: objects.query(call.payload) for call in QUERIES} == before
+
+
+async def write_old_log(three: LogLoopback, version: int) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Objects, "version", version)
+        patch.setattr(Ticker, "due", lambda *_: None)  # version 2 lacks the current ticks
+        async with joined(three, "ABC", timeout=60) as nodes:
+            for write in WRITES:
+                await nodes[0].change(write)
+            await until(lambda: all(node.server.replica.machine.objects.locks for node in nodes))
+            assert version_in(nodes[0]) == version
+
+
+@pytest.mark.parametrize("via", ["leader", "follower"])
+@pytest.mark.parametrize("first", NEW_CALLS)
+@in_event_loop
+async def test_an_old_log_serves_new_calls_at_once_while_a_member_is_down(
+    three: LogLoopback, first: Use, via: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await write_old_log(three, 2)
+    monkeypatch.delattr(LogClient, "activate_version")  # only the leader may do that
+    async with joined(three, "AB") as nodes:
+        await until(lambda: any(node.server.leads for node in nodes))
+        (node,) = [node for node in nodes if node.server.leads == (via == "leader")]
+        node.timeout = 1
+        await first(node)
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("version", range(2, Objects.version))
 @in_event_loop
-async def test_a_new_version_is_activated_once_all_nodes_support_it(
-    three: LogLoopback, monkeypatch: pytest.MonkeyPatch
+async def test_a_member_that_was_down_and_one_that_joins_get_the_same_state(
+    three: LogLoopback, version: int
 ) -> None:
-    monkeypatch.setattr(log_server, "new_origin", lambda *_: None)  # as an earlier release
-    async with joined(three, "AB", timeout=60) as (a, _):
-        await a.counter("hits").add()
-        a.timeout = 0.5
-        with pytest.raises(RefusedError, match=r"version 1 with objects \d .* C is not connected"):
-            await a.dict[str, int]("alive").set("a", 1, ephemeral=True)
-        for new in (a.counter("hits").add(ttl=60), a.counter("hits").ttl(), a.list_objects()):
-            with pytest.raises(RefusedError, match=r"objects 3 .* C is not connected"):
-                await new
-        jobs = a.queue[int]("jobs", retry_delay=1)
-        for new in (
-            jobs.put(1, delay=1),
-            jobs.stats(),
-            jobs.take().__aenter__(),
-            a.set[str]("seen").copy(prefix="a"),
-            anext(a.set[str]("seen").watch(prefix="a")),
-        ):
-            with pytest.raises(RefusedError, match="C is not connected"):
-                await new
-        a.timeout = 60
-        await jobs.put(1)
-        with pytest.raises(TimeoutError, match="C is not connected"):  # before the refusal is final
-            await jobs.take(timeout=0).__aenter__()
-        async with joined(three, "C") as (c,):
-            await until(lambda: version_in(a) == version_in(c) == Objects.version)
+    await write_old_log(three, version)
+    await upgrade_without_c(three)
+
+
+@pytest.mark.parametrize("version", [2, 3])
+@in_event_loop
+async def test_a_lease_from_an_old_log_expires(three: LogLoopback, version: int) -> None:
+    await write_old_log(three, version)
+    async with joined(three, "AB") as (a, _), a.lock("invoices", timeout=30) as held:
+        assert held.fencing_token > 1
 
 
 @in_event_loop
-async def test_a_log_without_objects_does_not_activate_them_automatically(one: LogLoopback) -> None:
-    """So its nodes can still be downgraded to a release without objects."""
-    async with joined(one, "A", machine=Ledger) as (a,):
-        await a.call(Ledger.add.call("tea"))
-        async with a.lock("invoices"):
-            assert version_in(a) >= 2
-    assert not with_objects(Ledger)().has_objects
-
-
-@in_event_loop
-async def test_a_query_unknown_to_an_older_node_raises_older_node_error(
-    one: LogLoopback, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The node has objects, so treating them as empty would be wrong."""
-    known = [each for each in Objects._queries if each.name != "tokens"]
-    async with joined(one, "A") as (cluster,):
-        monkeypatch.setattr(Objects, "_queries", type(Objects._queries)(known))
-        with pytest.raises(OlderNodeError, match="the leader runs an older release"):
-            await cluster.read(Objects.tokens.call(1))
-
-
-@on_local_nodes
-async def test_activation_waits_as_long_as_any_other_call(local: AsyncLocalCluster) -> None:
-    for node in "ABC":
-        await local.crash(node)
-    async with local.connect("program") as program:
-        for timeout in (1, 15):
-            program.timeout, started = timeout, local.now
-            with pytest.raises(UnreachableError):
-                await program._activate_objects(3)
-            assert local.now - started == pytest.approx(timeout)
+async def test_a_stale_read_of_an_old_log_needs_no_quorum(three: LogLoopback) -> None:
+    await write_old_log(three, 2)
+    async with joined(three, "A", timeout=1) as (a,):
+        stock = a.dict[str, int]("stock")
+        assert await stock.get_many(["bolt", "screw"], stale=True) == {"bolt": 3}
+        assert await stock.copy(prefix="n", stale=True) == {"nut": 4}
+        assert version_in(a) == 2

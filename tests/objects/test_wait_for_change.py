@@ -5,8 +5,6 @@ from itertools import product
 import pytest
 
 from paxos import MisuseError
-from paxos.runtime import log_server
-from paxos.testing import LocalCluster
 
 
 def test_exactly_the_keys_that_differ_are_returned(paxos_cluster):
@@ -32,13 +30,6 @@ def test_only_a_change_of_a_given_key_ends_the_wait(paxos_cluster):
 def test_more_keys_than_one_request_holds_are_refused(paxos_cluster):
     with pytest.raises(MisuseError, match="use `watch`"):
         paxos_cluster.dict[int, int]("stock").wait_for_change(dict.fromkeys(range(1001)))
-
-
-def test_waiting_can_be_the_first_use_of_an_upgraded_cluster(monkeypatch):
-    monkeypatch.setattr(log_server, "new_origin", lambda *_: None)  # as an earlier release
-    with LocalCluster() as cluster:
-        stock = cluster.dict[str, int]("stock")
-        assert stock.wait_for_change({"bolt": 1}) == {"bolt": None}
 
 
 def test_a_new_value_that_does_not_fit_beside_the_others_is_returned(paxos_cluster):

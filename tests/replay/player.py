@@ -3,7 +3,6 @@
 import json
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 from pathlib import Path
 from threading import Barrier
 
@@ -11,7 +10,6 @@ import paxos
 from paxos import blocking
 from paxos.codec import MalformedError
 from paxos.log import Commands
-from paxos.objects.machine import Objects
 from paxos.runtime import read_cluster_file
 from paxos.state_machine import CommandError, MachineError
 from paxos.state_machine.replica import Replica
@@ -67,19 +65,22 @@ def result_of(cluster, cls, call):
         return str(error)
 
 
-running = ExitStack()
+def fill(cluster_file):
+    """Run real nodes, and write the data that `objects.upgrades` expects."""
+    path = Path(cluster_file)
+    node_ids = read_cluster_file(path).addresses
+    all_done = Barrier(len(node_ids), timeout=60)
 
+    def run(node_id):
+        with blocking.join(path, node_id, timeout=60) as cluster:
+            if node_id == "A":
+                cluster.dict[str, int]("stock").set("bolt", 3)
+                cluster.dict[str, int]("stock").set("nut", 4)
+                cluster.queue[int]("jobs").put(7)
+            all_done.wait()
 
-def start_node(cluster_file):
-    running.enter_context(blocking.join(Path(cluster_file), "A"))
-
-
-def stop_node():
-    running.close()
-
-
-def has_call(name):
-    return hasattr(Objects, name)
+    with ThreadPoolExecutor(len(node_ids)) as threads:
+        list(threads.map(run, node_ids))
 
 
 def location():

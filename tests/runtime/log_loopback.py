@@ -14,7 +14,6 @@ import pytest
 
 from paxos import Quorums, Timing
 from paxos.engine import rpc
-from paxos.engine._peers.affiliation import Affiliation, marker_of
 from paxos.log.entries import Member
 from paxos.runtime import Cluster, LogClient, LogServer, RefusedError, create_store, serve_log
 from paxos.runtime._data_dir import recover
@@ -101,10 +100,6 @@ class Asker:
         self.reply = replies.append
 
 
-def affiliation_with(server: LogServer, node_id: str, incarnation: str) -> bytes:
-    """The frame with which a peer shows that it belongs to this server's cluster."""
-    members = ((server.identity.node_id, server.identity.incarnation),)
-    return wire.encode_part(marker_of(Affiliation(node_id, incarnation, members=members)))
 
 
 def leader_of(servers: dict[str, LogServer]) -> str | None:

@@ -95,7 +95,6 @@ __all__ = [
     "AccessDeniedError",
     "AcquiredLock",
     "AddressTakenError",
-    "Calling",
     "Changed",
     "Claim",
     "ClosedError",
@@ -132,7 +131,6 @@ __all__ = [
     "SessionExpiredError",
     "Set",
     "SetMaker",
-    "Shared",
     "SharedObject",
     "StorageError",
     "SyncHungError",
@@ -434,8 +432,3 @@ def join(
     )
     with recording_for_another_thread():
         return ObjectCluster.opened(opening)
-
-
-# These old names are in `__all__`, so type checkers must see them.
-Calling = ObjectClient
-Shared = SharedObject

@@ -383,7 +383,7 @@ def _stored(shared: Untyped, position: int, plain: object, exact: bytes | UnsetT
 
 async def _send(cluster: ObjectCluster, writes: list[Write]) -> None:
     """Apply the writes in order, as many in each command as fit."""
-    empty_transaction = Objects.transact_4.call({}, [])
+    empty_transaction = Objects.transact.call({}, [])
     room = Untyped(cluster, "", "")._room_in(empty_transaction)
     done = 0
     while done < len(writes):
@@ -392,5 +392,5 @@ async def _send(cluster: ObjectCluster, writes: list[Write]) -> None:
         if len(batch) == 1:  # it may be too large for a transaction
             await cluster.change(writes[done].call, sized_as=writes[done].sized_as)
         else:
-            await cluster.change(Objects.transact_4.call({}, batch))
+            await cluster.change(Objects.transact.call({}, batch))
         done += len(batch)

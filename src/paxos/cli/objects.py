@@ -15,7 +15,6 @@ from contextlib import suppress
 from dataclasses import asdict
 from datetime import date, datetime
 from decimal import Decimal
-from functools import partial
 from math import isfinite
 from typing import Any, Final, cast
 from uuid import UUID
@@ -27,7 +26,7 @@ from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, plural, write_line
 from paxos.cli.values import parse_json, value_of
 from paxos.errors import MisuseError
-from paxos.objects import CommandError, Dict, ObjectCluster, OlderNodeError, connect
+from paxos.objects import CommandError, Dict, ObjectCluster, connect
 from paxos.objects._values.serializers import Coder
 from paxos.objects.base import SharedObject
 from paxos.objects.client import ObjectClient
@@ -202,17 +201,13 @@ async def _stats(shared: Untyped, options: argparse.Namespace) -> Answer:
     counts = msgspec.structs.asdict(stats)
     if not options.json:
         return _show(counts, options)
-    answer: dict[str, object] = {"value": counts}
-    with suppress(OlderNodeError):
-        answer["workers"] = await _workers_of(shared)
-    return OK, answer
+    return OK, {"value": counts, "workers": await _workers_of(shared)}
 
 
 async def _workers_of(shared: Untyped) -> list[dict[str, object]]:
-    """Describe each process that has jobs. This does not wait for version 4 to be activated."""
-    read = partial(shared._cluster._read, stale=False)
+    """Describe each process that has jobs."""
     times: dict[tuple[str | None, int | None], list[int]] = {}
-    for claim in await read_claims(read, shared.name, shared.kind):
+    for claim in await read_claims(shared._cluster.read, shared.name, shared.kind):
         process = claim.process or (None, None)
         times.setdefault(process, []).append(claim.held_for)
     return [
@@ -295,10 +290,8 @@ async def _describe_contents(shared: Untyped) -> str:
     if shared.sort == "counter":
         return f"the value {await _contents(shared)}"
     if shared.sort == "queue":
-        with suppress(OlderNodeError):  # such a cluster can count only the ready items
-            call = Objects.stats.call(shared.name, shared.kind)
-            stats = await shared._cluster._read(call, stale=False)  # this activates no version
-            return plural(stats.ready + stats.delayed + stats.in_progress, "item")
+        stats = await shared._cluster.read(Objects.stats.call(shared.name, shared.kind))
+        return plural(stats.ready + stats.delayed + stats.in_progress, "item")
     return plural(await shared.size(), "key" if shared.sort == "dict" else "item")
 
 

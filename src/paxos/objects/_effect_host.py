@@ -4,9 +4,9 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import TypeVar
 
+from paxos._history.objects import check_effects_were_allowed
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
-from paxos.objects._machine.state import SERVES_MACHINES
 from paxos.objects._machine.timers import CALL
 from paxos.objects._values.serializers import coder_for
 from paxos.objects.machine import Objects
@@ -57,7 +57,7 @@ class EffectHost:
     def now(self) -> datetime:
         """Return the time that the log has recorded."""
         if self._is_in_command:
-            self._check_version()
+            check_effects_were_allowed(self._objects)
         return self._objects.recorded_time()
 
     def check(self, effect: Effect) -> None:
@@ -65,19 +65,12 @@ class EffectHost:
         name = effect.attribute
         if not self._is_in_command:
             raise MisuseError(f"only a command that was sent to the cluster can change {name}")
-        self._check_version()
+        check_effects_were_allowed(self._objects)
         found = self._objects.objects.get(name) if isinstance(effect, PutJob) else None
         if found is not None and found.kind != self._queue_kinds[name]:
             raise MisuseError(
                 f"the shared object {name!r} is a {found.kind}, but the outbox needs a "
                 f"{self._queue_kinds[name]}: correct the clients that use it, and delete it"
-            )
-
-    def _check_version(self) -> None:
-        if self._objects.active_version < SERVES_MACHINES:
-            raise MisuseError(
-                f"Timers and Outbox need version {SERVES_MACHINES} of the objects, which was not "
-                "active for this command. In a class that already has a log, mark them with `Since`"
             )
 
     def run(self, command: Callable[[A], R], argument: A) -> R:

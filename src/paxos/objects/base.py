@@ -9,7 +9,6 @@ from typing import Any, ClassVar, Final, TypeVar, cast, get_args
 
 from paxos.errors import FaultError, MisuseError
 from paxos.objects._deadlines import no_change_error
-from paxos.objects._fallbacks import FALLBACKS
 from paxos.objects._names import Named, stored_text
 from paxos.objects._values.serializers import Coder, Timeout, check_seconds, coder_for
 from paxos.objects.cached import cached_property
@@ -112,7 +111,7 @@ class SharedObject(Named):
     ) -> bytes:
         """Return the bytes under which a key is stored. Equal keys have the same bytes.
 
-        Releases before 0.4.0 stored a key in the form it was given. Such an entry is not moved.
+        Old data may have a key in the form it was given. Such an entry is not moved.
         """
         coder = self._coders[0]
         given = coder.encode(key, to_store=to_store, is_key=True)
@@ -234,10 +233,7 @@ class SharedObject(Named):
         if isinstance(step, Watched):
             return await self._cluster.poller.after(step)
         if isinstance(step, Call):
-            read = partial(self._cluster.read, stale=stale)
-            if step.name in FALLBACKS:
-                return await self._cluster.optional.send(step, read)
-            return await read(step)
+            return await self._cluster.read(step, stale=stale)
         if not isinstance(step, list):  # the caller delivers a list of updates itself
             await asyncio.sleep(step)
         return None

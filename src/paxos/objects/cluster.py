@@ -16,7 +16,6 @@ from msgspec.structs import replace
 
 from paxos import runtime
 from paxos.errors import MisuseError, PaxosError
-from paxos.objects._fallbacks import UNSUPPORTED
 from paxos.objects._first_start import ending_on_stop_signal
 from paxos.objects._leases.locks import LEASE_DURATION
 from paxos.objects._machine.state import LARGEST
@@ -373,17 +372,14 @@ class ObjectCluster(ObjectClient):
         return locks
 
     async def _add_hold_times(self, locks: list[LockInfo]) -> None:
-        """Set `held_for` of all holders. This does not wait for version 4 to be activated."""
+        """Set `held_for` of all holders."""
         places: list[tuple[list[Contender], int]] = []
         for lock in locks:
             places += [(lock.holders, index) for index in range(len(lock.holders))]
         for start in range(0, len(places), TOKENS_PER_READ):
             batch = places[start : start + TOKENS_PER_READ]
             tokens = [holders[index].token for holders, index in batch]
-            call = Objects.held_for.call(tokens)
-            times = await self.optional.send(call, partial(self._read, stale=False))
-            if times is UNSUPPORTED:
-                return
+            times = await self.read(Objects.held_for.call(tokens))
             for (holders, index), held_for in zip(batch, times, strict=True):
                 holders[index] = replace(holders[index], held_for=held_for / 1000)
 

@@ -12,7 +12,6 @@ from msgspec.msgpack import encode
 
 from paxos.errors import MisuseError
 from paxos.objects._deadlines import no_change_error, one_deadline, waiting_for_change
-from paxos.objects._fallbacks import OlderNodeError
 from paxos.objects._leases.ephemeral_keys import KeyWrite
 from paxos.objects._machine.state import digest_of, fingerprint
 from paxos.objects._mirror.follower import Follower
@@ -46,7 +45,7 @@ from paxos.objects.machine import Objects
 from paxos.objects.queues import Queue
 from paxos.objects.sets import Set
 from paxos.runtime.errors import UnreachableError
-from paxos.state_machine.application import Call, UnknownCommandError
+from paxos.state_machine.application import Call
 
 __all__ = ["Changed", "Counter", "Dict", "Queue", "Set"]
 
@@ -370,9 +369,9 @@ class Dict(SharedObject, Generic[K, V]):
                 call, holding, stored_key, keeps_ttl=lifetime.keeps_ttl, sized_as=put
             )
 
-        call = Objects.replace.call(self._name, self.kind, stored_key, before, after)
-        if before is not None and not self._cluster.fits(call, holding):
-            # `swap` sends only a hash of the old value. It is the fallback, as older nodes lack it.
+        if before is None:
+            call = Objects.replace.call(self._name, self.kind, stored_key, None, after)
+        else:  # only a hash of the old value, because both values may not fit into a command
             call = Objects.swap.call(self._name, self.kind, stored_key, digest_of(before), after)
         # If the value stays the same, bypass `_write`, so that an ephemeral key stays maintained.
         if before == after:
@@ -563,10 +562,7 @@ class Dict(SharedObject, Generic[K, V]):
     async def _poll(self, call: Call[Any], known: bytes, keys: list[bytes]) -> bytes | None:
         # Without any key, follow the whole dict, so that closing the client still ends the wait.
         subjects = (Subject(self._name, self.kind, key) for key in keys or (None,))
-        try:
-            return await self._cluster.waits.poll_keys(call, known, subjects)
-        except (OlderNodeError, UnknownCommandError):
-            return encode(await self._cluster.read(call))  # this activates the query
+        return await self._cluster.waits.poll_keys(call, known, subjects)
 
     def _differences(
         self, seen: Mapping[K, V | None], expected: list[bytes | None], found: list[bytes | None]

@@ -1,7 +1,6 @@
 """The exceptions that both `paxos.objects` and `paxos.blocking` export."""
 
 from paxos.errors import FaultError, MisuseError, PaxosError
-from paxos.objects._fallbacks import OlderNodeError
 from paxos.objects._values.decoding import DecodeError
 from paxos.objects.lock_handle import LockLostError, UnavailableError
 from paxos.runtime._data_dir.errors import StorageError
@@ -41,3 +40,7 @@ __all__ = [
     "UnknownOutcomeError",
     "UnreachableError",
 ]
+
+
+class OlderNodeError(FaultError):
+    """No call raises this, because a client and a node with different protocols never connect."""

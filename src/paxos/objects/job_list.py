@@ -38,8 +38,8 @@ class JobInfo(Generic[V_co]):
             progress.
         ready_in: The seconds until a delayed job is ready.
         held_for: The seconds since a worker took the job, as for `Contender.held_for`.
-        host: The host name of that worker. None if it runs a release before 0.4.0.
-        pid: The process ID of that worker. None if it runs a release before 0.4.0.
+        host: The host name of that worker. None if the log has not recorded it.
+        pid: The process ID of that worker. None if the log has not recorded it.
     """
 
     item: V_co

@@ -9,6 +9,7 @@ from typing import Any, ClassVar
 
 from msgspec.msgpack import decode
 
+from paxos._history.objects import OldVersions
 from paxos.engine.long_poll import Topic, Topics
 from paxos.objects._machine.failed_calls import FailedCallStore
 from paxos.objects._machine.lifecycle import Lifecycle
@@ -17,10 +18,12 @@ from paxos.objects._machine.transactions import TransactionStore
 from paxos.objects.records import Taken
 
 
-class Objects(Lifecycle, FailedCallStore, QueueAdminStore, TransactionStore, Topics):
+class Objects(OldVersions, Lifecycle, FailedCallStore, QueueAdminStore, TransactionStore, Topics):
     """Dicts, counters, sets, queues and locks, by name.
 
-    A command with `since` requires that version on all nodes. Its first use activates the version.
+    A command with `since` needs that version. The leader activates the current one.
+    A query needs none, because a stale read may come before that activation.
+    To change what a command does, add a version, and keep its old effect in `OldVersions`.
     """
 
     version: ClassVar[int] = 8

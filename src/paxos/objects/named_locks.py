@@ -77,7 +77,7 @@ class Election(_NamedLock):
 
     async def leader(self) -> str | None:
         """Return the note of the current leader, or None if there is no leader."""
-        line = await self._cluster.read_first_in_line(self._name)
+        line = await self._cluster.read(Objects.first_in_line.call(self._name))
         return line[0].note if line else None
 
     def watch(self, *, timeout: Timeout = None) -> AsyncGenerator[str | None]:
@@ -97,7 +97,7 @@ class Election(_NamedLock):
         await self._cluster.waits.pace()
         call = Objects.first_in_line.call(self._name)
         leader: Claim | None = Claim(0, 0, "", 0)  # differs from every real result
-        poll = partial(self._cluster.poll_first_in_line, self._name)
+        poll = partial(self._cluster.read_when_changed, call)
 
         async def ask(known: bytes | None) -> bytes | None:
             waits = self._cluster.waits

@@ -1,6 +1,5 @@
 """Replicated queues, with delays, retries and dead letters."""
 
-import logging
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import replace
@@ -30,8 +29,6 @@ from paxos.objects.records import QueueStats, Retry
 __all__ = ["UNREADABLE_DELAY", "Queue", "QueueOptions", "receive_from"]
 
 V = TypeVar("V")
-
-log = logging.getLogger("paxos.objects")
 
 
 class QueueOptions(TypedDict, total=False):
@@ -72,15 +69,10 @@ class Queue(SharedObject, Generic[V]):
         """
         super().__init__(cluster, name)
         if max_attempts is not None or dead_letters is not None:
-            if dead_letters is None or dead_letters == name:
+            if dead_letters is not None:
+                dead_letters = stored_text("`dead_letters`", dead_letters)
+            if dead_letters is None or dead_letters == self._name:
                 raise MisuseError("`max_attempts` requires `dead_letters`: name another queue")
-            dead_letters = stored_text("`dead_letters`", dead_letters)
-            if dead_letters == self._name:  # in another form, which earlier releases accepted
-                log.warning(
-                    "`max_attempts` has no effect, because the queue %r gets its own dead "
-                    "letters: name another queue",
-                    name,
-                )
             if type(max_attempts) is not int or not 0 < max_attempts <= LARGEST:
                 raise MisuseError(f"`max_attempts` must be a positive int: {max_attempts!r:.100}")
         delay = 0  # in milliseconds

@@ -2,7 +2,7 @@
 
 The methods of `ObjectReader` are generators. Their driver handles what they yield:
 
-- A `Call` is a query. Send back its result, or `UNSUPPORTED` if the node does not know it.
+- A `Call` is a query. Send back its result.
 - A `Watched` is a long poll. Send back the next changes, or None if some have been dropped.
 - A list contains `Update`s to deliver to the user.
 - A float is a pause in seconds. 0 lets other tasks run.
@@ -13,7 +13,6 @@ from itertools import islice
 from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 
 from paxos.errors import FaultError
-from paxos.objects._fallbacks import UNSUPPORTED
 from paxos.objects._machine.state import ITEM_BYTES, size_of_all
 from paxos.objects._mirror.entries import LocalEntries
 from paxos.objects.machine import Objects
@@ -139,8 +138,6 @@ class ObjectReader:
             result = yield Objects.view.call(
                 self._name, self._kind, page.number, page.start, self._prefix
             )
-            if result is UNSUPPORTED:
-                return (yield from self._read_live())
             if result is None:
                 return None
             page = result

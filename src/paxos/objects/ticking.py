@@ -1,8 +1,7 @@
-"""The log's clock: the leader measures elapsed time, and records it with `tick` commands.
+"""The log's clock: the leader measures elapsed time, and records it with ticks: `elapse` commands.
 
 The leader ticks only while a timer is set, and rarely while the next deadline is far away. It also
-ticks at each deadline. Without a leader, log time stops. The leader also activates the newest
-version of objects once all nodes support it.
+ticks at each deadline. Without a leader, log time stops.
 """
 
 from __future__ import annotations
@@ -15,15 +14,14 @@ from math import floor
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from paxos.engine.events import Called
-from paxos.engine.rpc import AskToActivate, LogReply, Submit
+from paxos.engine.rpc import LogReply, Submit
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.local_clock import LocalClock
-from paxos.objects._machine.state import BOUNDED, PRECISE, Wait
+from paxos.objects._machine.state import Wait
 from paxos.objects._machine.timers import LEASE, LONGEST_TICK, RESOLUTION, waited_for
 from paxos.objects.combined import MARK, MachineWithObjects
 from paxos.objects.machine import Objects
-from paxos.state_machine._typed.versions import version_of
 from paxos.state_machine.application import Call
 from paxos.state_machine.sessions import ClientRequest, encode_request
 
@@ -95,7 +93,7 @@ class Ticker:
         return Submit(0, encode_request(ClientRequest(None, 0, 0, MARK + call.payload)))
 
     def answered(self, objects: Objects, now: float) -> None:
-        """Allow the next tick. Before version 3, its time counts from now."""
+        """Allow the next tick."""
         self._retry_at = -NEVER
         self.elapsed(objects, now)
 
@@ -110,9 +108,8 @@ class Ticker:
         if objects.now != self._seen:
             self._seen = objects.now
             self._since = self._sent.get((objects.last_tick, objects.last_waits), clock + 1)
-        if objects.active_version >= PRECISE:
-            self._drop_samples(objects)
-            self._sample(objects, clock + 1)
+        self._drop_samples(objects)
+        self._sample(objects, clock + 1)
         return clock - self._since
 
     def waits(self, now: float) -> list[Wait]:
@@ -137,8 +134,6 @@ class Ticker:
         # A leader that was paused must not expire the leases that nobody could renew meanwhile.
         max_advance_ms = int((_lull(objects) - TICK) * 1000) + LONGEST_TICK
         advance_ms = min(elapsed_ms, max_advance_ms)
-        if objects.active_version < BOUNDED:  # before the version that introduced timers
-            return Objects.tick.call(self._seen, advance_ms)
         # The log time that this tick starts from, its length, and the number of the newest timer.
         tick = self._seen, advance_ms, objects.timers_set
         waits = self.waits(now)
@@ -151,7 +146,7 @@ class Ticker:
     def _next_deadline(self, objects: Objects) -> float:
         """Return when the next timer has to fire, in milliseconds on this node's clock."""
         deadlines = [sample.due_at for sample in self._samples]
-        if objects.schedule and objects.active_version >= PRECISE:
+        if objects.schedule:
             deadlines.append(self._since + objects.schedule[0] - objects.now)
         return min(deadlines, default=NEVER)
 
@@ -271,11 +266,6 @@ class _Clock(LocalClock):
         machine = self._machine
         machine.objects.local_clock = self
         self._poll_in(TICK / 2)
-        uses_objects = machine.has_objects or bool(machine.required_version)
-        is_outdated = uses_objects and machine.objects.active_version < Objects.version
-        if self._leads and is_outdated:
-            version = version_of(Objects.version, 1)
-            self._server.world.feed_soon(Called(self, AskToActivate(0, version)))
         tick = self._ticker.poll(machine.objects, self._loop.time(), leads=self._leads)
         if tick is not None:
             self._server.world.feed_soon(Called(self, tick))

@@ -204,14 +204,6 @@ class Cluster:
         return Configuration(tuple(members), self.quorums.phase1, self.quorums.phase2)
 
     @property
-    def older_value_bytes(self) -> int:
-        """The value of `value_bytes` on a node that runs a release before 0.4.0.
-
-        :meta private:
-        """
-        return DEFAULT_VALUE_BYTES if self.value_bytes is DefaultBytes.LOG else self.value_bytes
-
-    @property
     def log_limits(self) -> Limits[bytes]:
         """The limits of the log. Its pipeline window must never change."""
         largest = max(256 << 10, self.value_bytes + REQUEST_OVERHEAD)

@@ -278,7 +278,7 @@ class StoreNode:
             return result
 
     async def write_versioned(self, command: Versioned) -> Result:
-        """Write a command that earlier releases do not know, once all members know it."""
+        """Write a command that version 1 lacks, and first activate its version if necessary."""
         version = SINCE_VERSION[type(command)]
         if self.store.active_version < version:
             await self.sessions.activate(version)

@@ -135,7 +135,7 @@ class Sessions:
             address = Address.parse(addresses[status.leader])
             client = await self._client_of(status.leader, address)
             return await client.query(query, stale=True, timeout=LEADER_TIMEOUT)
-        except PaxosError:  # this includes a leader of a release without queries
+        except PaxosError:
             return None
 
     async def _client_of(self, leader: str, address: Address) -> LogClient:

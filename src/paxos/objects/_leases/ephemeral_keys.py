@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Container, Iterable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
 from paxos.heartbeat import NEVER
@@ -132,11 +132,6 @@ class Ephemeral:
         """The name of the object, and the key."""
         return self.name, self.key
 
-    @property
-    def is_there(self) -> bool:
-        """Whether the key has been set."""
-        return self.confirmed is not None
-
     def is_foreign(self, write: KeyWrite) -> bool:
         """Whether this is a swap that can succeed only if another write has displaced the key."""
         is_own_expected = write.expected in {self.value, self.confirmed}
@@ -174,8 +169,6 @@ class EphemeralKeys:
 
         self._in_flight = 0
         self._restore_at = -NEVER
-        self._lease_without_put_again = 0
-        """The lease under which the log was last seen to run a version before 4."""
 
     @property
     def is_empty(self) -> bool:
@@ -206,18 +199,6 @@ class EphemeralKeys:
         if key is None:
             return list(keys.values())
         return [keys[key]] if key in keys else []
-
-    def forget(self, ephemeral: Ephemeral) -> Ephemeral:
-        """Stop restoring a key. Return a copy of its state for `remember`."""
-        forgotten = replace(ephemeral, writes=[], is_restoring=False)
-        ephemeral.disown()
-        self._advance(ephemeral)
-        return forgotten
-
-    def remember(self, forgotten: Ephemeral) -> None:
-        """Restore a key again after `forget`, unless it has been set since."""
-        keys = self._keys.setdefault(forgotten.name, {})
-        self._advance(keys.setdefault(forgotten.key, forgotten))
 
     def begin_overwrite(self, places: Iterable[Place]) -> Overwrite | None:
         """Queue another kind of write. Return None if it affects no ephemeral key."""
@@ -265,7 +246,7 @@ class EphemeralKeys:
         while self._to_write and self._in_flight < MAX_PUTS:
             ephemeral, _ = self._to_write.popitem(last=False)
             write = ephemeral.next_write
-            if self._swap_to_check(ephemeral, lease):
+            if self._swap_to_check(ephemeral):
                 # The swap must wait for a restore of its key, which goes first in line.
                 self._to_restore[ephemeral] = None
                 self._to_restore.move_to_end(ephemeral, last=False)
@@ -273,14 +254,14 @@ class EphemeralKeys:
                 orders.append(self._send(ephemeral, write, lease))
         while self._to_restore and self._in_flight < MAX_PUTS and now >= self._restore_at:
             ephemeral, _ = self._to_restore.popitem(last=False)
-            if swap := self._swap_to_check(ephemeral, lease):
+            if swap := self._swap_to_check(ephemeral):
                 orders += self._restore(ephemeral, lease, swap)
             elif ephemeral.under != lease and self._may_restore(ephemeral):
                 # The key has not been set under this lease yet.
                 orders += self._restore(ephemeral, lease)
         return orders
 
-    def _swap_to_check(self, ephemeral: Ephemeral, lease: int) -> KeyWrite | None:
+    def _swap_to_check(self, ephemeral: Ephemeral) -> KeyWrite | None:
         """Return the next write, if the log must first say whether the key is still this client's.
 
         If the reply to a foreign swap were lost, this client could not tell which of its two values
@@ -290,9 +271,8 @@ class EphemeralKeys:
         write = ephemeral.next_write
         if not isinstance(write, KeyWrite) or write.is_in_flight or write.kind != ephemeral.kind:
             return None
-        has_put_again = lease != self._lease_without_put_again
         is_ambiguous = ephemeral.is_foreign(write) and write.value != ephemeral.value
-        return write if has_put_again and is_ambiguous else None
+        return write if is_ambiguous else None
 
     def _may_restore(self, ephemeral: Ephemeral) -> bool:
         return ephemeral.blocks_overwrite or not (ephemeral.writes or ephemeral.is_restoring)
@@ -376,22 +356,14 @@ class EphemeralKeys:
         self, ephemeral: Ephemeral, lease: int, swap: KeyWrite | None = None
     ) -> list[PendingCall]:
         """Return the call that moves a key to this lease, if there is a value to restore."""
-        place = ephemeral.name, ephemeral.kind, ephemeral.key
-        earlier = [*ephemeral.leases]
-        has_put_again = lease != self._lease_without_put_again
-        # Older nodes lack `put_again`. The fallback, `put_under`, recognizes a key by its value
-        # and sets any key that is missing, so it may only get a value that the log has confirmed.
-        value = ephemeral.value if has_put_again else ephemeral.confirmed
+        value = ephemeral.value
         if value is None:
             ephemeral.disown()
             self._advance(ephemeral)
             return []
-        call: Call[Any]
-        if has_put_again:
-            was_set = ephemeral.confirmed is not None and not ephemeral.may_be_rewritten
-            call = Objects.put_again.call(*place, value, lease, earlier, was_set)
-        else:
-            call = Objects.put_under.call(*place, value, lease, earlier)
+        place = ephemeral.name, ephemeral.kind, ephemeral.key
+        was_set = ephemeral.confirmed is not None and not ephemeral.may_be_rewritten
+        call = Objects.put_again.call(*place, value, lease, ephemeral.leases, was_set)
         return [self._send_restore(ephemeral, call, value, lease, swap)]
 
     def _send_restore(
@@ -418,8 +390,6 @@ class EphemeralKeys:
                 restored = value if result is True else result  # bytes if it was rewritten
                 ephemeral.confirm(restored, lease)
                 self._fail_swap(ephemeral, swap)
-            elif value != ephemeral.value:  # `put_under` may recognize the newer value
-                ephemeral.confirmed = ephemeral.value
             else:  # another write has displaced the key
                 ephemeral.disown()
             end_flight()
@@ -432,8 +402,6 @@ class EphemeralKeys:
         def refused(refusal: Refusal, now: float) -> None:
             if refusal is Refusal.PERMANENT:
                 ephemeral.disown()
-            elif refusal is Refusal.UNSUPPORTED:
-                self._lease_without_put_again = lease
             else:
                 self._restore_at = now + RETRY_DELAY
             end_flight()

@@ -62,9 +62,6 @@ class Hold:
     """The thread for which the task holds the lock, or None if the task runs the block itself."""
 
     on_lost: Callable[[], object] | None = None
-    has_handle: bool = False
-    """Only `_legacy.claims` reads this."""
-
     is_returned: bool = False
     """Whether the user has called `release` or `fail`, even after a loss."""
 

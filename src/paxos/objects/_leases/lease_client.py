@@ -22,12 +22,12 @@ from functools import partial
 from itertools import islice
 from typing import Any, ClassVar, Final, TypeAlias
 
+from paxos._history.objects import KEEPS_REWRITTEN
 from paxos.engine._client.operations import Priority
 from paxos.heartbeat import NEVER
 from paxos.objects._leases.ephemeral_keys import EphemeralKeys
 from paxos.objects._leases.lease_requests import BatchRequest, ClaimState, LockRequest, Release
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
-from paxos.objects._machine.ephemeral import KEEPS_REWRITTEN
 from paxos.objects.machine import Objects
 from paxos.objects.records import PLAIN, Batch, Retry, Terms
 from paxos.state_machine.application import Call
@@ -70,7 +70,7 @@ def priority_of(call: Call[Any]) -> Priority:
 
 
 def claim_of(lock: str, note: str, terms: Terms, lease: int, number: int) -> Call[int | None]:
-    """Return the command that claims a lock. For a plain lock, it works in every version."""
+    """Return the command that claims a lock."""
     if terms == PLAIN:
         return Objects.claim.call(lock, lease, number, note)
     return Objects.claim_as.call(terms.kind, terms.limit, lock, lease, number, note)
@@ -273,7 +273,7 @@ class LeaseClient:
         return PendingCall(Objects.open_lease.call(lease, self._length_ms), answered, failed)
 
     def _identify(self, host: str, pid: int) -> PendingCall:
-        """Record the host and PID. This is optional, and fails until all nodes are upgraded."""
+        """Record the host and PID. Locks work even if this fails."""
         self.is_identifying = True
         self._identify_at = NEVER
 
@@ -382,7 +382,7 @@ class LeaseClient:
             if request.claimed_under == lease:
                 request.claimed_under = 0
             if request.lease != lease and not (request.is_lost or request.is_finishing):
-                # An earlier release may have overtaken this claim, so release it again.
+                # An earlier `release` may have overtaken this claim, so release it again.
                 if request.number not in self._requests:
                     request.may_be_released = True
                 self._add_release(self._release_of(request, lease, was_held=False))
@@ -470,12 +470,9 @@ class LeaseClient:
             else:  # also after `cancel`, whose refunds may have overtaken this call
                 self._refund(lease, batch.first, len(result.items))
 
-        def refused(refusal: Refusal, now: float) -> None:
+        def refused(_refusal: Refusal, now: float) -> None:
             end_flight()
             batch.send_at = now + RETRY_DELAY
-            if refusal is Refusal.UNSUPPORTED:
-                batch.is_unsupported = True
-                self._grant_batch(batch, Batch([], []))
 
         def failed(now: float) -> None:
             self._refund(lease, batch.first, batch.limit)

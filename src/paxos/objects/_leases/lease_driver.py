@@ -12,7 +12,6 @@ from paxos.engine._timeouts import IdleTimeout
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import OneTry, deadline_after, give_up_time, moving_timeout
-from paxos.objects._fallbacks import FALLBACKS, UNSUPPORTED, OptionalCalls
 from paxos.objects._leases.ephemeral_keys import KeyWrite, Overwrite, Place
 from paxos.objects._leases.lease_client import LeaseClient, priority_of
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
@@ -27,8 +26,7 @@ from paxos.runtime.log_client import (
     OverloadedError,
     UnknownOutcomeError,
 )
-from paxos.state_machine._typed.versions import version_of
-from paxos.state_machine.application import Call, UnknownCommandError
+from paxos.state_machine.application import Call
 from paxos.state_machine.sessions import RequestError
 
 R = TypeVar("R")
@@ -40,6 +38,8 @@ RELEASE_TIMEOUT: Final = 1.0
 """How many seconds a block waits on exit for the release, which then continues in the background.
 """
 
+CHECKED_EARLIER: Final = frozenset({Objects.put_again.name, Objects.take_many.name})
+"""These repeat names and values whose size has been checked, and may add a few bytes to them."""
 
 CLOSED: Final = "the cluster was closed before this write was sent"
 
@@ -52,7 +52,6 @@ class CallSender(Protocol):
     client: LogClient
     timeout: float
     refusal: str
-    optional: OptionalCalls
 
     def check_size(self, call: Call[Any]) -> None:
         """Raise `MisuseError` if a call is too large."""
@@ -336,9 +335,6 @@ class LeaseDriver:
             self.step_soon()
 
     def _answered(self, order: PendingCall, result: object, now: float) -> None:
-        if result is UNSUPPORTED:
-            order.refuse(Refusal.UNSUPPORTED, now)
-            return
         self._last_fault = None
         order.answered(result, now)
         if isinstance(order.about, KeyWrite) and order.about.has_ended:
@@ -350,35 +346,16 @@ class LeaseDriver:
         if call.kind == "query":
             return await self._poll(call)
         if call.name == Objects.identify.name:
-            return await cluster.optional.send(call, self._identify)
-        if call.name in FALLBACKS:
-            return await cluster.optional.send(call, self._submit)
+            timeout = answer_timeout(cluster.client, IDENTIFY_TIMEOUT)
+            return await cluster.change(call, timeout=timeout)
+        if call.name in CHECKED_EARLIER:
+            return call.decode(await cluster.client.submit(MARK + call.payload, cluster.timeout))
         if order.deadline is None:
             return await cluster.change(call)
         if isinstance(order.deadline, OneTry):
             return await cluster.change(call, timeout=ONE_TRY_TIMEOUT)
         time_left = order.deadline - asyncio.get_running_loop().time()
         return await cluster.change(call, timeout=max(0.0, time_left))
-
-    async def _submit(self, call: Call[R]) -> R:
-        """Send a command without activating its version."""
-        answer = await self._cluster.client.submit(MARK + call.payload, self._cluster.timeout)
-        return call.decode(answer)
-
-    async def _identify(self, call: Call[None]) -> None:
-        """Record the host and process ID, if all nodes support that.
-
-        The leader of a new cluster activates version 3 within a moment, but a lock may be faster.
-        So this tries to activate it once. Unlike `change`, it does not wait for other nodes.
-        """
-        client = self._cluster.client
-        marked = self._cluster.marked(call)
-        timeout = answer_timeout(client, IDENTIFY_TIMEOUT)
-        try:
-            await client.call(marked, timeout=timeout)
-        except UnknownCommandError:
-            await client.activate_version(version_of(3, 1), timeout=timeout)
-            await client.call(marked, timeout=timeout)
 
     async def _poll(self, call: Call[Any]) -> Any:
         """Return the result of the holder's query when it changes, or when the poll expires."""
@@ -410,6 +387,4 @@ class LeaseDriver:
 
 
 def _refusal_of(error: PaxosError) -> Refusal:
-    if isinstance(error, UnknownCommandError):
-        return Refusal.UNSUPPORTED
     return Refusal.TEMPORARY if isinstance(error, FaultError) else Refusal.PERMANENT

@@ -131,9 +131,6 @@ class BatchRequest:
 
     send_at: float = -NEVER
     is_done: bool = False
-    is_unsupported: bool = False
-    """Whether the log has not activated the version that batches need."""
-
     granted: dict[LockRequest, Taken] = field(default_factory=dict[LockRequest, Taken])
     ready: list[str] = field(default_factory=list[str])
     """The queues that had items left."""

@@ -40,7 +40,7 @@ from paxos.objects.contexts import ReusableContext
 from paxos.objects.handles import AcquiredLock, OnLost
 from paxos.objects.lock_handle import HeldLock, UnavailableError
 from paxos.objects.machine import Objects
-from paxos.objects.records import PLAIN, READ, Retry, Source, Taken, Terms
+from paxos.objects.records import PLAIN, READ, Retry, Source, Terms
 from paxos.objects.signals import is_crash, observe_shutdown
 
 R = TypeVar("R")
@@ -195,7 +195,7 @@ class Locks(Holds):
         for an item to arrive.
         """
         hint = self.hints.of(source.name)
-        if not hint.is_usually_ready or self._cluster.optional.is_refused("take_many"):
+        if not hint.is_usually_ready:
             return None
         batch = BatchRequest([source], is_ordered=True, limit=1)
         items = await self.take_batch(batch, timeout, f"{ITEM} {source.name!r}", ITEM)
@@ -241,7 +241,7 @@ class Locks(Holds):
         hold.request.is_refundable = retry is not None  # unless the job starts and fails
         lease = hold.request.lease
         number = hold.request.number
-        read = partial(self._read_item, hold, lease, number)
+        read = partial(self._cluster.read, Objects.delivery.call(lease, number))
 
         def fixed_limit() -> float:
             return hold.request.give_up_at
@@ -260,14 +260,6 @@ class Locks(Holds):
             raise self.unavailable(f"{hold.what} {hold.held.lock!r}") from None
         hold.is_redelivery = taken.is_redelivery
         return TakenItem(taken.item, attempt, hold)
-
-    async def _read_item(
-        self, hold: Hold, lease: int, number: int, *, stale: bool = False
-    ) -> Taken | None:
-        if "take_many" in self._cluster.optional.supported:  # then all nodes have `delivery` too
-            return await self._cluster.read(Objects.delivery.call(lease, number), stale=stale)
-        item = await self._cluster.read(Objects.item.call(lease, number), stale=stale)
-        return None if item is None else Taken(hold.held.fencing_token, hold.held.lock, item)
 
     async def _begin_attempt(self, lease: int, number: int, retry: Retry) -> int | None:
         call = Objects.attempt.call(lease, number, retry)

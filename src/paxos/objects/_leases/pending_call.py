@@ -19,9 +19,6 @@ class Refusal(enum.Enum):
     TEMPORARY = "temporary"
     """The cluster was unreachable or overloaded."""
 
-    UNSUPPORTED = "unsupported"
-    """The log has not activated the version that the command needs."""
-
     PERMANENT = "permanent"
     """Repeating the call would not help."""
 

@@ -10,20 +10,12 @@ A write that keeps a TTL also keeps a key ephemeral. The owner may not know the 
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import Final
 
 from paxos.objects._machine.keys import KeyStore
-from paxos.objects._machine.state import BOUNDED, KEEPS_OWNERS, digest_of, fingerprint
+from paxos.objects._machine.state import digest_of, fingerprint
 from paxos.objects._machine.timers import KEY
 from paxos.objects.records import Stored
 from paxos.state_machine.application import command, validates_first
-
-KEEPS_REWRITTEN: Final = 1 << 62
-"""A flag in a lease ID: the lease's client maintains rewritten keys.
-
-A client of an earlier release stops renewing after a rewrite, so its key becomes permanent instead.
-Unlike a new command, a bit also works for a lease that is opened before version 5 is active.
-"""
 
 
 class EphemeralStore(KeyStore):
@@ -36,8 +28,8 @@ class EphemeralStore(KeyStore):
     ) -> bool | None:
         """Set a key that is removed when this lease ends. Return None if it has already ended.
 
-        A client that reconnects sets its keys again, and lists its earlier leases. In that case, a
-        value that another client has set is kept, and the result is False.
+        With `earlier` leases, which only old entries list, a value that another client has set is
+        kept, and the result is False.
         """
         if lease not in self.leases:
             return None
@@ -114,12 +106,9 @@ class EphemeralStore(KeyStore):
     # Owners.
 
     def _own(self, stored: Stored, name: str, key: bytes, lease: int) -> None:
-        if self.active_version < BOUNDED:
-            self.leases[lease].objects[name] = None
-        else:
-            if key in stored.leased:
-                self._disown(stored, name, key)
-            self.owned.setdefault(lease, {}).setdefault(name, {})[key] = None
+        if key in stored.leased:
+            self._disown(stored, name, key)
+        self.owned.setdefault(lease, {}).setdefault(name, {})[key] = None
         stored.leased[key] = lease
 
     def _disown(self, stored: Stored, name: str, key: bytes) -> None:
@@ -135,9 +124,8 @@ class EphemeralStore(KeyStore):
 
     def _keep_owner(self, stored: Stored, name: str, key: bytes, lease: int) -> None:
         """Give a key that has just been rewritten back to its lease."""
-        if self.active_version >= KEEPS_OWNERS and lease & KEEPS_REWRITTEN:
-            self._own(stored, name, key, lease)
-            self.rewritten.setdefault(name, {})[key] = None
+        self._own(stored, name, key, lease)
+        self.rewritten.setdefault(name, {})[key] = None
 
     def _rewritten_value(self, stored: Stored, name: str, key: bytes) -> bytes | None:
         """Return the last value of a key if it was rewritten, even if it has lapsed since."""
@@ -152,18 +140,6 @@ class EphemeralStore(KeyStore):
         return self.lapsed_keys.get(_lapsed_id(name, key))
 
     # The keys of ended leases.
-
-    def _keys_of_version_2(self, leases: tuple[int, ...]) -> dict[tuple[str, int], list[bytes]]:
-        """Return the ephemeral keys that `owned` does not index, by object and lease."""
-        names: dict[str, None] = {}
-        for lease in leases:
-            names.update(self.leases[lease].objects)
-        keys: dict[tuple[str, int], list[bytes]] = {}
-        for name in names:
-            if name in self.objects:
-                for key, owner in self.objects[name].leased.items():
-                    keys.setdefault((name, owner), []).append(key)
-        return keys
 
     def _keys_of(self, lease: int) -> Iterator[tuple[str, bytes]]:
         for name, keys in self.owned[lease].items():
@@ -195,8 +171,7 @@ class EphemeralStore(KeyStore):
 
     def _record_expiry(self, lease: int) -> None:
         """Remember that a lease has expired, so that its client can restore its keys."""
-        has_keys_of_version_2 = bool(self.leases[lease].objects)  # those are not indexed
-        if lease not in self.owned or has_keys_of_version_2:
+        if lease not in self.owned:
             return
         self.expired_leases[lease] = None
         if len(self.expired_leases) > self.max_lapsed:

@@ -7,8 +7,8 @@ from msgspec import msgpack
 
 from paxos.codec.decision import UNREADABLE
 from paxos.objects._machine.calls import CallStore
-from paxos.objects._machine.state import KEEPS_FAILED_TIMERS, Timer, query_since
-from paxos.state_machine.application import command
+from paxos.objects._machine.state import KEEPS_FAILED_TIMERS, Timer
+from paxos.state_machine.application import command, query
 
 MAX_FAILED: Final = 1000
 MAX_FAILED_BYTES: Final = 4 << 20
@@ -33,7 +33,7 @@ class FailedCallStore(CallStore):
         """Keep a timer that has just failed, if there is room. Return whether it is kept."""
         size = self.failed_bytes + len(timer[2]) + len(call)
         is_full = len(self.failed_timers) >= MAX_FAILED or size > MAX_FAILED_BYTES
-        if self.active_version < KEEPS_FAILED_TIMERS or is_full or timer in self.calls:
+        if is_full or timer in self.calls:
             return False
         self.failed_timers[timer] = call, reason[:TEXT_BYTES]
         self.failed_bytes = size
@@ -57,7 +57,7 @@ class FailedCallStore(CallStore):
             self.cancel_call(timer)
         return len(timers)
 
-    @query_since(KEEPS_FAILED_TIMERS)
+    @query
     def list_failed(self, keys: list[bytes] | None) -> list[FailedTimer]:
         """Describe the failed timers with these keys, or all, oldest first."""
         described: list[FailedTimer] = []

@@ -2,28 +2,26 @@
 
 from collections.abc import Iterable
 from itertools import islice
-from typing import TYPE_CHECKING, Annotated, Final, cast
+from typing import TYPE_CHECKING, Final, cast
 
+from paxos._history.objects import TRIMS_IN_BATCHES, history_limits
 from paxos.objects._machine.change_index import ChangeIndex
 from paxos.objects._machine.state import (
-    KEEPS_MORE_HISTORY,
-    TRIMS_IN_BATCHES,
     ObjectState,
-    query_since,
     size_of,
     size_of_all,
 )
 from paxos.objects.records import ObjectInfo, Page, RawChange, Watched
-from paxos.state_machine.application import Since, query, validates_first
+from paxos.state_machine.application import query, validates_first
 
 if TYPE_CHECKING:
     from paxos.state_machine._typed.containers import StateDict
 
 HISTORY_GROWTH: Final = 16
-"""The factor by which version 3 raises `max_change_bytes`, to hold 64 of the largest values."""
+"""The history holds this many times `max_change_bytes`: 64 of the largest values."""
 
 TRIM_DIVISOR: Final = 64
-"""From version 4, the history may exceed `max_changes` by 1/64. Trimming in batches is cheaper."""
+"""The history may exceed `max_changes` by 1/64. Trimming in batches is cheaper."""
 
 VIEW_CHANGES: Final = 16_384
 """How many changes pass between two sweeps for idle views."""
@@ -36,13 +34,11 @@ HEADER_BYTES: Final = {0xC4: 2, 0xC5: 3, 0xC6: 5, 0xD9: 2, 0xDA: 3, 0xDB: 5}
 
 Entry = tuple[bytes, bytes]
 
-Prefix = Annotated[bytes, Since(3)]
-
 
 class HistoryStore(ObjectState):
     """Records changes, and serves pages of objects and of their changes."""
 
-    @query_since(3)
+    @query
     def catalog(self, end: int | None) -> tuple[int, list[ObjectInfo]]:
         """Return the cursor for the next call, and one page of objects, backward as in `page`."""
         end, names = self._names_before(end, self.objects)
@@ -57,7 +53,7 @@ class HistoryStore(ObjectState):
 
     @query
     def view(
-        self, name: str, kind: str, number: int, start: int, prefix: Prefix = b""
+        self, name: str, kind: str, number: int, start: int, prefix: bytes = b""
     ) -> Page | None:
         """Return the entries from position `start` on, as they were after the change `number`.
 
@@ -118,7 +114,7 @@ class HistoryStore(ObjectState):
     @validates_first()
     @query
     def since(
-        self, name: str, kind: str, number: int, prefix: Prefix = b""
+        self, name: str, kind: str, number: int, prefix: bytes = b""
     ) -> list[RawChange] | None:
         """Return the changes of an object after the change `number`.
 
@@ -221,14 +217,10 @@ class HistoryStore(ObjectState):
         self.changes[number] = RawChange(number, name, key, value)
         self.change_bytes += size_of(name, key, value)
 
-        # The history is replicated, so its limits depend on the active version. From version 4
-        # on, it may exceed `max_changes` by a fraction, so that it is trimmed in batches.
-        max_bytes = self.max_change_bytes
-        if self.active_version >= KEEPS_MORE_HISTORY:
-            max_bytes *= HISTORY_GROWTH
-        max_count = self.max_changes
-        if self.active_version >= TRIMS_IN_BATCHES:
-            max_count += max_count // TRIM_DIVISOR
+        max_count = self.max_changes + self.max_changes // TRIM_DIVISOR
+        max_bytes = self.max_change_bytes * HISTORY_GROWTH
+        if self.active_version < TRIMS_IN_BATCHES:  # an override would slow down every write
+            max_count, max_bytes = history_limits(self)
         if len(self.changes) > max_count or self.change_bytes > max_bytes:
             self._trim_history(max_bytes)
         return number

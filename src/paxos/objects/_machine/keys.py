@@ -7,11 +7,9 @@ from msgspec.msgpack import decode, encode
 from paxos.objects._machine.state import (
     LARGEST,
     ONLY,
-    PRECISE,
     ObjectState,
     Timer,
     fingerprint,
-    query_since,
     size_of,
 )
 from paxos.objects._machine.timers import KEY
@@ -122,10 +120,9 @@ class KeyStore(ObjectState):
     @validates_first()
     @command(since=3)
     def add_for(self, name: str, kind: str, amount: int, ttl: int) -> int:
-        """Add to a counter, and set its TTL if it has none. Version 3 does so only if it is new."""
-        may_set_ttl = name not in self.objects or self.active_version >= PRECISE
+        """Add to a counter, and set its TTL if it has none."""
         total = self.add(name, kind, amount)
-        if may_set_ttl and not self._has_timer((KEY, name, ONLY)):
+        if not self._has_timer((KEY, name, ONLY)):
             self._set_timer((KEY, name, ONLY), ttl)
         return total
 
@@ -198,7 +195,7 @@ class KeyStore(ObjectState):
         return None if found is None else found.entries.get(key)
 
     @validates_first()
-    @query_since(4)
+    @query
     def get_many(self, name: str, kind: str, keys: list[bytes]) -> list[bytes | None]:
         """Return the values of the first of these keys, as many as fit into one page."""
         found = self._lookup(name, kind)
@@ -213,12 +210,12 @@ class KeyStore(ObjectState):
         found = self._lookup(name, kind)
         return 0 if found is None else len(found.entries)
 
-    @query_since(3)
+    @query
     def time_left(self, name: str, kind: str, key: bytes) -> int | None:
         """Return a key's remaining TTL, or None if the key is permanent or missing."""
         return None if self.get(name, kind, key) is None else self._time_left((KEY, name, key))
 
-    @query_since(4)
+    @query
     def lifetimes(self, name: str, kind: str, keys: list[bytes]) -> list[int | None]:
         """Return `time_left` or `TRANSIENT` for one page of these keys."""
         stored = self._lookup(name, kind) or Stored(kind)

@@ -15,11 +15,6 @@ from paxos.objects._machine.history import HistoryStore
 from paxos.objects._machine.locks import QUEUE
 from paxos.objects._machine.queues import line_of
 from paxos.objects._machine.state import (
-    BOUNDED,
-    DRAINS_LEASES,
-    ISOLATES_SUSPECTS,
-    PROTECTS_LAST_RETRIES,
-    RECORDS_LAPSES,
     Timer,
 )
 from paxos.objects._machine.suspects import SuspectStore
@@ -36,9 +31,8 @@ class Lifecycle(HistoryStore, TimerStore, EphemeralStore, SuspectStore, CallStor
         """Handle the timers that are due. Each tick calls this, even with no timers."""
         self._expire_keys(timers)
         expired = [int(name) for kind, name, _ in timers if kind == LEASE]
-        if self.active_version >= RECORDS_LAPSES:
-            for lease in expired:
-                self._record_expiry(lease)  # so that its client can restore its ephemeral keys
+        for lease in expired:
+            self._record_expiry(lease)  # so that its client can restore its ephemeral keys
         self._end(*expired)
         self._record_grant_time()
         self._end_delays(timers)
@@ -49,27 +43,26 @@ class Lifecycle(HistoryStore, TimerStore, EphemeralStore, SuspectStore, CallStor
 
         The work is bounded. Each tick calls this, even with no leases, to continue it.
         """
-        if self.active_version >= DRAINS_LEASES:
-            leases = self._drain(leases)
+        leases = self._drain(leases)
         for lease in leases:
-            if self.active_version >= ISOLATES_SUSPECTS:
-                self._suspect_jobs_of(lease)  # one of them may have killed the worker
+            self._suspect_jobs_of(lease)  # one of them may have killed the worker
             self._cancel_timer(timer_of(lease))
-        if self.active_version >= BOUNDED:  # all at once, so that none of them is granted a lock
-            self._drop({lease: [*self.leases[lease].claims] for lease in leases})
-        unindexed_keys = self._keys_of_version_2(leases)
-        for lease in leases:
-            # Earlier versions drop the claims here, one lease at a time.
-            self._drop({lease: [*self.leases[lease].claims]})
-            lease_record = self.leases.pop(lease)
-            for name in lease_record.objects:
-                for key in unindexed_keys.get((name, lease), ()):
-                    if key in self.objects[name].leased:
-                        self._set(self.objects[name], name, key, None)
-            self._touched.add(lease)
-            if lease in self.owned:  # `_remove_keys` removes its indexed keys in batches
-                self.ended[lease] = None
+        self._remove_leases(leases)
         self._remove_keys(self.max_removed)
+
+    def _remove_leases(self, leases: tuple[int, ...]) -> None:
+        self._drop_claims_of(*leases)  # all at once, so that none of them is granted a lock
+        for lease in leases:
+            self._remove_lease(lease)
+
+    def _drop_claims_of(self, *leases: int) -> None:
+        self._drop({lease: [*self.leases[lease].claims] for lease in leases})
+
+    def _remove_lease(self, lease: int) -> None:
+        del self.leases[lease]
+        self._touched.add(lease)
+        if lease in self.owned:  # `_remove_keys` removes its keys in batches
+            self.ended[lease] = None
 
     def _drain(self, leases: tuple[int, ...]) -> tuple[int, ...]:
         """Return the leases that can end now, within `max_returned` items. Others stay `ending`."""
@@ -134,8 +127,6 @@ class Lifecycle(HistoryStore, TimerStore, EphemeralStore, SuspectStore, CallStor
         items: list[Taken] = []
         for lease, numbers in claims.items():
             for number in numbers:
-                if self.active_version < PROTECTS_LAST_RETRIES:
-                    self._restore_attempt(lease, number)
                 self._dequeue(lease, number)
                 taken = self._pop_taken(lease, number)
                 if taken is not None:

@@ -8,11 +8,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxos.objects._machine.state import (
-    BOUNDED,
     LARGEST,
-    RECORDS_GRANT_TIMES,
     ObjectState,
-    query_since,
     size_of,
 )
 from paxos.objects._machine.timers import timer_of
@@ -87,10 +84,7 @@ class LockStore(ObjectState):
             wait_queue = self.locks.get(lock)
             if wait_queue and wait_queue[0].kind != kind:
                 raise CommandError(f"{lock!r} is in use as a {wait_queue[0].kind}, not as a {kind}")
-            ticket = 0
-            if self.active_version >= BOUNDED:
-                ticket = wait_queue[-1].ticket + 1 if wait_queue else 1
-                lease_record.tickets[number] = ticket
+            ticket = self._issue_ticket(lock, lease, number)
             lease_record.claims[number] = lock
             self._touched.add(lease)
             claim = QueuedClaim(lease, number, note, token=0, ticket=ticket, kind=kind, limit=limit)
@@ -182,12 +176,17 @@ class LockStore(ObjectState):
 
     def _prolong(self, lease: int) -> None:
         """Restart the countdown of a lease at the next tick."""
-        self.leases[lease].ends = None
-        if self.active_version >= BOUNDED:
-            self._set_timer(timer_of(lease), self.leases[lease].length)
+        self._set_timer(timer_of(lease), self.leases[lease].length)
+
+    def _issue_ticket(self, lock: str, lease: int, number: int) -> int:
+        """Number a new claim, so that `_place_of` can find it by binary search."""
+        line = self.locks.get(lock)
+        ticket = line[-1].ticket + 1 if line else 1
+        self.leases[lease].tickets[number] = ticket
+        return ticket
 
     def _place_of(self, line: list[QueuedClaim], lease: int, number: int) -> int | None:
-        """Return the index of a claim, by binary search unless it predates version 3."""
+        """Return the index of a claim, by binary search unless it has no ticket."""
         ticket = self.leases[lease].tickets.get(number, 0)
         start = bisect_left(line, ticket, key=_TICKET)
         end = bisect(line, ticket, key=_TICKET)
@@ -228,7 +227,7 @@ class LockStore(ObjectState):
 
     # When locks and queue items were granted.
 
-    @query_since(4)
+    @query
     def held_for(self, tokens: list[int]) -> list[int]:
         """Return at least how many milliseconds ago each of these tokens was granted."""
         return [*map(self._held_for, tokens)]
@@ -245,7 +244,7 @@ class LockStore(ObjectState):
 
     def _record_grant_time(self) -> None:
         """Record the latest token. Tokens only increase, so once per tick is enough."""
-        if self.active_version >= RECORDS_GRANT_TIMES and self._granted_at(self.token) is None:
+        if self._granted_at(self.token) is None:
             self.grant_times.append((self.token, self.now))
             if len(self.grant_times) > MAX_RECORDS:
                 self._thin_out()
@@ -264,14 +263,11 @@ class LockStore(ObjectState):
 
     @command(since=3)
     def identify(self, lease: int, host: str, pid: int) -> None:
-        """Record the process that owns a lease.
-
-        This is separate from `open_lease`, so that locks also work before version 3 is active.
-        """
+        """Record the process that owns a lease."""
         if lease in self.leases:
             self.leases[lease].process = host, pid
 
-    @query_since(3)
+    @query
     def lock_page(self, end: int | None) -> tuple[int, list[LockInfo]]:
         """Return the cursor for the next call, and one page of locks.
 

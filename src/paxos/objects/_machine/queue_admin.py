@@ -5,9 +5,9 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from paxos.objects._machine.queues import DELAYED, QueueStore, item_key
-from paxos.objects._machine.state import digest_of, query_since, size_of
+from paxos.objects._machine.state import digest_of, size_of
 from paxos.objects.records import Stored
-from paxos.state_machine.application import command
+from paxos.state_machine.application import command, query
 
 CHECKSUM_BYTES: Final = 4
 
@@ -56,7 +56,7 @@ class QueueAdminStore(QueueStore):
     def cancel(self, name: str, kind: str, is_delayed: bool, number: int, checksum: bytes) -> bool:
         """Remove a waiting item, and return whether it was there.
 
-        `number` comes from its `WaitingItem`. Before version 5, numbers are reused, so the checksum
+        `number` comes from its `WaitingItem`. A queue without marks reuses numbers, so the checksum
         must match too.
         """
         queue = self._lookup(name, kind) or Stored(kind)
@@ -111,7 +111,7 @@ class QueueAdminStore(QueueStore):
         self._append_again(taken, name, 0)
         return True
 
-    @query_since(5)
+    @query
     def first_item(self, name: str, kind: str) -> bytes | None:
         """Return the item that `pop_first` would remove."""
         queue = self._lookup(name, kind)
@@ -133,7 +133,7 @@ class QueueAdminStore(QueueStore):
 
     # Each page comes with the cursor for the next call. Pages run backward, from None to 0 or None.
 
-    @query_since(4)
+    @query
     def ready_page(self, name: str, kind: str, end: int | None) -> tuple[int, list[WaitingItem]]:
         """Return a page of the ready items whose positions are below `end`."""
         queue = self._lookup(name, kind) or Stored(kind)
@@ -144,7 +144,7 @@ class QueueAdminStore(QueueStore):
         cursor = numbers[len(page) - 1] if page else 0
         return cursor, [waiting for waiting in page if waiting is not None]
 
-    @query_since(4)
+    @query
     def delayed_page(self, name: str, kind: str, end: int | None) -> tuple[int, list[WaitingItem]]:
         """Return a page of the delayed items whose numbers are below `end`. It may be empty."""
         queue = self._lookup(name, kind)
@@ -159,7 +159,7 @@ class QueueAdminStore(QueueStore):
         is_full = len(page) == self.page_items or len(page) < len(numbers)
         return page[-1].number if is_full else searched_from, page
 
-    @query_since(4)
+    @query
     def held_page(
         self, name: str, kind: str, end: HeldCursor | None
     ) -> tuple[HeldCursor | None, list[HeldItem]]:

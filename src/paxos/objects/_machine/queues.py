@@ -12,13 +12,9 @@ from msgspec.structs import replace
 from paxos.objects._machine.keys import KeyStore
 from paxos.objects._machine.locks import QUEUE, LockStore
 from paxos.objects._machine.state import (
-    CHECKS_RANGES,
-    DELETES_UNUSED_QUEUES,
     LARGEST,
-    MARKS_REDELIVERIES,
     QueueMarks,
     Timer,
-    query_since,
 )
 from paxos.objects.records import Batch, QueuedClaim, QueueStats, Retry, Source, Stored, Taken
 from paxos.state_machine.application import CommandError, command, query, validates_first
@@ -50,9 +46,8 @@ class QueueStore(KeyStore, LockStore):
     def append(self, name: str, kind: str, item: bytes) -> None:
         """Add an item to the end of a queue."""
         queue = self._get_or_create(name, kind)
-        if self.active_version >= MARKS_REDELIVERIES and queue.end == 0:
-            # Each item was a change, so no earlier queue of this name has reached this number.
-            self.marks[name] = QueueMarks(offset=self.last)
+        if queue.end == 0:
+            self._start_marks(name)
         self._set(queue, name, item_key(queue.end), item)
         queue.end += 1
         if self.locks.get(line_of(name)):
@@ -164,10 +159,7 @@ class QueueStore(KeyStore, LockStore):
             items[number] = replace(taken, retry=retry)
             self.release(lease, number)
             return None
-        attempts = taken.attempts + 1
-        if self.active_version >= CHECKS_RANGES:
-            # nothing else checks that the count fits into a snapshot
-            attempts = min(attempts, LARGEST)
+        attempts = self._next_attempt(taken)
         items[number] = replace(taken, attempts=attempts, retry=retry)
         return attempts
 
@@ -203,19 +195,19 @@ class QueueStore(KeyStore, LockStore):
         taken = self._taken_by(lease).get(number)
         return None if taken is None else taken.item
 
-    @validates_first(since=5)
+    @validates_first()
     @query
     def delivery(self, lease: int, number: int) -> Taken | None:
-        """Like `item`, but return the whole record. Nodes before version 5 lack this query."""
+        """Like `item`, but return the whole record."""
         return self._taken_by(lease).get(number)
 
     @validates_first()
-    @query_since(4)
+    @query
     def ready_queues(self, queues: list[tuple[str, str]]) -> list[int]:
         """Return the indexes of the queues that have a ready item. Each has a name and a type."""
         return [index for index, (name, kind) in enumerate(queues) if self.size(name, kind)]
 
-    @query_since(3)
+    @query
     def stats(self, name: str, kind: str) -> QueueStats:
         """Count the items of a queue. The cost does not depend on how many are waiting."""
         queue = self._lookup(name, kind) or Stored(kind)
@@ -299,11 +291,7 @@ class QueueStore(KeyStore, LockStore):
     def _delete_if_unused(self, name: str) -> None:
         """Delete a queue that never had an item, unless a client is waiting for one."""
         queue = self.objects.get(name)
-        if (
-            self.active_version < DELETES_UNUSED_QUEUES
-            or queue is None
-            or line_of(name) in self.locks
-        ):
+        if queue is None or line_of(name) in self.locks:
             return
         is_queue = queue.kind.startswith("queue")  # the name may have been reused
         if is_queue and not (queue.end or queue.entries or queue.delayed):
@@ -320,6 +308,9 @@ class QueueStore(KeyStore, LockStore):
             if taken.attempts:
                 queue.attempts[item_key(queue.first)] = taken.attempts
             self._mark(taken.queue, queue.first, taken.token)
+
+    def _next_attempt(self, taken: Taken) -> int:
+        return min(taken.attempts + 1, LARGEST)  # nothing else checks that it fits into a snapshot
 
     def _refund_attempt(self, lease: int, number: int) -> None:
         """Undo `attempt`, if it was called for this claim."""
@@ -342,12 +333,12 @@ class QueueStore(KeyStore, LockStore):
             if dead_letters is None or dead_letters.kind == queue.kind:
                 self.append(retry.dead_letters, queue.kind, taken.item)
                 return
-        doublings = min(taken.attempts - 1, MAX_BACKOFF.bit_length())
-        if self.active_version >= CHECKS_RANGES:
-            # a `max_attempts` of 0 fails an item before any attempt
-            doublings = max(doublings, 0)
-        backoff = min(retry.delay << doublings, MAX_BACKOFF)
+        backoff = min(retry.delay << self._doublings(taken), MAX_BACKOFF)
         self._append_again(taken, name, max(retry.delay, backoff))
+
+    def _doublings(self, taken: Taken) -> int:
+        """Return how often the delay doubles. A `max_attempts` of 0 fails an item unattempted."""
+        return min(max(taken.attempts - 1, 0), MAX_BACKOFF.bit_length())
 
     def _enqueue(self, queue: Stored, name: str, item: bytes, attempts: int, delay: int) -> None:
         if delay:
@@ -386,6 +377,10 @@ class QueueStore(KeyStore, LockStore):
     # Marks give each ready item a unique number. Its position cannot identify it: one that returns
     # to the front takes over a used position, and a queue that is created again starts at 0.
 
+    def _start_marks(self, name: str) -> None:
+        # Each item was a change, so no earlier queue of this name has reached this number.
+        self.marks[name] = QueueMarks(offset=self.last)
+
     def _unique_number(self, name: str, position: int) -> int:
         """Return the number that identifies a ready item."""
         marks = self.marks.get(name) or QueueMarks()
@@ -404,8 +399,6 @@ class QueueStore(KeyStore, LockStore):
         return None if position < 0 or position in marks.ready else position
 
     def _mark(self, name: str, number: int, token: int, *, is_delayed: bool = False) -> None:
-        if self.active_version < MARKS_REDELIVERIES:
-            return
         if name not in self.marks:
             self.marks[name] = QueueMarks()
         marks = self.marks[name]

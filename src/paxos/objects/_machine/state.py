@@ -9,10 +9,8 @@ from typing import (
     TYPE_CHECKING,
     Annotated,
     ClassVar,
-    Concatenate,
     Final,
     NamedTuple,
-    ParamSpec,
     Self,
     TypeAlias,
     TypeVar,
@@ -27,7 +25,6 @@ from paxos.objects._machine.sizes import Sizes
 from paxos.objects._machine.takers import Takers
 from paxos.objects._machine.views import Views
 from paxos.objects.records import LockLease, QueuedClaim, RawChange, Retry, Stored, Taken
-from paxos.state_machine import application
 from paxos.state_machine._typed.undo import Changes
 from paxos.state_machine.application import CommandError, Since, TypedStateMachine
 
@@ -40,18 +37,6 @@ PRECISE: Final = 4
 SERVES_MACHINES: Final = 6
 """The version from which your own state machine can have `Timers` and an `Outbox`."""
 
-# The versions that changed what an existing command does. Old logs replay through both branches.
-KEEPS_MORE_HISTORY: Final = 3
-DELETES_UNUSED_QUEUES: Final = 4
-ISOLATES_SUSPECTS: Final = 4
-RECORDS_GRANT_TIMES: Final = 4
-RECORDS_LAPSES: Final = 4
-TRIMS_IN_BATCHES: Final = 4
-CHECKS_RANGES: Final = 5
-DRAINS_LEASES: Final = 5
-KEEPS_OWNERS: Final = 5
-MARKS_REDELIVERIES: Final = 5
-PROTECTS_LAST_RETRIES: Final = 5
 KEEPS_FAILED_TIMERS: Final = 7
 RESETS_TIME: Final = 7
 
@@ -70,8 +55,6 @@ Wait: TypeAlias = tuple[int, int]
 """A timer's number, and at least how many milliseconds ago it and all earlier ones were set."""
 
 K = TypeVar("K")
-S = TypeVar("S")
-P = ParamSpec("P")
 T = TypeVar("T")
 
 
@@ -96,17 +79,6 @@ class QueueMarks(Struct, forbid_unknown_fields=True):
 
     delayed: dict[int, int] = {}
     """The tokens by the number of the delayed item."""
-
-
-def query_since(
-    version: int,
-) -> Callable[[Callable[Concatenate[S, P], T]], application.MachineMethod[S, P, T]]:
-    """Declare a query that is refused until this version is active, so that all nodes agree."""
-
-    def declare(function: Callable[Concatenate[S, P], T]) -> application.MachineMethod[S, P, T]:
-        return application.MachineMethod(function, "query", version)
-
-    return declare
 
 
 class ObjectState(TypedStateMachine):

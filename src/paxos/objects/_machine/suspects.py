@@ -3,17 +3,12 @@
 When a lease ends, nothing says which of its jobs was to blame, so all become suspects. Their
 attempts count as usual. But a suspect never runs in the same client as another job's last retry:
 whichever of the two comes second is postponed.
-
-Version 4 protected only the last retries of suspects. If one failed while its worker lived, it got
-back the attempt that it had lost in the crash, and so exceeded `max_attempts`.
 """
 
 from typing import Final, NamedTuple, TypeVar
 
-from msgspec.structs import replace
-
 from paxos.objects._machine.queues import DELAYED, QueueStore, is_spent
-from paxos.objects._machine.state import PROTECTS_LAST_RETRIES, RunningSuspect, digest_of
+from paxos.objects._machine.state import RunningSuspect, digest_of
 from paxos.objects.records import Retry, Taken
 
 T = TypeVar("T")
@@ -34,7 +29,7 @@ class Suspect(NamedTuple):
 
     digest: bytes
     had_neighbors: bool
-    """Whether another job may have been to blame. False once it has got that attempt back."""
+    """Whether another job may have been to blame."""
 
 
 class SuspectStore(QueueStore):
@@ -54,8 +49,7 @@ class SuspectStore(QueueStore):
         if retry is None:
             return None
         is_suspect = self._find_suspect(taken) is not None
-        is_eligible = is_suspect or self.active_version >= PROTECTS_LAST_RETRIES
-        is_protected = is_eligible and _is_last_retry(taken, retry)
+        is_protected = _is_last_retry(taken, retry)
         running = self.running_suspects.get(lease)
         if running:
             # A suspect on its last retry runs without others, so checking the first is enough.
@@ -68,13 +62,16 @@ class SuspectStore(QueueStore):
 
     def _record_start(self, taken: Taken, lease: int, number: int, retry: Retry) -> None:
         is_last = _is_last_retry(taken, retry)
-        if is_last and self.active_version >= PROTECTS_LAST_RETRIES:
-            self.last_retries.setdefault(lease, {})[number] = None
+        if is_last:
+            self._record_last_retry(lease, number)
         suspect = self._find_suspect(taken)
         if suspect is not None:
             self._forget_suspect(suspect)
             running = self.running_suspects.setdefault(lease, {})
             running[number] = RunningSuspect(is_last, suspect.had_neighbors)
+
+    def _record_last_retry(self, lease: int, number: int) -> None:
+        self.last_retries.setdefault(lease, {})[number] = None
 
     def _find_suspect(self, taken: Taken) -> Suspect | None:
         is_between_attempts = taken.attempts > 0 and taken.retry is None
@@ -94,9 +91,13 @@ class SuspectStore(QueueStore):
         delay = min(max(running_for, SHORTEST_POSTPONEMENT), LONGEST_POSTPONEMENT)
         queue = items[number].queue
         self.return_later(lease, number, delay)
-        if queue is not None and self.active_version >= PROTECTS_LAST_RETRIES:
-            key = next(reversed(self.objects[queue].delayed))
-            self.successors.setdefault(lease, {})[other] = DELAYED, queue, key
+        if queue is not None:
+            self._record_successor(queue, lease, other)
+
+    def _record_successor(self, queue: str, lease: int, number: int) -> None:
+        """Let the item that has just been delayed wake up when this claim ends."""
+        key = next(reversed(self.objects[queue].delayed))
+        self.successors.setdefault(lease, {})[number] = DELAYED, queue, key
 
     def _forget_suspect(self, suspect: Suspect) -> None:
         self.suspects[suspect] -= 1
@@ -121,17 +122,6 @@ class SuspectStore(QueueStore):
         self.suspects[suspect] = self.suspects.get(suspect, 0) + 1
         if len(self.suspects) > MAX_SUSPECTS:
             del self.suspects[next(iter(self.suspects))]
-
-    def _restore_attempt(self, lease: int, number: int) -> None:
-        """Give a failing suspect its lost attempt back, as only version 4 does."""
-        running = self.running_suspects.get(lease, {}).get(number)
-        if running != RunningSuspect(is_last=True, had_neighbors=True):
-            return
-        items = self._taken_by(lease)
-        taken = items.get(number)
-        if taken is not None and taken.retry is not None:  # neither finished nor refunded
-            items[number] = replace(taken, attempts=taken.attempts - 1)
-            self._suspect(items[number], had_neighbors=False)
 
     def _record_stop(self, lease: int, number: int) -> None:
         """Undo `_record_start`, and wake the job that this claim has postponed."""

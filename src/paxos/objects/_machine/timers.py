@@ -2,8 +2,8 @@
 
 A timer never fires early. Log time is constant between ticks, so a countdown cannot start from the
 log time of the command that sets the timer. It starts at the first tick that was *measured* after
-that command was applied. From version 4 on, that tick also says how long the timer has been waiting
-for it, and that time counts.
+that command was applied. That tick also says how long the timer has been waiting for it, and that
+time counts.
 """
 
 from bisect import bisect_left, insort
@@ -12,10 +12,7 @@ from itertools import islice
 from typing import Final
 
 from paxos.objects._machine.state import (
-    BOUNDED,
-    CHECKS_RANGES,
     LARGEST,
-    PRECISE,
     ObjectState,
     Timer,
     Wait,
@@ -28,11 +25,8 @@ LONGEST_TICK: Final = 2000
 RESOLUTION: Final = 20
 """The width of one bucket of the index, in milliseconds."""
 
-OLD_RESOLUTION: Final = 100
-"""The width of the buckets of timers that started under version 3."""
-
 MAX_DELAY: Final = 1 << 50
-"""The bound on a delay from version 4 on. A deadline beyond 64 bits would fail every tick."""
+"""The bound on a delay. A deadline beyond 64 bits would fail every tick."""
 
 LEASE: Final = "lease"
 KEY: Final = "key"
@@ -45,40 +39,19 @@ class TimerStore(ObjectState):
     Only ticks advance it, so all nodes expire a lease at the same position in the log.
     """
 
-    @command
-    def tick(self, seen: int, passed: int) -> None:
-        """Advance the log time, unless it has advanced since the caller saw it.
-
-        That way, log time never runs faster than the fastest clock, however many nodes tick.
-        """
-        if self.active_version >= BOUNDED:  # this tick was in flight during the activation
-            self.elapse(seen, min(passed, LONGEST_TICK), self.timers_set)
-            return
-        if seen != self.now:
-            return
-        self.now += min(passed, LONGEST_TICK)
-        expired: list[int] = []
-        for number, lease in self.leases.items():
-            if lease.ends is None:
-                lease.ends = self.now + lease.length
-            elif lease.ends <= self.now:
-                expired.append(number)
-        self._end(*expired)
-
     @validates_first(since=5)
     @command(since=3)
     def elapse(self, seen: int, passed: int, timers_set: int) -> bool:
         """Advance the log time, or return False if it has advanced since the caller saw it.
 
-        `seen` is the log time that the caller saw, and `passed` is how much to add to it.
+        `seen` is the log time that the caller saw, and `passed` is how much to add to it. So log
+        time never runs faster than the fastest clock, however many nodes tick.
 
         This starts the countdowns of the timers up to the number `timers_set`, and fires those that
         are due. It handles at most `max_removed` of each, and leaves the rest to later ticks.
         """
         if not self._may_advance(seen, passed):
             return False
-        if self.last_tick is None:
-            self._set_timers_of_old_leases()
         self.now = seen + passed
         self.last_tick = seen, passed, timers_set
         self.last_waits = ()
@@ -109,17 +82,9 @@ class TimerStore(ObjectState):
         return True
 
     def _may_advance(self, seen: int, passed: int) -> bool:
-        if self.active_version >= CHECKS_RANGES and seen + passed > LARGEST:
+        if seen + passed > LARGEST:
             return False  # nothing else checks that the deadlines fit into a snapshot
         return seen == self.now and passed > 0
-
-    def _set_timers_of_old_leases(self) -> None:
-        """Give a timer to each lease that was last renewed under version 2."""
-        for number, lease in self.leases.items():
-            timer = timer_of(number)
-            if timer not in self.starting:
-                time_left = lease.ends - self.now if lease.ends else lease.length
-                self._set_timer(timer, time_left)
 
     def _next_to_start(self, timers_set: int) -> list[tuple[Timer, tuple[int, int]]]:
         """Return the entries of `starting` that the next tick handles."""
@@ -132,17 +97,17 @@ class TimerStore(ObjectState):
 
     def _start_countdown(self, timer: Timer, delay: int) -> None:
         del self.starting[timer]
-        if self.active_version >= CHECKS_RANGES:
-            # version 3 did not bound the delays of its timers
-            delay = min(delay, MAX_DELAY)
-        deadline = self.now + delay
-        self.deadlines[timer] = deadline
-        resolution = RESOLUTION if self.active_version >= PRECISE else OLD_RESOLUTION
-        fires_at = _bucket_of(deadline, resolution)
+        self.deadlines[timer] = self.now + delay
+        fires_at = self._bucket_of(timer)
         if fires_at not in self.buckets:
             insort(self.schedule, fires_at)
             self.buckets[fires_at] = {}
         self.buckets[fires_at][timer] = None
+
+    def _bucket_of(self, timer: Timer) -> int:
+        """Round a deadline up to its bucket, by at least 1 ms to absorb the ticker's rounding."""
+        deadline = self.deadlines[timer]
+        return deadline - deadline % RESOLUTION + RESOLUTION
 
     def _due_timers(self) -> Iterator[Timer]:
         for fires_at in self.schedule:
@@ -152,13 +117,12 @@ class TimerStore(ObjectState):
 
     def _set_timer(self, timer: Timer, delay: int) -> None:
         """Set or reset a timer to fire after at least `delay` milliseconds."""
-        if self.active_version >= PRECISE:
-            delay = min(max(delay, 0), MAX_DELAY)
+        delay = min(max(delay, 0), MAX_DELAY)
         self._cancel_timer(timer)
         self.timers_set += 1
         self.starting[timer] = self.timers_set, delay
         kind, name, key = timer
-        if kind != LEASE and self.active_version >= PRECISE:
+        if kind != LEASE:
             if kind != CALL:  # its name is that of an attribute, not of an object
                 self.timers_of.setdefault(name, {})[kind, key] = self.timers_set
             self.local_clock.on_timer_set()
@@ -179,10 +143,8 @@ class TimerStore(ObjectState):
                 del self.timers_of[name]
 
     def _stop_countdown(self, timer: Timer) -> None:
-        deadline = self.deadlines.pop(timer)
-        fires_at = _bucket_of(deadline, RESOLUTION)
-        if timer not in self.buckets.get(fires_at, ()):
-            fires_at = _bucket_of(deadline, OLD_RESOLUTION)
+        fires_at = self._bucket_of(timer)
+        del self.deadlines[timer]
         bucket = self.buckets[fires_at]
         del bucket[timer]
         if not bucket:
@@ -227,8 +189,3 @@ def waited_for(number: int, waits: list[Wait]) -> int:
     """Return how long the timer with this number has waited. `waits` is sorted by number."""
     place = bisect_left(waits, (number,))
     return waits[place][1] if place < len(waits) else 0
-
-
-def _bucket_of(deadline: int, resolution: int) -> int:
-    """Round a deadline up to its bucket, by at least 1 ms to absorb the ticker's rounding."""
-    return deadline - deadline % resolution + resolution

@@ -3,8 +3,8 @@
 from typing import TypeAlias
 
 from paxos.objects._machine.keys import KeyStore
-from paxos.objects._machine.state import fingerprint, query_since
-from paxos.state_machine.application import CommandError, command, validates_first
+from paxos.objects._machine.state import fingerprint
+from paxos.state_machine.application import CommandError, command, query, validates_first
 
 Reads: TypeAlias = dict[str, tuple[str, dict[bytes, bytes | None]]]
 """By object: its declared type, and the `fingerprint` of each key that a transaction has read."""
@@ -14,7 +14,7 @@ class TransactionStore(KeyStore):
     """Runs transactions. Their writes are ordinary commands, with the usual behavior."""
 
     @validates_first()
-    @query_since(3)
+    @query
     def is_current(self, reads: Reads) -> bool:
         """Return whether all these keys still have the types and values that were read."""
         for name, (kind, keys) in reads.items():
@@ -42,8 +42,3 @@ class TransactionStore(KeyStore):
         except CommandError as error:  # a client bug. Re-raise as an error that causes a rollback
             raise ValueError(f"a transaction contains an invalid write: {error}") from None
         return True
-
-    @command(since=4)
-    def transact_4(self, reads: Reads, writes: list[bytes]) -> bool:
-        """Run a transaction whose writes need version 4. Before that, it is refused as a whole."""
-        return self.transact(reads, writes)

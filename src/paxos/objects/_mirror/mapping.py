@@ -105,5 +105,5 @@ class Mirror(Mapping[K, V]):
             given = self._key.encode(key, to_store=False, is_key=True)
         except MisuseError:
             return None
-        # Releases before 0.4.0 stored a key in the form it was given.
+        # Old data may have a key in the form it was given.
         return entries.get(given) or entries.get(self._key.canonical(given))

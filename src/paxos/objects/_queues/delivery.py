@@ -26,7 +26,6 @@ from paxos.objects._deadlines import (
     time_until,
     wait_of,
 )
-from paxos.objects._fallbacks import UNSUPPORTED
 from paxos.objects._leases.lease_requests import BatchRequest
 from paxos.objects._leases.locks import TakenItem, retrying
 from paxos.objects._leases.pending_call import RETRY_DELAY
@@ -133,7 +132,8 @@ class Consumer(Generic[V]):
                     if delivery is not None:
                         yield delivery
                         return
-                    await self._skip(taken, deadline)
+                    taken.hold.leave_by = give_up_time(self.cluster, deadline)()
+                    raise _SkipError
             if _must_stop_skipping(self.cluster, deadline):
                 raise TimeoutError(f"no item of the queue {self.name!r} could be started in time")
 
@@ -177,32 +177,6 @@ class Consumer(Generic[V]):
             self.hint.last_reported = hash(taken.data)
             self._skips_left -= 1
             return None
-
-    async def _skip(self, taken: TakenItem, deadline: float) -> None:
-        """Raise `_SkipError`, or append a copy of the item if the nodes are too old to move it."""
-        taken.hold.leave_by = give_up_time(self.cluster, deadline)()
-        request = taken.hold.request
-        if not request.goes_to_back:
-            raise _SkipError
-        request.goes_to_back = False  # until the nodes are known to support that
-        cluster = self.cluster
-        probe = cluster.marked(Objects.ready_queues.call([]))  # as new as `return_later`
-        ask = partial(cluster.client.ask, timeout=cluster.timeout)
-        try:
-            answer = await self._read(lambda: cluster.optional.send(probe, ask), deadline)
-        except UnavailableError:
-            taken.hold.is_unreachable = True
-            raise
-        if answer is not UNSUPPORTED:
-            request.goes_to_back = True
-            raise _SkipError
-        await self.requeue(taken.data, None)
-
-    async def requeue(self, data: bytes, error: MisuseError | None) -> None:
-        """Append an item again, and log `error`, if given."""
-        if error is not None:
-            self.log_move(data, error)
-        await self.cluster.change(Objects.append.call(self.name, self.kind, data))
 
     def log_move(self, data: bytes, error: MisuseError) -> None:
         """Log that an undecodable item goes to the end of the queue."""
@@ -384,15 +358,12 @@ class Receiver(Generic[V]):
             asked = self._in_serving_order(active)
         for consumer in asked:
             consumer.hint.busy_until = -NEVER
-        if self._cluster.optional.is_refused("take_many") or _have_conflicting_types(asked):
+        if _have_conflicting_types(asked):
             return await self._take_one(ready)
 
         batch = self._batch_for(asked, limit)
         timeout = time_until(self._deadline)
         items = await self._locks.take_batch(batch, timeout, f"a job of {self._names()}")
-        if batch.is_unsupported:
-            return await self._take_one(ready)
-
         remaining = [queue for queue in asked if queue.name in batch.ready]
         if not items:
             are_all_empty = not remaining and len(batch.sources) == len(asked)
@@ -412,7 +383,7 @@ class Receiver(Generic[V]):
         """Return a request for as many of these queues as fit into one command."""
         sources = [queue.source for queue in consumers]
         batch = BatchRequest(sources, self._is_ordered, min(limit, MAX_BATCH))
-        while len(sources) > 1 and not self._cluster.fits(batch.command(LARGEST, LARGEST), None):
+        while len(sources) > 1 and not self._cluster.fits(batch.command(LARGEST, LARGEST)):
             sources.pop()
         return batch
 

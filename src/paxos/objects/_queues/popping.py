@@ -7,13 +7,11 @@ appended again. To make that rare, it first reads the item, unless it is drainin
 import asyncio
 import logging
 from collections.abc import Awaitable
-from functools import partial
 from typing import Generic, TypeVar
 
 from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import now
-from paxos.objects._fallbacks import UNSUPPORTED
 from paxos.objects._machine.state import digest_of
 from paxos.objects._queues.delivery import Consumer
 from paxos.objects._reserve import submit_to_reserve
@@ -68,11 +66,7 @@ class Popper(Generic[V]):
         """Return whether there is an item. If it is undecodable, move it to the end and raise."""
         queue = self._queue
         cluster = self._cluster
-        query = cluster.marked(Objects.first_item.call(queue.name, queue.kind))
-        ask = partial(cluster.client.ask, timeout=await cluster.call_timeout())
-        data = await cluster.optional.send(query, ask)
-        if data is UNSUPPORTED:
-            return await cluster.read(Objects.size.call(queue.name, queue.kind)) > 0
+        data = await cluster.read(Objects.first_item.call(queue.name, queue.kind))
         if data is None:
             return False
         try:

@@ -48,7 +48,6 @@ class TransactionBuffer:
 
         self._operations = 0
         self._read_bytes = 0
-        self._needs_version_4 = False
         self._copy = Objects()
         self._copy.active_version = Objects.version
 
@@ -80,8 +79,6 @@ class TransactionBuffer:
         self._admit(name, kind, key)
         result = self._copy.apply(call.payload)
         self.writes.append(call.payload)
-        if getattr(Objects, call.name).since == 4:
-            self._needs_version_4 = True
         return call.decode(result)
 
     def validation(self) -> Call[bool]:
@@ -90,8 +87,7 @@ class TransactionBuffer:
 
     def commit(self) -> Call[bool]:
         """Return the command that validates the reads and applies the writes."""
-        transact = Objects.transact_4 if self._needs_version_4 else Objects.transact
-        return transact.call(self._reads, self.writes)
+        return Objects.transact.call(self._reads, self.writes)
 
     def _admit(self, name: str, kind: str, key: bytes | None) -> dict[bytes, bytes | None]:
         """Count one more read or write of a key, and return the reads of its object."""

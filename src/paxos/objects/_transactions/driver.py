@@ -8,7 +8,6 @@ from typing import Final, NoReturn, TypeVar, cast
 
 from paxos.errors import MisuseError
 from paxos.objects._deadlines import NO_WAIT, OneTry, deadline_after
-from paxos.objects._fallbacks import OlderNodeError
 from paxos.objects._leases.ephemeral_keys import Place
 from paxos.objects._transactions.buffer import UNSUPPORTED, TransactionBuffer
 from paxos.objects._values.serializers import Timeout, check_seconds
@@ -156,7 +155,7 @@ class Attempt:
         try:
             cluster = await self._timed()
             value = await cluster.read(get, stale=self._has_read)
-        except (CommandError, OlderNodeError):  # the client may have moved to a lagging node
+        except CommandError:  # the client may have moved to a lagging node
             cluster = await self._timed()
             value = await cluster.read(get)
         self._draft.load(name, kind, key, value)
@@ -178,10 +177,6 @@ class Attempt:
             for place in places:
                 self._written[place] = place in kept and self._written.get(place, True)
         return result
-
-    def fits(self, *_: object) -> bool:
-        """Return False, so that `compare_and_set` sends a hash of the old value."""
-        return False
 
     def __getattr__(self, name: str) -> NoReturn:
         if name.startswith("_"):

@@ -269,7 +269,7 @@ def check_integer(name: str, number: object) -> None:
 def check_seconds(timeout: Timeout, *, is_strict: bool = False) -> float | None:
     """Return a timeout in seconds, or None. Raises `MisuseError` if it is invalid.
 
-    Without `is_strict`, any number is accepted, for compatibility with 0.3.0.
+    Without `is_strict`, any number is accepted, such as the negative time to a past deadline.
     """
     if timeout is None:
         return None

@@ -16,7 +16,6 @@ from msgspec.msgpack import encode
 
 from paxos.errors import MisuseError
 from paxos.objects._deadlines import no_change_error
-from paxos.objects._fallbacks import UNSUPPORTED, OptionalCalls
 from paxos.objects._values.serializers import Timeout, check_seconds
 from paxos.objects._waiting.query_polls import QueryPolls, fail, wake
 from paxos.objects._waiting.semaphore import FifoSemaphore
@@ -53,8 +52,6 @@ class Subject(NamedTuple):
 
 
 class _Client(Protocol):
-    optional: OptionalCalls
-
     async def read(self, call: Call[R]) -> R: ...
     async def read_when_changed(self, call: Call[Any], known: bytes | None) -> bytes | None: ...
 
@@ -136,16 +133,12 @@ class Waits:
 
     async def sleep_while_held(self, lock: str, token: int) -> None:
         """Sleep until the lock's first claim may have changed. Do nothing if few polls run."""
-        is_crowded = len(self._queries) >= MAX_OWN_POLLS
-        if is_crowded and not self._cluster.optional.is_refused(Objects.changed_locks.name):
+        if len(self._queries) >= MAX_OWN_POLLS:
             await self._lock_poller.after(Watched(lock, "", token, b""))
 
     async def _changed_locks(self, watched: list[Watched]) -> dict[int, Changes]:
         call = Objects.changed_locks.call([(lock.name, lock.number) for lock in watched])
-        poll = partial(self._cluster.read_when_changed, known=encode([]))
-        result = await self._cluster.optional.send(call, poll)
-        if result is UNSUPPORTED:
-            return dict.fromkeys(range(len(watched)))
+        result = await self._cluster.read_when_changed(call, encode([]))
         return {} if result is None else dict.fromkeys(call.decode(result))
 
     async def poll_keys(
