@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-sys.path.append(str(Path(__file__).parent))  # last, so as not to shadow tests/releases.py
+sys.path.append(str(Path(__file__).parent))
 
 import commits
 from commit_load import DICT, DICT_TYPE, VALUE

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-sys.path.append(str(Path(__file__).parent))  # last, so as not to shadow tests/releases.py
+sys.path.append(str(Path(__file__).parent))
 
 import commits
 from object_watchers import name_of

@@ -11,7 +11,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-sys.path.append(str(Path(__file__).parent))  # last, so as not to shadow tests/releases.py
+sys.path.append(str(Path(__file__).parent))
 
 import overload
 from fleet import Offer, Outcome, Repeat, Result, Settings, start_fleet

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-sys.path.append(str(Path(__file__).parent))  # last, so as not to shadow tests/releases.py
+sys.path.append(str(Path(__file__).parent))
 
 pytestmark = pytest.mark.long
 

@@ -10,7 +10,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-sys.path.append(str(Path(__file__).parent))  # last, so as not to shadow tests/releases.py
+sys.path.append(str(Path(__file__).parent))
 
 import report
 

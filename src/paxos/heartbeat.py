@@ -91,10 +91,6 @@ from paxos.messages import (
 from paxos.node import DurableState, Node, Phase
 from paxos.quorum import Quorums
 from paxos.timing import (
-    MAX_CHALLENGE_WINDOWS,
-    MAX_DOUBLINGS,
-    MAX_LAG,
-    MIN_DISK_RATE,
     NEVER,
     SMALL_PERSIST_BYTES,
     Timing,
@@ -684,15 +680,9 @@ class HeartbeatNode(Immutable, Generic[V]):
         return Step(state, messages, events)
 
 
-# This lists the constants of `paxos.timing` too, for the users of `Heartbeats`.
 __all__ = [
-    "MAX_CHALLENGE_WINDOWS",
-    "MAX_DOUBLINGS",
-    "MAX_LAG",
-    "MIN_DISK_RATE",
     "NEVER",
     "NOBODY",
-    "SMALL_PERSIST_BYTES",
     "HeartbeatNode",
     "Heartbeats",
     "Leader",

@@ -9,8 +9,8 @@ import pytest
 
 from durable.stores import SECRET
 from paxos.cli import main
-from paxos.codec.compatibility import STALE_DIRECTORY_TEXT
 from paxos.engine.rollback_detection import PeerDisks
+from paxos.engine.wire_protocol import RefusalKind
 from paxos.store import create_log_store, open_log_store
 from store.stores import INITIAL, OWNER, append
 from support.command_line import Capture, told
@@ -60,7 +60,7 @@ def test_inspect_describes_a_healthy_log(directory: Path, capsys: Capture) -> No
 
 def test_a_data_directory_that_peers_refuse_is_reported(directory: Path, capsys: Capture) -> None:
     disks = PeerDisks(own=(OWNER.node_id, OWNER.incarnation))
-    saved = disks.refused(f"the folder of A {STALE_DIRECTORY_TEXT}")
+    saved = disks.refused(RefusalKind.STALE_DIRECTORY)
     assert saved is not None
     with open_log_store(directory) as store:
         store.keep_note(saved.note)

@@ -29,7 +29,8 @@ from paxos import (
     Tick,
     Timing,
 )
-from paxos.heartbeat import MAX_CHALLENGE_WINDOWS, NOBODY, Stance
+from paxos.heartbeat import NOBODY, Stance
+from paxos.timing import MAX_CHALLENGE_WINDOWS
 
 QUORUMS = Quorums.majority("ABC")
 TIMING = Timing(interval=1.0, window=6.0, backoff=1.0)

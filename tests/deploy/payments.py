@@ -1,6 +1,6 @@
 """A class with a database, timers and an outbox. As a script, it is a client that keeps it busy.
 
-It uses only what release 0.8.0 has.
+It must run on the latest release too.
 """
 
 import asyncio

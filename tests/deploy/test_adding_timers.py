@@ -39,6 +39,13 @@ from paxos import blocking
 with blocking.join("cluster.toml", sys.argv[1], machine=Shop):
     signal.pause()
 """
+FIRST_ORDER = """
+from app import Shop
+from paxos import blocking
+
+with blocking.connect("cluster.toml", timeout=60) as cluster:
+    print(cluster.call(Shop.order.call(0)))
+"""
 
 
 @pytest.fixture
@@ -50,16 +57,17 @@ def hosts(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.timeout(400)
-def test_timers_can_be_added_in_a_rolling_upgrade_and_fire_after_a_restore(hosts):
-    paths = {OLD: source_of("0.7.0"), NEW: ""}
-
-    def deploy(code, nodes):
+def test_timers_can_be_added_in_a_rolling_deploy_and_fire_after_a_restore(hosts):
+    def launch(code, nodes, path=""):
         for node in nodes:
             if node in hosts.processes:
                 hosts.stop(node, by=signal.SIGKILL)
             hosts.path(node, "app.py").write_text(code)
             hosts.path(node, "node.py").write_text(NODE)
-            hosts.start(node, f"env PYTHONPATH={paths[code]} python node.py {node}")
+            hosts.start(node, f"env PYTHONPATH={path} python node.py {node}")
+
+    def deploy(code, nodes):
+        launch(code, nodes)
         hosts.wait_until_healthy()
 
     def order(seconds):
@@ -72,8 +80,10 @@ def test_timers_can_be_added_in_a_rolling_upgrade_and_fire_after_a_restore(hosts
         ):
             return number
 
-    deploy(OLD, "ABC")
-    assert order(0) == 1
+    launch(OLD, "ABC", source_of("0.7.0"))
+    assert hosts.run(f"PYTHONPATH={source_of('0.7.0')} python -c '{FIRST_ORDER}'", "A") == "1\n"
+    hosts.stop(*"ABC", by=signal.SIGKILL)
+    launch(OLD, "C")
     deploy(NEW, "AB")
     hosts.run("paxos transfer A")
     assert order(0) == 2

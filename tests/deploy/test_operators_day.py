@@ -1,7 +1,7 @@
 """An operator's day, using the commands from the documentation.
 
-Three nodes start. One disk is lost and replaced, certificates are renewed, a new version is rolled
-out, and a backup is restored elsewhere. Meanwhile, clients use keys, locks and queues.
+Three nodes start. One disk is lost and replaced, certificates are renewed, the nodes are restarted
+in turn, and a backup is restored elsewhere. Meanwhile, clients use keys, locks and queues.
 """
 
 from __future__ import annotations
@@ -30,7 +30,6 @@ from paxos.runtime import (
     read_cluster_file,
     write_cluster_file,
 )
-from releases import LATEST, source_of
 from runtime.event_loop import in_real_time
 from runtime.loopback import free_addresses
 from runtime.object_load import object_load
@@ -45,9 +44,6 @@ class Machines:
     """The machines of a cluster. All have the same file in /etc/paxos."""
 
     root: Path
-    source: Path | None = None
-    """The source of an earlier release that is installed, or None for the present one."""
-
     running: dict[str, subprocess.Popen[bytes]] = field(
         default_factory=dict[str, "subprocess.Popen[bytes]"]
     )
@@ -58,10 +54,6 @@ class Machines:
     @property
     def file(self) -> Path:
         return self.root / "cluster.toml"
-
-    @property
-    def environment(self) -> dict[str, str]:
-        return os.environ | ({} if self.source is None else {"PYTHONPATH": str(self.source)})
 
     @property
     def cluster(self) -> Cluster:
@@ -83,7 +75,6 @@ class Machines:
         return subprocess.run(
             command,
             cwd=self.root,
-            env=self.environment,
             capture_output=True,
             text=True,
             check=False,
@@ -104,9 +95,7 @@ class Machines:
                 command = [word.replace(place, here) for word in command]
             command[command.index("--node") + 1] = name
             with (self.root / f"{name}.log").open("ab") as log:
-                self.running[name] = subprocess.Popen(
-                    command, env=self.environment, stdout=log, stderr=log
-                )
+                self.running[name] = subprocess.Popen(command, stdout=log, stderr=log)
 
     def wait(self, *names: str) -> None:
         pages = [BESIDE.at(self.cluster.addresses[name]) for name in names]
@@ -166,8 +155,7 @@ def a_day(machines: Machines, addresses: dict[str, Address], writer: Writer) -> 
     machines.paxos("certs")
     wait_for(lambda: machines.run("status").returncode == 0, machines.root)  # fails in an election
 
-    machines.source = None  # a new version is installed
-    for name in "ABD":
+    for name in "ABD":  # a rolling restart
         machines.stop(name)
         machines.start(name)
         machines.wait(name)
@@ -179,10 +167,9 @@ def a_day(machines: Machines, addresses: dict[str, Address], writer: Writer) -> 
 @pytest.mark.long
 @in_real_time
 async def test_the_operator_workflow_runs_end_to_end(tmp_path: Path) -> None:
-    old_source = source_of(LATEST)
     with free_addresses(7) as places, ExitStack() as stack:
         addresses = dict(zip("ABCD", places, strict=False))
-        machines = Machines(tmp_path / "here", old_source)
+        machines = Machines(tmp_path / "here")
         stack.callback(machines.kill_all)
         initial_members = {name: addresses[name] for name in "ABC"}
         template = tmp_path / "template.toml"

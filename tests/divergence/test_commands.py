@@ -11,7 +11,6 @@ from divergence.banks import PUT, Bank
 from docs.manual import blocks_of
 from docs.pages import ROOT
 from paxos.runtime import LogClient
-from releases import source_of
 from support.hosts import TIMEOUT, Hosts, poll
 
 pytestmark = pytest.mark.long
@@ -153,33 +152,3 @@ def test_a_repair_gives_all_nodes_the_state_of_the_chosen_one(hosts):
     deploy(hosts, "ABC", RENAMED, "new.py")
     wait_for_status(hosts)
     assert balances(hosts, "A") == chosen
-
-
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize("hosts", ["ABC"], indirect=True)
-def test_a_comparison_names_the_nodes_of_the_last_release_without_markers(hosts):
-    def start(name, path):
-        if name in hosts.processes:
-            hosts.stop(name)
-        hosts.path(name, "bank.py").write_text(BANK)
-        hosts.start(name, f"env PYTHONPATH={path} paxos node --node {name} --with bank.py:Bank")
-
-    def compare_under(leader):
-        wait_for_status(hosts)
-        hosts.run(f"paxos transfer {leader}")
-        compared = hosts.attempt("paxos status --compare")
-        return compared.returncode, " ".join(compared.stderr.split())
-
-    for name, path in {"A": "", "B": "", "C": source_of("0.10.0")}.items():
-        start(name, path)
-    put(hosts)
-    code, error = compare_under("C")
-    assert (code, "the leader C needs release 0.11.0" in error) == (3, True)
-    for _ in range(3):  # a client starts at a random node
-        code, error = compare_under("A")
-        assert (code, "C cannot be compared" in error) == (3, True), error
-    start("A", source_of("0.10.0"))  # it replays the marker, and reads the new verdict file
-    wait_for_status(hosts)
-    for name in "AC":
-        start(name, "")
-    assert compare_under("A") == (0, "")

@@ -2,13 +2,14 @@
 
 import pytest
 
-from paxos.heartbeat import MAX_LAG, MIN_DISK_RATE, SMALL_PERSIST_BYTES, Heartbeats, Timing
+from paxos.heartbeat import Heartbeats, Timing
 from paxos.log.entries import Commands, Configuration, Configurations, Limits, Member
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.messages import AcceptIn
 from paxos.log.slots import LogState
 from paxos.messages import Envelope, Heartbeat, Identity, Proposal, ProposalID
 from paxos.quorum import Quorums
+from paxos.timing import MAX_LAG, MIN_DISK_RATE, SMALL_PERSIST_BYTES
 
 WINDOW = Timing().window
 

@@ -100,8 +100,6 @@ class Asker:
         self.reply = replies.append
 
 
-
-
 def leader_of(servers: dict[str, LogServer]) -> str | None:
     """The one that leads, or None."""
     return next((node_id for node_id, server in servers.items() if server.leads), None)

@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 from paxos.engine import rpc
+from paxos.engine import wire_peers as peers
 from paxos.engine.access import Grant, Role
-from paxos.engine.wire_peers import Offer, Part, Piece, Want
+from paxos.engine.bootstrap import BootstrapPlan, BootstrapRecord
+from paxos.engine.wire_protocol import RefusalKind, Refused
 from paxos.engine.wire_reports import ClassReport, Load, MemoryReport, NodeInfo, NodeMetrics, Trust
+from paxos.log.entries import Configuration, Member
+from paxos.runtime._bootstrap.protocol import AskForRecord
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime.protocol import FRAME
 from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, SessionID, Verdict
+
+RAISE_PROTOCOL = (
+    "the wire format has changed: raise `PROTOCOL`, and write the fixtures of that number"
+)
 
 MEMBER = ("A", "of A", "127.0.0.1:7001")
 OUTCOME = Outcome(SessionID(3, 1), 7, Verdict.ANSWERED, b"an answer")
@@ -27,6 +35,10 @@ HANDSHAKES: dict[str, wire.LogHandshake] = {
         "B",
         wire.SharedSettings.of("Ledger", 64, DEFAULT_LIMITS),
         2,
+        enforces_roles=True,
+        cluster_id="00000000000000ab",
+        is_id_chosen=True,
+        members=(("A", "of A"),),
     ),
     "log client": wire.LogClientHandshake("shop"),
     "log guest": wire.LogGuestHandshake("shop"),
@@ -53,7 +65,7 @@ CALLS: dict[str, rpc.LogCall] = {
     "snapshot": rpc.AskForSnapshot(7, 1234, 20, 512),
 }
 
-REPLIES: dict[str, rpc.LogReply] = {
+REPLIES: dict[str, rpc.LogReply | Refused] = {
     "answered": rpc.Answered(1, OUTCOME),
     "unchanged": rpc.Unchanged(2, 2.5),
     "applied below": rpc.AppliedBelow(2, 30),
@@ -76,18 +88,39 @@ REPLIES: dict[str, rpc.LogReply] = {
         *(12, 2, 1),
     ),
     "snapshot part": rpc.SnapshotPart(7, "Ledger", b"a description", b"data"),
+    **{f"refused: {kind.value}": Refused("no", kind, "shop") for kind in RefusalKind},
 }
 
-PARTS: dict[str, Part] = {
-    "offer": Offer(20, 1000, b"a manifest"),
-    "want": Want(20, 512),
-    "piece": Piece(20, 512, b"data"),
+CHECK = peers.CheckScripts(9, (b"a checksum",))
+POSITION = peers.DiskPosition(1234, 10, 20)
+
+PARTS: dict[str, peers.Part | peers.PeerReport] = {
+    "offer": peers.Offer(20, 1000, b"a manifest"),
+    "want": peers.Want(20, 512),
+    "piece": peers.Piece(20, 512, b"data"),
+    "want copy": peers.WantCopy(20),
+    "check scripts": CHECK,
+    "scripts checked": peers.ScriptsChecked(CHECK, "no"),
+    "conversions": peers.Conversions({"date": "adapt_date"}),
+    "disk report": peers.DiskReport((POSITION,), {"of B": POSITION}),
+    "want last report": peers.WantLastReport(),
+    "last report": peers.LastReport(30),
+    "headroom": peers.HeadroomReport(1, 2, {"disk": 3}, peers.HeadroomReport(4, 5, {})),
+    "clock": peers.ClockReport(2e9),
+    "unreachable": peers.Unreachable(has_new_client=True),
+    "digests": peers.Digests(b"a report"),
+}
+
+PLAN = BootstrapPlan(1, Configuration.of([Member(*MEMBER)]))
+BOOTSTRAP = {
+    "ask for record": AskForRecord(2),
+    "record": BootstrapRecord("A", "of A", ("A",), 1, PLAN),
 }
 
 
 def written() -> dict[str, bytes]:
     """Each as a frame."""
-    spoken = HANDSHAKES | CALLS | REPLIES
+    spoken = HANDSHAKES | CALLS | REPLIES | BOOTSTRAP
     frames = {name: wire.encode(each) for name, each in spoken.items()}
     return frames | {name: wire.encode_part(each) for name, each in PARTS.items()}
 

@@ -18,7 +18,6 @@ from paxos.engine.rpc import AskForSnapshot, AskToActivate, Overloaded, Snapshot
 from paxos.runtime import (
     TLS,
     BackupError,
-    LogClient,
     UnreachableError,
     create_backup,
     create_backup_from_dir,
@@ -26,7 +25,6 @@ from paxos.runtime import (
     serve_log,
 )
 from paxos.runtime._backup import create
-from paxos.state_machine import UnknownCommandError
 from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
 from paxos.state_machine.snapshots import decode_description, encode_description
 from paxos.testing import run_in_virtual_time
@@ -157,15 +155,6 @@ def test_a_single_decision_cluster_has_no_backup(log_of_one):
     cluster = replace(log_of_one.cluster, is_log=False)
     with pytest.raises(MisuseError, match="only a log has backups"):
         run_in_virtual_time(create_backup(cluster, io.BytesIO()))
-
-
-def test_a_release_without_online_backups_is_reported_with_the_remedy(log_of_one, monkeypatch):
-    async def ask(*_, **__):
-        raise UnknownCommandError("no such query")
-
-    monkeypatch.setattr(LogClient, "ask", ask)
-    with pytest.raises(MisuseError, match=r"older version .* back up the data directory"):
-        run_in_virtual_time(create_backup(log_of_one.cluster, io.BytesIO()))
 
 
 # From a data directory.

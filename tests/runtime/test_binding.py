@@ -6,11 +6,10 @@ from random import Random
 import pytest
 
 from paxos.durable import Owner
-from paxos.engine._peers.affiliation import Affiliation, marker_of
+from paxos.engine._peers.affiliation import Affiliation
 from paxos.proof.sim.disk_state import Drawn, old
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.runtime._data_dir.binding import BindingFile
-from paxos.runtime._net.log_protocol import part_body
 
 OWNER = Owner("shop", "D", "d-joined")
 BINDING = Affiliation("D", "d-joined", "00000000000000ab", True, (("A", "a"),))
@@ -28,11 +27,6 @@ def read(directory, data, owner=OWNER):
 
 def test_version_1_of_the_file_opens(tmp_path):
     assert read(tmp_path, FILE_OF_VERSION_1) == BINDING
-
-
-def test_the_marker_keeps_its_format():
-    header = b"\x01\x94\xa5piece\xcf\x7f\xff\xff\xff\xff\xff\xff\xff\x03\xc4\x58"
-    assert part_body(marker_of(BINDING)) == header + VERSION_1
 
 
 def test_a_damaged_binding_is_ignored(tmp_path):

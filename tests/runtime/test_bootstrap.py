@@ -219,7 +219,7 @@ async def test_a_first_start_under_a_wrong_name_does_not_block_the_next(three: L
 
 
 @in_event_loop
-async def test_bootstrap_next_to_a_node_of_an_earlier_version_names_the_remedy(
+async def test_bootstrap_next_to_an_initialized_node_names_the_remedy(
     three: LogLoopback,
 ) -> None:
     three.create_stores("A")

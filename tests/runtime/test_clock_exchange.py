@@ -24,13 +24,13 @@ class Node:
 
     def __init__(self, own=RIGHT, peers=(RIGHT, RIGHT), recorded=0.0, make=TimedLedger):
         self.own = own
-        self.recipients = []
+        self.reports = []
         clocks = WallClocks(lambda: self.own)
         for peer, time in zip("BC", peers, strict=False):
             clocks.record(peer, WallClocks(lambda time=time: time).report(), now=0.0)
         service = Cluster(make=with_objects(make))["A"]
         service.replica.machine.objects.unix_time = int(1000 * recorded)
-        links = SimpleNamespace(send_control=lambda peer, _: self.recipients.append(peer))
+        links = SimpleNamespace(send_to_all=self.reports.append)
         self.exchange = ClockExchange(SimpleNamespace(now=float, peers=links), service, clocks)
 
     def tick_at(self, *times):
@@ -45,13 +45,13 @@ class Node:
 def test_a_clock_is_reported_regularly_and_after_a_jump(step, reports):
     node = Node()
     node.tick_at(RIGHT, RIGHT + step)
-    assert node.recipients == ["B", "C"] * reports
+    assert len(node.reports) == reports
 
 
 def test_a_class_that_needs_no_time_causes_no_report_and_no_warning(caplog):
     node = Node(make=Ledger)
     node.tick_at(RIGHT + HOUR)
-    assert (node.recipients, caplog.messages) == ([], [])
+    assert (node.reports, caplog.messages) == ([], [])
 
 
 @pytest.mark.parametrize(

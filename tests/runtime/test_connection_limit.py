@@ -36,7 +36,7 @@ async def test_a_full_node_refuses_a_long_poll_and_keeps_an_active_client(log_of
         async with log_of_one.speaking(
             "A", handshake, wire.encode(Identify(0, "")), poll
         ) as waiter:
-            assert isinstance(await waiter.hear(), rpc.Answered)
+            assert isinstance(await waiter.hear(), rpc.Identified)
             assert await waiter.hear() == rpc.Overloaded(1)
             assert await waiter.hear() == protocol.Refused(TOO_MANY)
         active.writer.write(status)

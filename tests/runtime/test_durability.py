@@ -8,11 +8,11 @@ import pytest
 
 from paxos import Timing, durable
 from paxos.codec import MalformedError
-from paxos.codec.compatibility import STALE_DIRECTORY_TEXT
 from paxos.durable.errors import NoHandleError
 from paxos.durable.write_ahead_log import WriteAheadLog, inspect
-from paxos.engine.rollback_detection import PeerDisks, encode_position
-from paxos.engine.wire_peers import Piece
+from paxos.engine.rollback_detection import PeerDisks
+from paxos.engine.wire_peers import DiskPosition, DiskReport
+from paxos.engine.wire_protocol import RefusalKind
 from paxos.log.events import Append
 from paxos.log.reads import Lease
 from paxos.runtime._driver import disk_thread
@@ -177,7 +177,7 @@ async def test_records_are_saved_when_a_node_stops(log_of_three):
     async with log_of_three.serve("A") as server:
         server._peer_gate.disks.next_save = server.world.now() + TIMEOUT
         peer = LogPeerHandshake("", "C", "of C", "", "A", server._peer_gate.settings, 1)
-        server._peer_gate._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
+        server._peer_gate._compare_disks(peer, DiskReport((DiskPosition(1, 1, 100),)))
     assert saved_in(log_of_three, "A")._known["C", "of C"].synced == 100
 
 
@@ -198,7 +198,7 @@ async def test_peers_record_every_sync_whichever_path_its_save_took(log_of_three
 async def test_an_accused_node_closes_its_links_now_and_after_a_restart(log_of_three):
     async with log_of_three.serve("A") as server:
         assert server.world.peers.count == 2
-        server._refused("C", STALE_DIRECTORY_TEXT)
+        server._refused("C", RefusalKind.STALE_DIRECTORY)
         assert server.world.peers.count == 0
     async with log_of_three.serve("A") as server:
         assert server.world.peers.count == 0
@@ -217,9 +217,11 @@ async def test_each_start_draws_a_new_run_number(log_of_three):
 async def test_a_peer_that_restarts_from_a_stale_copy_is_accused_on_connecting(log_of_three):
     async with log_of_three.serve("A") as a:
         peer = LogPeerHandshake("", "B", "of B", "", "A", a._peer_gate.settings, 1)
-        a._peer_gate._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
+        a._peer_gate._compare_disks(peer, DiskReport((DiskPosition(1, 1, 100),)))
         async with log_of_three.serve("B") as b:
-            b._peer_gate.disks.check("A", "of A", encode_position(1, 0, a._store.synced))
+            b._peer_gate.disks.check(
+                "A", "of A", DiskReport((DiskPosition(1, 0, a._store.synced),))
+            )
             await until(lambda: b._service.is_outdated)
             assert b._store.synced == b._store.began, "it was heard before it was checked"
 

@@ -8,7 +8,6 @@ from itertools import combinations
 import pytest
 
 from paxos.engine._capacity import footprint, headroom, idle_sessions, quota, snapshot_schedule
-from paxos.engine._divergence.comparison import COMPARES_DIGESTS
 from paxos.engine.events import SnapshotWanted
 from paxos.engine.log_service import LogService
 from paxos.engine.snapshot_taking import SnapshotTaking
@@ -16,7 +15,6 @@ from paxos.log.messages import AcceptedIn
 from paxos.objects import ClusterFullError
 from paxos.runtime._capacity import headroom_driver
 from paxos.runtime._capacity.memory_report import describe_memory
-from paxos.runtime._peers import log_peers
 from paxos.state_machine import TypedStateMachine, command
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop, until
@@ -298,14 +296,6 @@ async def test_a_tiny_state_shows_no_headroom():
     async with AsyncLocalCluster(nodes="A") as cluster:
         await cluster.counter("writes").add()
         assert (await cluster.client.metrics()).headroom is None
-
-
-@in_event_loop
-async def test_a_peer_of_an_earlier_release_gets_no_report(full_disks, monkeypatch):
-    monkeypatch.setattr(log_peers, "COMPARES_DIGESTS", type(COMPARES_DIGESTS)(0, 0, b""))
-    full_disks.update("ABC")
-    async with AsyncLocalCluster() as cluster:
-        assert await fill(cluster) == SMALL + 4
 
 
 @in_event_loop

@@ -30,7 +30,7 @@ from paxos import (
     ProposalID,
 )
 from paxos.codec import ENVELOPE_OVERHEAD, MAX_NUMBER, encode_envelope
-from paxos.engine.wire_protocol import Refused
+from paxos.engine.wire_protocol import RefusalKind, Refused
 from paxos.runtime import NodeServer, RefusedError, inspect_store, protocol
 from paxos.runtime._net import listen, log_protocol
 from paxos.runtime.decision import client
@@ -186,7 +186,7 @@ async def test_a_peer_of_another_cluster_is_refused(alone_with_b: Loopback) -> N
         (reply,) = await answer_to(
             alone_with_b, protocol.encode(PeerHandshake("bakery", "B", "first"))
         )
-        assert reply == Refused("this is cluster shop, not bakery")
+        assert reply == Refused("this is cluster shop, not bakery", RefusalKind.OTHER_NAME, "shop")
 
 
 @in_event_loop

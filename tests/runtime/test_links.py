@@ -13,8 +13,8 @@ import pytest
 import uvloop
 
 from paxos import Timing
-from paxos.engine.link import ACKNOWLEDGMENT, FIRST_PROBE, SendQueue
-from paxos.engine.wire_protocol import Refused
+from paxos.engine.link import ACKNOWLEDGMENT, INITIAL_WINDOW, PROBE, SendQueue
+from paxos.engine.wire_protocol import PROTOCOL, Refused
 from paxos.log.messages import Decisions
 from paxos.runtime import Address, protocol
 from paxos.runtime._net import outbound
@@ -28,7 +28,7 @@ HOST = "127.0.0.1"
 Peer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
-OPENING = len(HANDSHAKE) + len(protocol.frame(FIRST_PROBE))
+OPENING = len(HANDSHAKE) + len(protocol.frame(PROBE))
 """The bytes with which a link starts a connection."""
 
 
@@ -69,8 +69,8 @@ async def running(link: Link) -> AsyncGenerator[asyncio.Task[None]]:
             await task
 
 
-def link_to(address: Address, *, probes: bool = False) -> Link:
-    new_queue = partial(SendQueue, Timing(), probes=probes)
+def link_to(address: Address) -> Link:
+    new_queue = partial(SendQueue, Timing())
     return Link("B", address, lambda: HANDSHAKE, lambda: 1.0, new_queue)
 
 
@@ -81,11 +81,11 @@ def send_entries(link: Link, slot: int, size: int) -> None:
 
 
 @on_real_sockets
-async def test_a_link_sends_its_handshake_first() -> None:
+async def test_a_link_sends_its_handshake_and_a_probe_first() -> None:
     heard: asyncio.Queue[bytes] = asyncio.Queue()
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        heard.put_nowait(await reader.readexactly(len(HANDSHAKE)))
+        heard.put_nowait(await reader.readexactly(OPENING))
         link.send_control(b"a frame")
         heard.put_nowait(await protocol.read_frame(reader, 100))
         writer.close()
@@ -93,7 +93,7 @@ async def test_a_link_sends_its_handshake_first() -> None:
     async with listening(peer) as address:
         link = link_to(address)
         async with running(link):
-            assert await heard.get() == HANDSHAKE
+            assert await heard.get() == HANDSHAKE + protocol.frame(PROBE)
             assert await heard.get() == b"a frame"
 
 
@@ -139,7 +139,7 @@ async def test_nothing_is_queued_for_a_disconnected_peer() -> None:
     heard: asyncio.Queue[bytes] = asyncio.Queue()
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await reader.readexactly(len(HANDSHAKE))
+        await reader.readexactly(OPENING)
         link.send_control(b"new")
         heard.put_nowait(await protocol.read_frame(reader, 100))
         writer.close()
@@ -171,9 +171,18 @@ async def test_a_refusal_is_logged_with_its_reason(caplog: pytest.LogCaptureFixt
         protocol.frame(b"\x92\xa7refuse\xff\xa2no"),
         protocol.frame(b"\xc1"),
         b"\xff" * 5,
-        protocol.frame(ACKNOWLEDGMENT),
+        2 * protocol.frame(ACKNOWLEDGMENT),
+        protocol.FRAME.pack(0, PROTOCOL + 1),
     ],
-    ids=["out of turn", "not ours", "no Unicode", "no MessagePack", "endless", "no probe"],
+    ids=[
+        "out of turn",
+        "not ours",
+        "no Unicode",
+        "no MessagePack",
+        "endless",
+        "no probe",
+        "a later protocol",
+    ],
 )
 @on_real_sockets
 async def test_a_link_reconnects_after_any_reply(said: bytes) -> None:
@@ -300,17 +309,17 @@ async def test_a_heartbeat_overtakes_the_backlog_of_a_slow_peer() -> None:
     heard: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await reader.readexactly(len(HANDSHAKE))
+        await reader.readexactly(OPENING)
         for slot in range(8):
             send_entries(link, slot, 1 << 20)
         link.send_control(b"heartbeat")
-        heard.set_result(await reader.readexactly((8 << 20) + len(b"heartbeat")))
+        heard.set_result(await reader.readuntil(b"heartbeat"))
         writer.close()
 
     async with listening(peer) as address:
         link = link_to(address)
         async with running(link):
-            assert (await heard).index(b"heartbeat") <= protocol.FRAME.size * 2 + (1 << 20)
+            assert len(await heard) < 2 * INITIAL_WINDOW
 
 
 @on_real_sockets
@@ -322,7 +331,7 @@ async def test_a_link_reports_each_acknowledged_probe() -> None:
 
     events = asyncio.Queue()
     async with listening(peer) as address:
-        link = link_to(address, probes=True)
+        link = link_to(address)
         link.report = events.put_nowait
         async with running(link):
             assert (await events.get()).node_id == "B"

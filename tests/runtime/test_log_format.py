@@ -1,7 +1,6 @@
 """The wire format of a log: it is frozen, and any input is safe to decode.
 
-A change that breaks a fixture needs a new version of the protocol, and a new fixture beside the
-old.
+A change that breaks the fixture needs a higher `PROTOCOL`, and the fixture of that number.
 """
 
 from __future__ import annotations
@@ -18,12 +17,16 @@ from hypothesis import strategies as st
 
 from paxos.codec import MalformedError
 from paxos.engine import rpc
-from paxos.engine.wire_peers import Part
+from paxos.engine.wire_peers import Part, PeerReport
+from paxos.engine.wire_protocol import PROTOCOL, Refused
+from paxos.objects.machine import Objects
 from paxos.runtime._net import log_protocol as wire
-from runtime.log_samples import CALLS, HANDSHAKES, PARTS, REPLIES, body, written
+from runtime.log_samples import CALLS, HANDSHAKES, PARTS, RAISE_PROTOCOL, REPLIES, body, written
 
 FROZEN: dict[str, str] = json.loads(
-    (Path(__file__).parent / "fixtures" / "log-protocol-1.json").read_text(encoding="utf-8")
+    (Path(__file__).parent / "fixtures" / f"log-protocol-{PROTOCOL}.json").read_text(
+        encoding="utf-8"
+    )
 )
 
 WHOLE = tuple(body(frame) for frame in written().values())
@@ -106,15 +109,20 @@ def test_unbounded_nesting_is_malformed() -> None:
 
 
 def test_the_fixture_has_one_of_each_kind() -> None:
-    kinds = get_args(wire.LogHandshake | rpc.LogCall | rpc.LogReply | Part)
+    kinds = get_args(wire.LogHandshake | rpc.LogCall | rpc.LogReply | Refused | Part | PeerReport)
     samples = HANDSHAKES | CALLS | REPLIES | PARTS
-    assert {type(each) for each in samples.values()} == set(kinds)
-    assert FROZEN.keys() == written().keys()
+    assert {type(each) for each in samples.values()} == set(kinds), RAISE_PROTOCOL
+    assert FROZEN.keys() == written().keys(), RAISE_PROTOCOL
+
+
+def test_a_protocol_has_one_version_of_the_objects() -> None:
+    """The leader activates that version without asking the members."""
+    assert (PROTOCOL, Objects.version) == (2, 8), RAISE_PROTOCOL
 
 
 @pytest.mark.parametrize("name", FROZEN)
 def test_frame_encoding_matches_the_fixture(name: str) -> None:
-    assert written()[name].hex() == FROZEN[name]
+    assert written()[name].hex() == FROZEN[name], RAISE_PROTOCOL
 
 
 @pytest.mark.parametrize(
@@ -128,4 +136,4 @@ def test_frame_decoding_matches_the_fixture(
     for name, sample in samples.items():
         data = body(bytes.fromhex(FROZEN[name]))
         data = data.removeprefix(wire.PIECE) if name in PARTS else data
-        assert decode(data) == sample
+        assert decode(data) == sample, RAISE_PROTOCOL

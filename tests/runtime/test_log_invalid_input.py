@@ -8,11 +8,9 @@ from dataclasses import replace
 import pytest
 
 from paxos.codec import MalformedError
-from paxos.codec.decision import MAX_NUMBER
 from paxos.codec.log import Encoder
 from paxos.engine import rpc
-from paxos.engine._peers.affiliation import Affiliation, marker_of
-from paxos.engine.wire_peers import Piece
+from paxos.engine.wire_protocol import PROTOCOL
 from paxos.log.messages import Learn
 from paxos.messages import Envelope, Identity
 from paxos.runtime import RefusedError, protocol, serve_log
@@ -37,9 +35,10 @@ def handshake(
     common: wire.SharedSettings = COMMON,
 ) -> bytes:
     """What a peer of A says first."""
-    peer = wire.LogPeerHandshake("shop", node_id, incarnation, address, recipient, common, 1)
-    affiliation = Affiliation(node_id, incarnation, members=(("A", "of A"),))
-    return wire.encode(peer) + wire.encode_part(marker_of(affiliation))
+    peer = wire.LogPeerHandshake(
+        "shop", node_id, incarnation, address, recipient, common, 1, members=(("A", "of A"),)
+    )
+    return wire.encode(peer)
 
 
 PEER = handshake(incarnation="founder")
@@ -60,12 +59,11 @@ BAD = {
     "a peer of another machine": handshake(
         common=wire.SharedSettings.of("Orders", 64, DEFAULT_LIMITS)
     ),
-    "a huge frame": CLIENT + b"\x7f\xff\xff\xff\1",
+    "a huge frame": CLIENT + protocol.FRAME.pack(0x7FFFFFFF, PROTOCOL),
     "a call that is none": CLIENT + protocol.frame(b"\xc0"),
     "a peer's frame of no kind": PEER + protocol.frame(b"\7"),
     "a broken envelope": PEER + protocol.frame(wire.ENVELOPE + b"\x90"),
     "a broken part": PEER + protocol.frame(wire.PIECE + b"\x90"),
-    "a broken affiliation": PEER + wire.encode_part(Piece(MAX_NUMBER, 3, b"\x90")),
     "a peer for another": PEER
     + protocol.frame(
         wire.ENVELOPE

@@ -34,7 +34,6 @@ from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import (
     Ledger,
     LogLoopback,
-    affiliation_with,
     change_members,
     leader_of,
     log_loopback,
@@ -210,11 +209,13 @@ async def test_a_newcomer_that_has_not_caught_up_is_refused(log_with_d: LogLoopb
             await client.call(TEA)
         leader = leader_of(servers)
         assert leader is not None
-        handshake = wire.LogPeerHandshake("shop", "D", "of D", str(address), leader, common, 1)
-        marker = affiliation_with(servers[leader], "D", "of D")
+        known = ((leader, f"of {leader}"),)
+        handshake = wire.LogPeerHandshake(
+            "shop", "D", "of D", str(address), leader, common, 1, members=known
+        )
         async with (
             handshakes_at(address) as handshakes,
-            log_with_d.speaking(leader, wire.encode(handshake), marker),
+            log_with_d.speaking(leader, wire.encode(handshake)),
         ):
             await handshakes.get()  # the leader has met it, and has not heard how far it is
             with pytest.raises(RefusedError, match="D has not caught up yet"):
@@ -272,10 +273,16 @@ async def test_a_second_node_with_the_same_id_does_not_disconnect_the_first(
         other = "A" if leader != "A" else "B"
         await until(lambda: servers[leader]._service.is_connected(other))
         handshake = wire.LogPeerHandshake(
-            "shop", other, "another", "127.0.0.1:1", leader, common, 1
+            "shop",
+            other,
+            "another",
+            "127.0.0.1:1",
+            leader,
+            common,
+            1,
+            members=((leader, f"of {leader}"),),
         )
-        marker = affiliation_with(servers[leader], other, "another")
-        async with log_of_three.speaking(leader, wire.encode(handshake), marker) as second:
+        async with log_of_three.speaking(leader, wire.encode(handshake)) as second:
             assert "runs twice" in (await second.hear()).reason
         assert servers[leader]._service.is_connected(other)
 

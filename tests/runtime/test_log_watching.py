@@ -59,9 +59,6 @@ async def test_a_command_cannot_be_watched(log_of_one: LogLoopback) -> None:
             await anext(client.watch(Ledger.add.call("tea")))
 
 
-# Nodes of earlier releases.
-
-
 class Strict(StateMachine):
     """Counts commands, and fails for each query that it does not know."""
 

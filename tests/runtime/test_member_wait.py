@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from paxos.log.events import MembersChanged
-from paxos.runtime import LogServer, Member, UnknownOutcomeError, log_server
+from paxos.runtime import LogServer, Member, UnknownOutcomeError
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, SlowDisk, leader_of, log_loopback, put_on_slow_disks
 from runtime.test_log_membership import members_of
@@ -48,14 +48,11 @@ async def test_every_quorum_has_the_change_on_disk_when_the_call_returns(
             assert 2 * len(saved) >= len(members)
 
 
-@pytest.mark.parametrize("can_report", [True, False])
 @in_event_loop
 async def test_a_timeout_says_that_the_old_nodes_must_keep_running(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, can_report: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disks = put_on_slow_disks(monkeypatch)
-    if not can_report:  # like an earlier release
-        monkeypatch.setattr(log_server, "metrics_of", lambda *_: {})
     with log_loopback(tmp_path, "AB") as made:
         async with made.serving("AB") as servers, made.client() as client:
             await client.call(TEA)

@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from paxos.codec import MAX_NAME_LENGTH, MAX_NUMBER, MAX_VALUE_BYTES, MalformedError
-from paxos.engine.wire_protocol import Refused
+from paxos.engine.wire_protocol import PROTOCOL, ProtocolMismatchError, Refused
 from paxos.runtime import protocol
 from paxos.runtime.protocol import (
     AskStatus,
@@ -29,6 +29,7 @@ from paxos.runtime.protocol import (
     Watch,
 )
 from runtime.event_loop import in_event_loop
+from runtime.log_samples import RAISE_PROTOCOL
 
 fuzz = settings(
     max_examples=500,
@@ -66,7 +67,7 @@ DECODERS: dict[str, Callable[[bytes], object]] = {
 ALL: dict[str, Any] = HANDSHAKES | CALLS | REPLIES
 
 FROZEN: dict[str, str] = json.loads(
-    (Path(__file__).parent / "fixtures" / "protocol-1.json").read_text(encoding="utf-8")
+    (Path(__file__).parent / "fixtures" / f"protocol-{PROTOCOL}.json").read_text(encoding="utf-8")
 )
 
 
@@ -86,7 +87,7 @@ async def read(data: bytes, max_bytes: int = 100) -> bytes:
 def test_the_fixture_has_one_message_of_each_kind() -> None:
     kinds = {*get_args(protocol.Handshake), *get_args(protocol.Call), *get_args(protocol.Reply)}
     assert {type(each) for each in ALL.values()} == kinds
-    assert set(FROZEN) == set(ALL)
+    assert set(FROZEN) == set(ALL), RAISE_PROTOCOL
 
 
 @pytest.mark.parametrize("name", ALL)
@@ -96,13 +97,14 @@ def test_messages_round_trip(name: str) -> None:
 
 @pytest.mark.parametrize("name", ALL)
 def test_the_wire_format_is_stable(name: str) -> None:
-    assert protocol.encode(ALL[name]).hex() == FROZEN[name]
+    assert protocol.encode(ALL[name]).hex() == FROZEN[name], RAISE_PROTOCOL
 
 
 @pytest.mark.parametrize("name", ALL)
 def test_missing_and_unknown_fields_are_rejected(name: str) -> None:
     parts = msgspec.msgpack.decode(body_of(name))
-    for wrong in (parts[:-1], [*parts, 0]):
+    too_few = parts[:1] if name == "refused" else parts[:-1]  # its last fields have defaults
+    for wrong in (too_few, [*parts, 0]):
         with pytest.raises(MalformedError):
             DECODERS[name](msgspec.msgpack.encode(wrong))
 
@@ -169,16 +171,16 @@ async def test_the_frame_size_limit_is_exact() -> None:
 @in_event_loop
 async def test_a_frame_that_is_too_large_is_refused_before_its_body_comes() -> None:
     reader = asyncio.StreamReader()
-    reader.feed_data(b"\xff\xff\xff\xff\x01")  # and no end of the stream: the body may still come
+    reader.feed_data(protocol.FRAME.pack(0xFFFFFFFF, PROTOCOL))  # the body may still come
     with pytest.raises(MalformedError, match="4294967295 bytes"):
         await protocol.read_frame(reader, 1 << 20)
 
 
-@pytest.mark.parametrize("version", [0, 2, 255])
+@pytest.mark.parametrize("number", [0, PROTOCOL - 1, PROTOCOL + 1, 255])
 @in_event_loop
-async def test_a_frame_of_another_version_reports_that_version(version: int) -> None:
-    with pytest.raises(MalformedError, match=f"version {version}: this side supports version 1"):
-        await read(b"\0\0\0\x01" + bytes([version]) + b"x")
+async def test_a_frame_of_another_protocol_names_both_numbers(number: int) -> None:
+    with pytest.raises(ProtocolMismatchError, match=f"protocol {number}, .* protocol {PROTOCOL}"):
+        await read(b"\0\0\0\x01" + bytes([number]) + b"x")
 
 
 @pytest.mark.parametrize("end", range(8))

@@ -5,20 +5,19 @@ from types import SimpleNamespace
 
 import pytest
 
-from paxos.engine._extensions import OfferKind
 from paxos.engine.events import ReportedUnreachable
+from paxos.engine.wire_peers import Unreachable
 from paxos.heartbeat import NEVER
 from paxos.runtime._net.log_protocol import part_body
 from paxos.runtime._peers.reachability import (
     MAX_REDIRECT_GAP,
     MIN_REDIRECT_GAP,
     Reachability,
-    encode_report,
 )
 from paxos.timing import Timing
 
-WITH_CLIENT = OfferKind.UNREACHABLE.wrap(b"\x01")
-WITHOUT_CLIENT = OfferKind.UNREACHABLE.wrap(b"")
+WITH_CLIENT = Unreachable(has_new_client=True)
+WITHOUT_CLIENT = Unreachable(has_new_client=False)
 
 
 class Node:
@@ -27,7 +26,7 @@ class Node:
     def __init__(self, reachable="", timing=None):
         self.time = 0.0
         self.last_client_at = -NEVER
-        self.listeners = {"A", "B"}
+        self.connected = {"A", "B"}
         self.reachable = reachable
         self.dialed = []
         self.sent = []
@@ -39,7 +38,7 @@ class Node:
             address_of=str,
             send_control=lambda *message: self.sent.append(message),
         )
-        self.reachability = Reachability(self, self, self.listeners)
+        self.reachability = Reachability(self, self, self.connected.__contains__)
 
     def now(self):
         return self.time
@@ -89,20 +88,20 @@ def test_a_redirect_to_an_earlier_leader_does_not_count():
     assert node.dialed == [(4, "A")]
 
 
-def test_a_leader_that_would_not_understand_a_report_is_not_checked():
+def test_a_leader_without_a_link_is_not_checked():
     node = Node()
     node.redirect(0, 2, leader="C")
     assert node.dialed == []
 
 
-def test_a_leader_that_is_downgraded_during_the_check_gets_no_report():
-    class Downgrading(Node):
+def test_a_leader_whose_link_breaks_during_the_check_gets_no_report():
+    class Disconnecting(Node):
         async def status_of(self, node_id, *_):
-            self.listeners.remove(node_id)
+            self.connected.remove(node_id)
 
-    node = Downgrading()
+    node = Disconnecting()
     node.redirect(0, 2)
-    assert (node.listeners, node.sent) == ({"B"}, [])
+    assert (node.connected, node.sent) == ({"B"}, [])
 
 
 def test_a_leader_that_accepts_the_connection_gets_no_report():
@@ -117,14 +116,7 @@ def test_a_report_says_whether_a_client_has_connected_since_the_last_redirect(cl
     node.redirect(10)
     node.last_client_at = client_at
     node.redirect(12)
-    assert node.sent == [("A", encode_report(has_new_client=is_new))]
-
-
-@pytest.mark.parametrize(
-    ("has_new_client", "report"), [(True, WITH_CLIENT), (False, WITHOUT_CLIENT)]
-)
-def test_the_format_of_a_report(has_new_client, report):
-    assert encode_report(has_new_client=has_new_client) == part_body(report)
+    assert node.sent == [("A", part_body(Unreachable(is_new)))]
 
 
 @pytest.mark.parametrize(

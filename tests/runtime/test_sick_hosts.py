@@ -9,7 +9,6 @@ from itertools import product
 
 import pytest
 
-from paxos.engine import link
 from paxos.errors import PaxosError
 from paxos.log.entries import Limits
 from paxos.runtime import _resources
@@ -193,7 +192,7 @@ async def test_a_leader_that_is_blocked_in_both_directions_is_replaced(monkeypat
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("cause", ["no node can dial", "a client is pinned", "an older leader"])
+@pytest.mark.parametrize("cause", ["no node can dial", "a client is pinned"])
 @in_event_loop
 async def test_other_redirects_cause_no_election(monkeypatch, cause):
     async with AsyncLocalCluster() as cluster:
@@ -202,8 +201,6 @@ async def test_other_redirects_cause_no_election(monkeypatch, cause):
         server = cluster.program(follower).server
         if cause != "a client is pinned":
             block_new_connections(monkeypatch, "refused", lambda source, _: source in cluster.nodes)
-        if cause == "an older leader":
-            server._log_peers.current_peers.remove(leader)
         for _ in range(5):
             server._redirected(leader)
             if cause == "no node can dial":
@@ -287,11 +284,9 @@ async def test_a_link_is_down_while_a_proxy_accepts_for_a_missing_peer(has_ever_
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("cause", ["long round trips", "a pause", "a release without probes"])
+@pytest.mark.parametrize("cause", ["long round trips", "a pause"])
 @in_event_loop
 async def test_a_working_link_is_left_alone(cause, monkeypatch):
-    if cause == "a release without probes":
-        monkeypatch.setattr(link.Reassembler, "take_acknowledgments", lambda _: [])
     async with AsyncLocalCluster() as cluster:
         await roles(cluster)
         pipes = peer_pipes(cluster)

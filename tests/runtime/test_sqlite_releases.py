@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from sqlite.two_releases import EARLIER, Holder, hand_over_and_back, holder, later, released
+from sqlite.two_releases import EARLIER, Holder, hand_over_and_back, holder, later
 from support.hosts import poll
 
 __all__ = ["holder", "later"]  # fixtures
@@ -28,11 +28,10 @@ def test_each_answer_is_that_of_a_fresh_index(holder, later, hand_over):
 
 
 @pytest.mark.parametrize("hand_over", [Holder.restart, Holder.kill])
-def test_the_header_reveals_a_later_sqlite_under_the_previous_release(holder, later, hand_over):
-    holder.start(EARLIER)
-    holder.fill()
-    holder.restart(f"{later} {released()}")
-    holder.edit_and_search()
+def test_the_header_reveals_a_later_sqlite_in_a_database_without_a_mark(holder, later, hand_over):
+    holder.save_without_marks(EARLIER, [range(1, 800)])
+    holder.hosts.stop(holder.node)
+    holder.save_without_marks(later, [holder.rng.choices(range(1, 21), k=25) for _ in range(30)])
     hand_over(holder, EARLIER)
     holder.edit_and_search()
 

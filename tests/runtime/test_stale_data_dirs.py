@@ -11,8 +11,7 @@ from pathlib import Path
 import pytest
 
 from paxos.durable.write_ahead_log import inspect
-from paxos.engine.rollback_detection import encode_position
-from paxos.engine.wire_peers import Piece
+from paxos.engine.wire_peers import DiskPosition, DiskReport
 from paxos.runtime import UnreachableError, create_store
 from paxos.runtime._net.log_protocol import LogPeerHandshake
 from runtime.event_loop import in_event_loop, turns, until
@@ -116,7 +115,7 @@ async def test_records_are_saved_although_no_further_report_arrives(
     async with log_of_three.serve("A") as a:
         peer = LogPeerHandshake("", "C", "of C", "", "A", a._peer_gate.settings, 1)
         a._peer_gate.disks.next_save = a.world.now() + 0.05  # as after a recent save
-        a._peer_gate._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
+        a._peer_gate._compare_disks(peer, DiskReport((DiskPosition(1, 1, 100),)))
         await until(lambda: b"of C" in (inspect(log_of_three.data_dir("A")).note))
 
 

@@ -5,7 +5,7 @@ These hand over a file and a copy. `runtime/test_sqlite_releases.py` has all oth
 
 import pytest
 
-from sqlite.two_releases import EARLIER, Holder, hand_over_and_back, holder, later, released
+from sqlite.two_releases import Holder, hand_over_and_back, holder, later
 
 __all__ = ["holder", "later"]  # fixtures
 
@@ -15,12 +15,3 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 @pytest.mark.parametrize("hand_over", [Holder.kill, Holder.new_member])
 def test_each_answer_is_that_of_a_fresh_index(holder, later, hand_over):
     hand_over_and_back(holder, later, hand_over)
-
-
-def test_the_previous_release_accepts_the_mark_and_passes_it_on(holder, later):
-    holder.start(later)
-    holder.fill()
-    holder.edit_and_search()
-    holder.new_member(f"{EARLIER} {released()}")
-    holder.backup(EARLIER)
-    holder.edit_and_search()

@@ -1,5 +1,6 @@
 """A real node that hands its full-text index to another release of SQLite."""
 
+import json
 import shutil
 import signal
 import sqlite3
@@ -61,6 +62,16 @@ app = {"__name__": __name__}
 exec(APP, app)  # noqa: S102 - the nodes run the same text
 Notes = app["Notes"]
 
+SAVE_BATCHES = """
+import json
+from app import Notes
+from paxos import blocking
+
+with blocking.connect("cluster.toml", timeout=60) as cluster, open("batches.json") as batches:
+    for notes in json.load(batches):
+        cluster.call(Notes.save.call([tuple(note) for note in notes]))
+"""
+
 WITH = "--with app.py:Notes"
 EARLIER = "env"
 
@@ -109,14 +120,25 @@ class Holder:
     def connect(self):
         return blocking.connect(self.hosts.path(ADMIN, "cluster.toml"), timeout=TIMEOUT)
 
-    def save(self, cluster, ids):
+    def new_notes(self, ids):
         rare = [f"w{self.rng.randrange(9999)}" for _ in range(8 * len(ids))]
         notes = [
             (number, " ".join([*self.rng.sample(WORDS, 3), *rare[position :: len(ids)]]))
             for position, number in enumerate(ids)
         ]
-        cluster.call(Notes.save.call(notes))
         self.notes.update(notes)
+        return notes
+
+    def save(self, cluster, ids):
+        cluster.call(Notes.save.call(self.new_notes(ids)))
+
+    def save_without_marks(self, release, batches):
+        """Start the node and a client of Plain Paxos 0.10.0, which does not mark an index."""
+        prefix = f"{release} PYTHONPATH={source_of('0.10.0')}"
+        self.launch(self.node, prefix)
+        notes = [self.new_notes(ids) for ids in batches]
+        self.hosts.path(ADMIN, "batches.json").write_text(json.dumps(notes))
+        self.hosts.run(f"{prefix} python -c '{SAVE_BATCHES}'")
 
     def fill(self):
         with self.connect() as cluster:
@@ -209,10 +231,6 @@ def holder(tmp_path, later, request):
     rng = Random(f"{SEED} {request.node.name}")
     with Hosts.of(tmp_path, "A") as hosts, free_addresses(3) as spare_addresses:
         yield Holder(hosts, spare_addresses, rng, [EARLIER, later])
-
-
-def released():
-    return f"PYTHONPATH={source_of('0.10.0')}"
 
 
 def hand_over_and_back(holder, later, hand_over):

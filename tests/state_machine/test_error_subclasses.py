@@ -1,7 +1,5 @@
 """A caller catches the subclass of `CommandError` that a command or query has raised."""
 
-import os
-import subprocess
 import sys
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
@@ -26,7 +24,6 @@ from paxos.state_machine.sessions import (
     encode_request,
 )
 from paxos.testing import LocalCluster
-from releases import RELEASES, source_of
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import log_loopback
 
@@ -278,26 +275,3 @@ def test_attributes_that_are_not_scalars_keep_their_format(monkeypatch):
     fixture = Path(__file__).parent / "fixtures" / "error-details-0.9.0.hex"
     written = [describe_error(error, CommandError, str(error)).hex() for error in WITH_ATTRIBUTES]
     assert written == fixture.read_text().split()
-
-
-OLDER_CLIENT = """
-import sys
-from paxos.runtime.log_client import wire
-
-try:
-    wire.decode_reply(sys.stdin.buffer.read()).outcome.value()
-except Exception as error:
-    print(repr(error))
-"""
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("release", RELEASES)
-def test_an_older_client_gets_a_plain_error(release):
-    reply = Answered(1, apply(after_buying("own init"), buy("own init")))
-    printed = subprocess.check_output(
-        [sys.executable, "-c", OLDER_CLIENT],
-        input=protocol.encode(reply)[protocol.FRAME.size :],
-        env=os.environ | {"PYTHONPATH": str(source_of(release))},
-    )
-    assert printed == b"CommandError('only 2 of tea')\n"

@@ -403,7 +403,7 @@ def _require_one_cluster(nodes: Mapping[str, Affiliation]) -> None:
     if len(set(ids.values())) > 1:
         found = ", ".join(f"{address} has {each}" for address, each in ids.items())
         raise FaultError(f"the cluster IDs differ ({found}): {remedy}")
-    # Clusters from before 0.4.0 derive their IDs from the name, and a new one has none yet.
+    # A cluster without an origin derives its ID from its name, and a new one has none yet.
     bound = [address for address, node in nodes.items() if node.is_bound]
     for one, other in combinations(bound, 2):
         if relation_of(Pair(nodes[one], nodes[other])) is Relation.FOREIGN:

@@ -64,8 +64,8 @@ START_MARK: Final = b"\t \t}"
 END_MARK: Final = b"\t\t\t}"
 """How the first and the last line of a dump end, so that `load` can tell if it was cut short.
 
-The marks are whitespace, because scripts expect an entry in each line. They precede the brace, so
-that a line that is cut before its mark is invalid.
+The marks are whitespace, because scripts expect an entry in each line. They precede the brace,
+so that a line that is cut before its mark is invalid.
 """
 
 REMOVE_MARKS: Final = r"filter the dump through `tr -d '\t'`"

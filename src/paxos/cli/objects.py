@@ -71,8 +71,7 @@ async def _list(cluster: ObjectCluster, out: Output) -> Answer:
 async def _declared_type(cluster: ObjectClient, name: str) -> str:
     """Return an object's type, which the error of a query with a wrong type names.
 
-    Unlike `list_objects`, this takes one query however many objects there are, and works on nodes
-    of earlier releases.
+    Unlike `list_objects`, this takes one query however many objects there are.
     """
     try:
         await Untyped(cluster, name, "?").size()

@@ -98,7 +98,7 @@ def _state_of(issuer: Issuer | None, signers: str, trusted: str) -> str:
     """Return the state of a token that is not revoked, given the certificates of both CAs."""
     if not (signers and trusted):
         return "unknown"
-    if issuer is None:  # from an earlier release, and no new CA key was recorded since
+    if issuer is None:  # it has no record of its CA, and no new CA key was recorded since
         return "active"
     if issuer.signer not in signers:
         return "invalid"

@@ -16,15 +16,21 @@ Raise it if a message changes, or if the shared objects get a new version.
 MAX_REASON_LENGTH: Final = 1000
 
 
+def describe_mismatch(own: int, other: int) -> str:
+    """Explain to the side with the number `own` why it cannot talk to the other one."""
+    return (
+        f"the other side speaks protocol {other}, but this release speaks protocol {own}. "
+        "To upgrade, take a backup, stop all nodes and clients, install the same release "
+        "everywhere, and start them again"
+    )
+
+
 class ProtocolMismatchError(MalformedError):
     """The other side runs a release with another protocol number."""
 
     def __init__(self, other: int) -> None:
-        super().__init__(
-            f"the other side speaks protocol {other}, but this release speaks protocol {PROTOCOL}. "
-            "To upgrade, take a backup, stop all nodes and clients, install the same release "
-            "everywhere, and start them again"
-        )
+        super().__init__(describe_mismatch(PROTOCOL, other))
+        self.other = other
 
 
 class RefusalKind(Enum):

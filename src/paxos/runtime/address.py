@@ -72,7 +72,7 @@ class Address:
         """Parse user input like `parse`, but also reject invalid IPv4 hosts such as 10.0.0.256.
 
         It also rejects `@A`, which is no TCP address.
-        `parse` must accept such hosts, because earlier versions may have written them to the log.
+        `parse` must accept such hosts, because a stored log may list them.
 
         The resolver reads 010 as octal, and 10.1.2 as 10.1.0.2. Such hosts get a warning, not an
         error, because a running cluster may use them.

@@ -491,7 +491,7 @@ def _file_of(cluster: Cluster) -> _File:
         cluster.accept_lost_commands,
         cluster.accept_changed_replay,
     )
-    if divergence != _Divergence():  # earlier releases refuse the section
+    if divergence != _Divergence():  # omit a section that has only defaults
         file.divergence = divergence
     return file
 

@@ -54,7 +54,7 @@ def find_cluster(
     if not token:
         return settings
     if TOKEN_PREFIX not in token and settings.access is None:
-        return settings  # a program that predates tokens may use the variable for something else
+        return settings  # without access control, a program may use the variable for something else
     return replace(settings, token_context=load_token(token, f"${TOKEN_VARIABLE}"))
 
 

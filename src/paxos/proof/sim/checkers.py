@@ -7,7 +7,6 @@ from typing import Any
 
 from paxos.durable.errors import CorruptError
 from paxos.engine.round_trips import MAX_TIMEOUT_FACTOR
-from paxos.heartbeat import MAX_LAG
 from paxos.messages import (
     NO_PROPOSAL,
     HeartbeatAnswer,
@@ -21,6 +20,7 @@ from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.cluster import Stage
 from paxos.proof.sim.process import Work
 from paxos.quorum import Quorums
+from paxos.timing import MAX_LAG
 
 
 @dataclass(slots=True)

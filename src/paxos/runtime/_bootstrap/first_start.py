@@ -28,6 +28,7 @@ from paxos.engine._peers.affiliation import is_chosen_id
 from paxos.engine._peers.cluster_guard import SURVEY_TIMEOUT, without_foreign
 from paxos.engine._timeouts import stretched
 from paxos.engine.bootstrap import Answer, Bootstrapper, BootstrapPlan, BootstrapRecord, Voter
+from paxos.engine.wire_protocol import ProtocolMismatchError
 from paxos.errors import MisuseError, PaxosError
 from paxos.log.entries import Configurations, Member
 from paxos.quorum import Quorums
@@ -374,7 +375,7 @@ async def bootstrap_log(
     with store:
         record = decode_record(store.state)
         bootstrapper = Bootstrapper(record, cluster.initial_configuration)
-        if record.state and not record.initial_members:  # restored by an earlier release
+        if record.state and not record.initial_members:  # a record without its members
             await _save(store, worker, bootstrapper.record)
         if bootstrapper.others:
             on_waiting()
@@ -483,7 +484,7 @@ async def _answer_of(
 def _log_silence(node: Member, error: SilentError) -> None:
     """Warn if something is wrong with a node. That it has not started yet is normal."""
     where = f"{node.node_id} at {node.address}"
-    is_running = isinstance(error.__cause__, SilentError | SSLError | None)
+    is_running = isinstance(error.__cause__, SilentError | SSLError | ProtocolMismatchError | None)
     if is_running:
         log.warning("%s does not answer as an initial member: %s", where, str(error))
     else:

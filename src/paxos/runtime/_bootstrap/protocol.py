@@ -18,7 +18,7 @@ from paxos.engine import rpc
 from paxos.engine._timeouts import stretched
 from paxos.engine.authentication import require_cluster
 from paxos.engine.bootstrap import Answer, BootstrapRecord, Voter
-from paxos.engine.wire_protocol import ProtocolMismatchError, RefusalError, Refused, refusal_for
+from paxos.engine.wire_protocol import ProtocolMismatchError, RefusalError, Refused
 from paxos.errors import FaultError, PaxosError
 from paxos.log.entries import Member, is_joiner
 from paxos.runtime._net import log_protocol as wire
@@ -26,6 +26,7 @@ from paxos.runtime._net.dial import close, open_streams, reason_of
 from paxos.runtime._net.http import refusal
 from paxos.runtime._net.listen import (
     HANDSHAKE_TIMEOUT,
+    Refusals,
     advice_for,
     connection_limit,
     listen,
@@ -33,7 +34,7 @@ from paxos.runtime._net.listen import (
     warn_if_open,
 )
 from paxos.runtime.cluster_file import Address, Cluster
-from paxos.runtime.protocol import OtherProtocolError, decoder, encode, read_frame
+from paxos.runtime.protocol import OtherProtocolError, decoder, encode, encode_refusal, read_frame
 from paxos.runtime.tls import TLS
 from paxos.runtime.tokens import grant_of
 
@@ -125,6 +126,7 @@ class BootstrapServer:
         self._cluster = cluster
         self._record = record
         self._not_ready_reason = not_ready_reason
+        self._refusals = Refusals(cluster, record().node_id)
         self._max_connections = connection_limit(cluster)
         self._open: dict[asyncio.StreamWriter, None] = {}  # ordered, so that seeded runs repeat
 
@@ -158,7 +160,9 @@ class BootstrapServer:
                 advice = advice_for(fault.name, self._cluster, self._record().node_id)
                 writer.write(refusal(advice))
         except (ProtocolMismatchError, RefusalError) as fault:
-            writer.write(encode(refusal_for(fault)))
+            if isinstance(fault, ProtocolMismatchError):  # its sender may be unable to explain it
+                self._refusals.log("a connection", str(fault))
+            writer.write(encode_refusal(fault))
         except (OSError, PaxosError):
             pass  # the other side will retry
         finally:

@@ -13,7 +13,6 @@ from paxos.durable.errors import StorageError
 from paxos.engine import rpc as calls
 from paxos.engine.events import Restore
 from paxos.engine.wire_protocol import RefusalKind
-from paxos.heartbeat import MAX_LAG
 from paxos.log.entries import Commands
 from paxos.log.events import EntryChosen, LogEvent, Removed
 from paxos.log.messages import TakeOver
@@ -51,6 +50,7 @@ from paxos.state_machine.sessions import (
 from paxos.store import LogStore, open_log_store
 from paxos.store.disk_tasks import CloseStore, DiskTask, FinishSnapshot, InstallFetched, OpenFetched
 from paxos.store.snapshot_info import SnapshotInfo
+from paxos.timing import MAX_LAG
 
 WITNESSED = {
     "agreement": "one-value-a-slot",

@@ -1,17 +1,12 @@
-"""Real nodes with SQLite, timers and shared objects are upgraded as docs/operate/upgrade.md says.
-
-On an idle host, `PAXOS_WRITES=500` runs it at full speed and with the default timeouts. Each client
-then makes at least that many payments between two steps.
-"""
+"""Real nodes of an earlier release are stopped, and start again with this code and their data."""
 
 # ruff: noqa: T201 - pytest shows the transcript of a test that fails
 
 import asyncio
 import json
-import os
-import random
 import re
 import shutil
+import signal
 from contextlib import closing
 from http.client import HTTPConnection
 
@@ -22,18 +17,20 @@ from deploy.payments import Payments
 from paxos import __version__
 from paxos.objects.machine import Objects
 from paxos.runtime import LogClient
-from releases import LATEST, source_of
+from releases import LATEST, RELEASES, source_of
 from runtime.event_loop import in_real_time
 from runtime.loopback import free_addresses
 from runtime.object_load import client_of, object_load
+from runtime.test_log_processes import keys_of, until_equal
 from support.hosts import TIMEOUT, Hosts, Settings, poll
 
+pytestmark = pytest.mark.long
+
 NODES = ("A", "B", "C")
-CLIENTS = ("old-client", "new-client")
-WRITES = int(os.environ.get("PAXOS_WRITES", "8"))
-HAS_IDLE_HOST = "PAXOS_WRITES" in os.environ
-PAUSE = 0 if HAS_IDLE_HOST else 0.5
-TIMING = "" if HAS_IDLE_HOST else "[timing]\nwindow = 2\ninterval = 0.2\n"
+CLIENT = "client"
+PAYMENTS = 12
+PAUSE = 0.5
+TIMING = "[timing]\nwindow = 2\ninterval = 0.2\n"
 """Beside other tests, starved nodes of any release would rightly warn of repeated elections."""
 
 ALARMS = {
@@ -50,13 +47,13 @@ EXPECTED = re.compile("bootstrap|cannot reach|node stalled|its disk took|a slow 
 
 
 class Site(Hosts):
-    """Three nodes that serve metrics, and a client of each release."""
+    """Three nodes that serve metrics, and a client."""
 
     def __init__(self, root, addresses):
         addresses = sorted(addresses, key=lambda address: address.port)
         super().__init__(root, Settings("shop", dict(zip(NODES, addresses[:3], strict=True))))
         self.http = dict(zip(NODES, addresses[3:], strict=True))
-        for host in (*NODES, *CLIENTS):
+        for host in (*NODES, CLIENT):
             shutil.copy(payments.__file__, self.path(host))
             text = str(self.settings) + TIMING
             if host in NODES:
@@ -88,12 +85,12 @@ class Site(Hosts):
         samples = re.findall(r"^(paxos_\w+).* (\S+)$", self.get(node, "/metrics"), re.MULTILINE)
         return {name: float(value) for name, value in samples}
 
-    def paid_by(self, client):
-        return re.findall(r"(\d+:\d+);", self.log_of(client))
-
-    def wait_for_payments(self):
-        wanted = {client: len(self.paid_by(client)) + WRITES for client in CLIENTS}
-        poll(lambda: all(len(self.paid_by(client)) >= wanted[client] for client in CLIENTS))
+    def pay(self, python):
+        """Run a client for a while, and return the payments that were acknowledged."""
+        self.start(CLIENT, f"{python} payments.py {PAUSE}")
+        poll(lambda: self.log_of(CLIENT).count(";") >= PAYMENTS)
+        self.stop_cleanly(CLIENT)
+        return re.findall(r"(\d+:\d+);", self.log_of(CLIENT))
 
     def check_log(self, node):
         for line in map(json.loads, self.log_of(node).splitlines()):
@@ -101,13 +98,13 @@ class Site(Hosts):
                 print(line["message"])
                 assert EXPECTED.search(line["message"])
 
-    def check_no_alarm(self, python):
+    def check_no_alarm(self):
         """Check the metrics and `paxos status`, and return the status of each node."""
         for node in NODES:
             metrics = self.metrics(node)
             assert "paxos_divergence" in metrics
             assert [name for name in ALARMS if metrics.get(name)] == []
-        status = json.loads(self.run(f"{python} -m paxos status --json"))
+        status = json.loads(self.run("paxos status --json"))
         return status["nodes"]
 
 
@@ -117,28 +114,25 @@ def site(tmp_path):
         yield site
 
 
-def upgrade(site, old_python):
-    site.start("old-client", f"{old_python} payments.py {PAUSE}")
-    site.start("new-client", f"python payments.py {PAUSE}")
-    site.wait_for_payments()
-    poll(lambda: all(status.snapshot_below for status in site.statuses().values()))
-    before = site.check_no_alarm(old_python)
-    assert {status["library_version"] for status in before.values()} == {LATEST}
+def python_of(release):
+    return f"env PYTHONPATH={source_of(release)} python"
 
-    for node in random.sample(NODES, len(NODES)):  # the transcript shows the order
-        site.stop_cleanly(node)
-        site.check_log(node)
-        site.start_node(node, "python")
+
+def upgrade(site):
+    """Upgrade while timers are pending and C lags. Return the payments of both releases."""
+    for node in NODES:
+        site.start_node(node, python_of(LATEST))
+    for node in NODES:
         site.wait_until_ready(node)
-        site.wait_for_payments()
-        site.check_no_alarm("python")
+    site.stop_cleanly("C")
+    paid = site.pay(python_of(LATEST))
+    site.stop("A", "B")
 
-    # Nodes compare their states at a snapshot, so wait for one under the new version.
-    poll(lambda: all(it.active_version == it.version for it in site.statuses().values()))
-    slot = max(status.applied_below for status in site.statuses().values())
-    poll(lambda: all(status.snapshot_below > slot for status in site.statuses().values()))
-    for client in CLIENTS:
-        site.stop_cleanly(client)
+    for node in NODES:
+        site.start_node(node, "python")
+    for node in NODES:
+        site.wait_until_ready(node)
+    return paid + site.pay("python")
 
 
 async def take_receipts(site, count):
@@ -161,24 +155,80 @@ async def rows_on(site, node):
     return rows
 
 
-@pytest.mark.long
 @in_real_time
-async def test_an_upgrade_from_the_latest_release_raises_no_alarm_and_loses_nothing(site):
-    old_python = f"env PYTHONPATH={source_of(LATEST)} python"
-    for node in NODES:
-        site.start_node(node, old_python)
-    for node in NODES:
-        site.wait_until_ready(node)
-    async with object_load(site.cluster):
-        await asyncio.to_thread(upgrade, site, old_python)
-
-    paid = sorted(name for client in CLIENTS for name in site.paid_by(client))
-    print(len(paid), "payments")
+async def test_a_database_and_its_timers_survive_an_upgrade_without_an_alarm(site):
+    paid = sorted(await asyncio.to_thread(upgrade, site))
     assert sorted(await take_receipts(site, len(paid))) == paid
     for node in NODES:
         assert sorted(await rows_on(site, node)) == [(name, 1) for name in paid]
-    for node, status in site.check_no_alarm("python").items():
+    for node, status in site.check_no_alarm().items():
         assert status["library_version"] == __version__
         assert status["active_objects"] == Objects.version
         assert site.metrics(node).keys() >= ALARMS
         site.check_log(node)
+
+
+WITHOUT_OBJECTS = "0.1.0", "0.2.0"
+KEYS = 250
+"""Enough for a snapshot, so that the others trim what the member that is down has missed."""
+
+WRITE_KEYS = """
+import asyncio, pathlib, sys
+from paxos.cli.key_values import KeyValues
+from paxos.runtime import LogClient, read_cluster_file
+
+async def main():
+    async with LogClient(read_cluster_file(pathlib.Path("cluster.toml"))) as client:
+        for key in range(int(sys.argv[1]), int(sys.argv[2])):
+            await client.call(KeyValues.put.call(str(key), ""), timeout=60)
+
+asyncio.run(main())
+"""
+WRITE_OBJECTS = """
+import asyncio
+from paxos.objects import connect
+
+async def main():
+    async with connect("cluster.toml", timeout=60) as cluster:
+        await cluster.dict[str, int]("stock").set("tea", 3)
+        await cluster.queue[str]("orders").put("tea")
+
+asyncio.run(main())
+"""
+
+
+def run_and_stop(hosts, release):
+    """Leave the directories of a release: C is far behind, and B has crashed."""
+    python = python_of(release)
+    for node in NODES:
+        directory = hosts.data_dir(node)
+        hosts.run(f"{python} -m paxos init --node {node} {directory}", node)
+        hosts.start(node, f"{python} -m paxos node {directory}")
+    assert hosts.has_started("C", hosts.settings.nodes["C"])
+    hosts.run(f"{python} -c '{WRITE_KEYS}' 0 20")
+    hosts.stop("C", by=signal.SIGKILL)
+    hosts.run(f"{python} -c '{WRITE_KEYS}' 20 {KEYS}")
+    if release not in WITHOUT_OBJECTS:
+        hosts.run(f"{python} -c '{WRITE_OBJECTS}'")
+    hosts.stop("B", by=signal.SIGKILL)
+    hosts.stop("A")
+
+
+@pytest.mark.parametrize("release", RELEASES)
+@in_real_time
+async def test_an_upgrade_loses_nothing_even_if_a_member_is_down(tmp_path, release):
+    with Hosts.of(tmp_path, NODES) as hosts:
+        await asyncio.to_thread(run_and_stop, hosts, release)
+        hosts.start("A")
+        hosts.start("B")
+        async with object_load(hosts.cluster):
+            hosts.start("C")
+        if release not in WITHOUT_OBJECTS:
+            async with client_of(hosts.cluster) as cluster:
+                assert await cluster.dict[str, int]("stock").get("tea") == 3
+                assert await cluster.queue[str]("orders").pop() == "tea"
+        await until_equal(hosts.cluster)
+        for node in NODES:
+            assert await keys_of(hosts.cluster, node) == (set(map(str, range(KEYS))), KEYS)
+        hosts.run("paxos status")  # fails if a node has found a difference
+        assert "diverged" not in hosts.all_logs()
