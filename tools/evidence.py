@@ -312,7 +312,7 @@ FEATURES = """\
 | timers and outboxes | | | yes | | yes | |
 | SQLite and its migrations | | | | | yes | |
 | bad deploys, `try-deploy` and `repair` | | | | | yes | |
-| peers of 0.8.0 and 0.9.0 | | | | | yes | |
+| upgrades from 0.8.0 and 0.11.0 | | | | | yes | |
 | a `MessageNetwork` | | | | yes | yes | yes |
 | the quota of the objects | | | | yes | yes | yes |
 | a full disk, or no file descriptors | | | stand-in | | stand-in | |
@@ -321,7 +321,7 @@ FEATURES = """\
 | **No checker:** TLS, TCP, disk threads and forks | | | | | | |
 | **No checker:** commands that hang or crash | | | | | | |
 | **No checker:** `paxos node`, its output, and HTTP | | | | | | |
-| **No checker:** releases before 0.8.0, and older clients | | | | | | |
+| **No checker:** upgrades from other releases | | | | | | |
 | **No checker:** `blocking`, `contrib` and `paxos-etcd` | | | | | | |
 
 "Yes" means that the checker runs the library's code for that feature, with simulated time, networks
