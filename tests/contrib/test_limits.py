@@ -210,6 +210,8 @@ def test_integrations_import_only_public_names() -> None:
             if isinstance(node, ast.ImportFrom) and node.module.startswith("paxos"):
                 if node.module.startswith(f"paxos.contrib.{path.parent.name}"):
                     continue
+                if node.module == f"paxos._history.{path.parent.name}":  # its own old data
+                    continue
                 assert node.module.count(".") <= 1
                 public = {*import_module(node.module).__all__, "blocking", "objects"}
                 assert {alias.name for alias in node.names} <= public

@@ -33,7 +33,7 @@ from paxos.engine._divergence.record import (
     encode_page,
     result_of,
 )
-from paxos.engine.wire_peers import Offer
+from paxos.engine.wire_peers import Digests
 from paxos.log import Commands
 from paxos.state_machine import Replica
 from paxos.state_machine._checksums import checksums_of
@@ -138,10 +138,10 @@ def test_damage_at_any_byte_never_gives_a_wrong_result():
 
 
 def test_a_truncated_report_is_malformed():
-    data = encode_report(REPORT).description
+    data = encode_report(REPORT).report
     for length in range(len(data)):
         with pytest.raises(MalformedError):
-            decode_report(Offer(0, 2, data[:length]))
+            decode_report(Digests(data[:length]))
 
 
 @pytest.mark.parametrize("earlier", [b"one history", b"another"])

@@ -16,7 +16,7 @@ from paxos.cli._status import comparison
 from paxos.cli.output import FAILED, OK, UNKNOWN
 from paxos.engine._divergence import markers
 from paxos.engine._divergence.findings import Reading, Stage
-from paxos.engine._divergence.markers import Markers, Next, next_for
+from paxos.engine._divergence.markers import Next, next_for
 from paxos.engine.events import MarkerWanted
 from paxos.engine.log_service import controls_of
 from paxos.engine.snapshot_taking import _Wait
@@ -246,7 +246,7 @@ async def test_a_read_is_no_snapshot_and_no_sample(tmp_path, right):
         await status(nodes, compare=True)
         await nodes.settle()
         assert reading(nodes, "C").stage is Stage.DONE
-        assert (server.status().snapshot_below, server.replica._newest) == (0, None)
+        assert server.status().snapshot_below == 0
         assert server._monitor.replay.doubtful
         assert sampled_parts(record().page) == parts
 
@@ -375,29 +375,6 @@ async def test_what_cannot_be_compared_is_named(tmp_path, machine, of_c, named):
     assert (compared.code, plain.code) == (UNKNOWN, OK)
     assert named in compared.error
     assert named in plain.printed
-
-
-@pytest.mark.parametrize(
-    ("older", "named"), [("A", "the leader A needs release"), ("C", "C cannot be compared")]
-)
-@in_event_loop
-async def test_a_member_of_an_older_release_is_named(tmp_path, older, named):
-    class OlderMarkers(Markers):
-        reading = None
-
-        def update(self):
-            pass
-
-        def advance(self):
-            return False
-
-    async with large(tmp_path, Till) as nodes:
-        monitor = nodes.servers[older]._monitor
-        monitor._markers.__class__ = OlderMarkers
-        monitor._send_reports = lambda: None
-        compared = await status(nodes, compare=True)
-    assert compared.code == UNKNOWN
-    assert named in compared.error
 
 
 @in_event_loop

@@ -6,8 +6,6 @@ import re
 import pytest
 
 from docs.pages import ROOT
-from paxos.codec.compatibility import lost_disk, stale_directory
-from paxos.engine._advice import NEEDS_QUORUM, explain_refusal
 
 SAFEGUARDS = {
     r"(paxos|snapshot) restore|restore (the|a) (backup|snapshot)|restore.*a backup": r"stop all",
@@ -70,8 +68,6 @@ def test_no_message_says_to_delete_a_data_directory(messages):
 REPLACES_A_NODE = r"replace (it\b|the (node|member)|this node|\{node_id)|must be replaced"
 
 COMPLETED_WHEN_LOGGED = (
-    "has lost its disk, or runs twice",  # by `explain_refusal`
-    "replace this node as if it had lost its disk",
     "this node may have forgotten what it promised",  # by the start of a log node
     "has lost its promises, and must be replaced",
 )
@@ -83,8 +79,3 @@ def test_advice_to_replace_a_node_says_that_it_needs_a_quorum(messages):
     silent = [text for text in advising if not re.search("needs.(a )?quorum", text)]
     assert [text for text in silent if not any(p in text for p in COMPLETED_WHEN_LOGGED)] == []
     assert advising
-
-
-@pytest.mark.parametrize("refusal", [lost_disk("C"), stale_directory("C")])
-def test_a_logged_refusal_says_that_its_remedy_needs_a_quorum(refusal):
-    assert explain_refusal(refusal) == f"{refusal}. {NEEDS_QUORUM}"

@@ -33,7 +33,6 @@ SPEAKING = (
 ROOMS = (
     "sqlite/_index_origin.py",
     "sqlite/_storage.py",
-    "codec/compatibility.py",
     "runtime/**/*.py",
     "engine/**/*.py",
     "state_machine/**/*.py",

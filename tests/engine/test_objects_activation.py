@@ -3,7 +3,7 @@
 import pytest
 
 from engine.cluster import COUNT, SLOTS, TIMING, Cluster, add
-from paxos import Envelope, Identity, Proposal, ProposalID, Tick
+from paxos import Envelope, Identity, Proposal, ProposalID
 from paxos.engine.events import PeerConnected
 from paxos.engine.rpc import Answered, AskToActivate, NotLeader, Submit
 from paxos.log.entries import Commands
@@ -96,16 +96,19 @@ def test_a_call_that_has_waited_for_the_election_follows_the_activation(known_to
     assert is_applied(cluster.replies[number])
 
 
-def test_a_call_waits_for_objects_that_begin_beyond_the_pipeline_window():
+def test_a_lagging_leader_activates_objects_that_begin_beyond_the_pipeline_window():
     cluster = Cluster("ABC", with_objects(Ledger))
     requests = [*[add().request] * (3 * SLOTS), activation_of(3)]
-    proposals = tuple(Proposal(OLD_LEADER, Commands((request,))) for request in requests)
-    from_old_leader(cluster, "BC", Decisions(0, proposals, len(proposals)))
-    cluster.now = cluster["A"].node.deadline
-    number = cluster.send("A", NEW_COMMAND)
-    cluster.give("A", Tick())
-    cluster.run(TIMING.window)
-    assert is_applied(cluster.replies[number])
+    for slot, request in enumerate(requests):
+        proposal = Proposal(OLD_LEADER, Commands((request,)))
+        from_old_leader(cluster, "B", Decisions(slot, (proposal,), slot + 1))
+    cluster.disconnect("C")
+    calls = []
+    for _ in range(100):
+        calls += [cluster.send(name, NEW_COMMAND) for name in "AB"]
+        cluster.run(TIMING.window / 20)
+    answers = [cluster.replies.get(number) for number in calls]
+    assert {is_applied(reply) for reply in answers if isinstance(reply, Answered)} == {True}
 
 
 def test_a_call_is_redirected_if_the_leader_falls_before_it_has_caught_up():

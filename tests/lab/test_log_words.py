@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from typing import get_args
-
 import pytest
 
 from codec.samples import LOG_MESSAGES as SAMPLES
-from paxos.engine.wire_peers import Offer, Part, Piece, Want
+from paxos.engine.wire_peers import Offer, Piece, Want
 from paxos.lab._text.log_words import say, says
 from paxos.log.messages import LOG_MESSAGES
 
@@ -33,7 +31,7 @@ def test_a_command_is_described_in_plain_language(command: str, said: str) -> No
 def test_every_log_message_has_a_plain_description() -> None:
     parts = Offer(3, 9, b""), Want(3, 0), Piece(3, 0, b"x"), Piece(0, 0, b"")
     said = {message: says(message) for message in (*SAMPLES.values(), *parts)}
-    assert {*map(type, said)} == {*LOG_MESSAGES, *get_args(Part)}
+    assert {*map(type, said)} == {*LOG_MESSAGES, Offer, Want, Piece}
     assert [
         each for each in said.values() if " " not in each or not each.endswith((".", "?"))
     ] == []

@@ -29,8 +29,8 @@ from paxos import (
     Proposal,
     ProposalID,
 )
-from paxos.codec import ENVELOPE_OVERHEAD, MAX_NUMBER, encode_envelope
-from paxos.engine.wire_protocol import RefusalKind, Refused
+from paxos.codec import MAX_NUMBER, encode_envelope
+from paxos.engine.wire_protocol import PROTOCOL, RefusalKind, Refused
 from paxos.runtime import NodeServer, RefusedError, inspect_store, protocol
 from paxos.runtime._net import listen, log_protocol
 from paxos.runtime.decision import client
@@ -84,8 +84,10 @@ GARBAGE = {
     "zeros": bytes(100),
     "ones": b"\xff" * 100,
     "an empty frame": protocol.frame(b""),
-    "a frame of another protocol version": b"\0\0\0\x01\x02\xc0",
-    "a frame longer than any handshake": (ENVELOPE_OVERHEAD + 1).to_bytes(4, "big") + b"\x01",
+    "a frame of another protocol version": b"\0\0\0\x01\x03\xc0",
+    "a frame longer than any handshake": protocol.FRAME.pack(
+        protocol.HANDSHAKE_BYTES + 1, PROTOCOL
+    ),
     "a handshake of an unknown kind": framed(["stranger", "shop"]),
     "a handshake with no name": framed(["client", ""]),
     "a handshake with a name that is too long": framed(["client", "x" * 65]),
@@ -98,7 +100,7 @@ GARBAGE = {
     "a call that is no Unicode": HELLO + protocol.frame(b"\x92\xa6decid\xff\xc4\x00"),
     "a call with text for a value": HELLO + framed(["decide", "text"]),
     "a call with too many fields": HELLO + framed(["status", 1]),
-    "a call longer than the cluster allows": HELLO + (10_000).to_bytes(4, "big") + b"\x01",
+    "a call longer than the cluster allows": HELLO + protocol.FRAME.pack(10_000, PROTOCOL),
     "a second handshake": HELLO + HELLO,
     "a peer's frame that is no envelope": protocol.encode(PeerHandshake("shop", "B", "first"))
     + framed(["hello"]),

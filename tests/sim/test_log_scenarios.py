@@ -46,7 +46,6 @@ def test_a_recorded_run_on_small_disks_can_be_played() -> None:
     [
         "ask A put k v",
         "ask A client=3 get k",
-        "ask A timeout=inf put k v",
         "ask A client=3 timeout=2.5 urgent=1 put k v in 1.0 4 2",
         "ask A fill k 100000",
         "acknowledge B>A 1.25",

@@ -9,7 +9,8 @@ import pytest
 from paxos.engine._database_checks import MAX_CHECKS, REPORT_INTERVAL, DatabaseChecks
 from paxos.engine._migration_trials import MAX_REASON_LENGTH
 from paxos.engine.events import Outputs
-from paxos.engine.rpc import Answered, AskToActivate, Declined, Overloaded
+from paxos.engine.rpc import Answered, AskToActivate, MigrationFailed, Overloaded
+from paxos.engine.wire_peers import CheckScripts
 from paxos.state_machine import ActivateVersion
 from paxos.state_machine._typed.versions import version_of
 from paxos.state_machine.sessions import Migrate, Verdict, decode_request
@@ -79,7 +80,7 @@ class Member:
     def questioned(self, now):
         self.out.parts.clear()
         self.step(now)
-        return [name for name, offer in self.out.parts if b"question" in offer.description]
+        return [name for name, message in self.out.parts if isinstance(message, CheckScripts)]
 
 
 def members(*scripts, peers="BC", **options):
@@ -197,12 +198,9 @@ def test_only_so_many_activations_wait():
     assert a.caller == [Overloaded(MAX_CHECKS)]
 
 
-@pytest.mark.parametrize(
-    ("active", "supported", "activated"), [(6, 7, [7]), (6, 8, [8]), (7, 8, [8]), (7, 7, [])]
-)
-def test_the_newest_rules_that_all_support_are_activated_first(active, supported, activated):
+@pytest.mark.parametrize(("active", "activated"), [(6, [8]), (7, [8]), (8, [])])
+def test_the_newest_rules_are_activated_first(active, activated):
     a, b, c = members(TABLE, INDEX, objects=active)
-    a.connected["C"] = version_of(supported, 2)
     a.begin()
     *rules, last = a.ask(b, c)
     assert rules == [ActivateVersion(version_of(each, 1), 0) for each in activated]
@@ -215,20 +213,20 @@ def test_a_node_without_peers_also_activates_the_rules_first():
     assert [type(request) for request in a.ask()] == [ActivateVersion, Migrate]
 
 
-def test_the_rules_are_not_activated_after_a_member_was_rolled_back():
+def test_the_rules_are_not_activated_after_a_member_has_restarted_without_objects():
     a = Member("A", TABLE, INDEX, peers="B", objects=7)
     a.begin()
-    a.connected["B"] = version_of(7, 2)
+    a.connected["B"] = 2
     assert a.step() == []
 
 
-def test_a_member_of_an_earlier_release_gets_no_message_and_no_script():
+def test_a_member_without_objects_gets_no_question_and_no_script():
     a = Member("A", TABLE, INDEX, peers="BC", objects=6)
-    a.connected["C"] = version_of(6, 2)
+    a.connected["C"] = 2
     a.begin()
     assert a.step() == []
     assert a.trials == [2]
-    assert "C" not in dict(a.out.parts)
+    assert a.questioned(now=TIMEOUT) == []
 
 
 def test_a_script_that_exceeds_an_entry_is_left_to_a_trial():
@@ -254,7 +252,7 @@ def test_a_resent_request_gets_the_cause_of_its_failure_without_another_run():
     assert a.step() == []
     first, second = a.caller
     assert first == second
-    assert b"UNIQUE" in first.outcome.answer
+    assert "UNIQUE" in first.reason
 
 
 @pytest.mark.parametrize(("first", "second"), [(0, 0), (NUMBER, NUMBER + 1)])
@@ -272,7 +270,7 @@ def test_a_client_without_unique_numbers_cannot_take_a_failure_for_a_success():
     (a,) = members(TABLE, UNIQUE, peers="")
     a.begin(number=1)
     a.step()
-    assert [type(reply) for reply in a.caller] == [Declined]
+    assert [type(reply) for reply in a.caller] == [MigrationFailed]
 
 
 # Adapters.

@@ -252,10 +252,10 @@ async def test_a_log_without_objects_reports_the_class(tmp_path):
                 await client.call(Shop.buy.call("own init"))
 
 
-REPLY_OF_0_8_0 = (
-    b"\x93\xa8answered\x01\x96\x92\x00\x00\x00\x01\xc4\x0donly 2 of tea\xc3\xc4\x36\x93\x92"
+REPLY = (
+    b"\x93\xa8answered\x01\x96\x92\x00\x00\x00\x01\xc4\x0donly 2 of tea\xc3\xc4\x37\x94\x92"
     b"\x92\xa4shop\xacSoldOutError\x92\xa4shop\xa9ShopError"
-    b"\xc0\x82\xa4item\xa3tea\xa4left\x02"
+    b"\xc0\x82\xa4item\xa3tea\xa4left\x02\x80"
 )
 
 
@@ -263,10 +263,10 @@ def test_a_reply_with_details_keeps_its_format(monkeypatch):
     for cls in SoldOutError, ShopError:
         monkeypatch.setattr(cls, "__module__", "shop")
     with pytest.raises(SoldOutError, match="only 2 of tea") as caught:
-        decode_reply(REPLY_OF_0_8_0).outcome.value()
+        decode_reply(REPLY).outcome.value()
     assert vars(caught.value) == {"item": "tea", "left": 2}
     reply = Answered(1, apply(after_buying("own init"), buy("own init")))
-    assert protocol.encode(reply)[protocol.FRAME.size :] == REPLY_OF_0_8_0
+    assert protocol.encode(reply)[protocol.FRAME.size :] == REPLY
 
 
 def test_attributes_that_are_not_scalars_keep_their_format(monkeypatch):

@@ -151,7 +151,7 @@ class DatabaseChecks:
             case ScriptsChecked():
                 self._on_answer(sender, message)
             case Conversions():
-                self._uncompared[sender] = message.by_type
+                self._uncompared[sender] = dict(message.by_type)
 
     def forget(self, node_id: str) -> None:
         """Handle a peer that has connected or disconnected, and so may run other code now."""

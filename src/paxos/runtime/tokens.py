@@ -2,7 +2,7 @@
 
 The certificate names the token's ID and role. A CA of its own signs it, which only nodes with
 `[access]` trust, and only for incoming connections. So no node can mistake a token for a
-certificate with all rights, whatever its release.
+certificate with all rights.
 """
 
 from __future__ import annotations

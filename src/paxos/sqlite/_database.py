@@ -17,10 +17,7 @@ from paxos.sqlite._sql import special_verb, statements_in
 _BLOCK: Final = '"with self.db"'
 """The savepoint of a block."""
 
-_NEEDS_REVISED_RULES: Final = (
-    "is not available in a command beside nodes of release 0.8.0, or under `serve_log` without "
-    "`with_objects`"
-)
+_NEEDS_REVISED_RULES: Final = "is not available under `serve_log` without `with_objects`"
 
 
 class _Cursor(sqlite3.Cursor):

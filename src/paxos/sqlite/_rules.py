@@ -115,8 +115,8 @@ SUBSECONDS: Final = {b"subsec", b"subsecond"}
 """As a modifier, these are harmless. In place of the time, they mean "now"."""
 
 _USE_THE_LOG: Final = (
-    "pass the time as an argument. The log's time is not available in the first migration, beside "
-    "nodes of release 0.8.0, or under `serve_log` without `with_objects`"
+    "pass the time as an argument. The log's time is not available in the first migration, or "
+    "under `serve_log` without `with_objects`"
 )
 
 CHECKED_FUNCTIONS: Final = {

@@ -112,7 +112,7 @@ class DigestReport(Struct, frozen=True):
     wants_reply: bool = False
     verdict: QuorumVerdict | UnsetType = UNSET
     first_runs: Annotated[tuple[Span, ...], Meta(max_length=MAX_RUNS)] | UnsetType = UNSET
-    """The slots that its database ran when they were new. If set, it answers `WANT_COPY`."""
+    """The slots that its database ran when they were new. Only a database has this."""
 
     log_end: Number | UnsetType = UNSET
     """The slot after its last vote. Earlier ones may be chosen, even if nobody knows it anymore."""
@@ -120,11 +120,11 @@ class DigestReport(Struct, frozen=True):
     answered_below: Number | UnsetType = UNSET
     """It has answered no command with a success in this slot or a later one."""
 
-    late: Span | UnsetType | None = UNSET
+    late: Span | None = None
     """The slots that it may not have from their first run: see `sources`."""
 
     reading: Reading | UnsetType = UNSET
-    """If set, the sender reads its state at markers."""
+    """How far it has read its state at a marker. A withheld report lacks this."""
 
     def ran_when_new(self, slots: Span) -> bool:
         """Whether the sender's database ran all of these entries when they were new."""
@@ -150,7 +150,7 @@ class DigestReport(Struct, frozen=True):
         if not run.is_state_checked:
             return bool(rerun)
         # That check covers only its present process. Its late slots cover the earlier ones.
-        return isinstance(self.late, Span) and any(map(self.late.overlaps, rerun))
+        return self.late is not None and any(map(self.late.overlaps, rerun))
 
     @property
     def applied_below(self) -> int:
@@ -659,7 +659,7 @@ class Comparison:
         verdict = peer.report.verdict
         if verdict is not UNSET and verdict.distrusts_state:
             return verdict.divergence.difference
-        for part, bounds in peer.attributes.items():  # an older release reports no verdict
+        for part, bounds in peer.attributes.items():  # its own verdict may be on its way
             suspects = bounds.suspects()
             if suspects and self._is_shared(part, suspects[-1], own_id, quorums):
                 return peer.difference()

@@ -97,13 +97,9 @@ def _source_in(group: Mapping[str, DigestReport], slots: Span) -> str | None:
         # Without `first_run`, its replay has differed, or is not checked yet.
         if report.first_run is None or report.applied_below <= slots.last:
             continue
-        if report.late is UNSET:
-            if report.ran_when_new(slots):
-                return node_id
-        elif report.late is None or not report.late.overlaps(slots):
+        if report.late is None or not report.late.overlaps(slots):
             return node_id
-        else:
-            late[node_id] = report.late
+        late[node_id] = report.late
     # After a rolling restart, each has missed some slots. But another has run those, and is equal.
     for one, other in combinations(late, 2):
         if other in group[one].agrees_with and not late[one].overlaps(late[other]):

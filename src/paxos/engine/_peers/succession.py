@@ -5,7 +5,7 @@ changes cannot tell it from a member that has lost its disk, and refuses it. Tha
 new node may be the only one that can bring that peer up to date.
 
 So after such a refusal, both sides ask each other for a `PeerStatus`, as a client would, which
-nodes of all releases answer. The one that knows more of the same log is right.
+every node answers. The one that knows more of the same log is right.
 """
 
 from typing import NamedTuple

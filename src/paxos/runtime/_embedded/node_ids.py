@@ -10,7 +10,7 @@ from paxos.state_machine._command_code import code_id_of, queries_id_of
 from paxos.state_machine.application import StateMachine
 
 Ids: TypeAlias = Mapping[str, float]
-"""Checksums by the name of their metric. One is missing if a process or its release lacks it."""
+"""Checksums by the name of their metric. One is missing if a process lacks it."""
 
 DIRECTORY_ID: Final = "directory_id"
 KERNEL_ID: Final = "kernel_id"
