@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from paxos import Envelope, Heartbeat, HeartbeatAnswer, Identity, Tick, Timing
+from paxos import Envelope, Identity, Tick, Timing
 from paxos.log.entries import Configuration, Configurations, Limits, Member
 from paxos.log.events import Append, Read
 from paxos.log.log_node import LogMachine, LogNode
@@ -25,6 +25,7 @@ from paxos.log.messages import (
     PromiseFrom,
 )
 from paxos.log.slots import LogState
+from paxos.messages import Heartbeat, HeartbeatAnswer
 
 IDENTITIES = {name: Identity("benchmark", name, "first") for name in "ABC"}
 MEMBERS = Configuration.of(Member(name, "first") for name in "ABC")

@@ -12,7 +12,8 @@ from contextlib import asynccontextmanager
 from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse
 
-from paxos.objects import FaultError, connect
+from paxos.errors import FaultError
+from paxos.objects import connect
 
 
 @asynccontextmanager

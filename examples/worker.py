@@ -6,7 +6,8 @@ Run `python worker.py` with `PAXOS_CLUSTER` set to the URL of a cluster.
 import asyncio
 import logging
 
-from paxos.objects import FaultError, connect
+from paxos.errors import FaultError
+from paxos.objects import connect
 
 
 async def send_mail(address: str, text: str) -> None:

@@ -22,7 +22,7 @@ from paxos.cli.arguments import program
 ROOT = Path(__file__).parents[1]
 API = ROOT / "docs/reference/api"
 PARTS = ROOT / "docs/parts"
-INHERITING = ("paxos.objects", "paxos.blocking", "paxos.runtime", "paxos.engine", "paxos.log")
+INHERITING = ("paxos.objects", "paxos.blocking", "paxos.runtime", "paxos.log")
 """The packages whose classes get public methods from private base classes."""
 
 

@@ -16,7 +16,8 @@ from dataclasses import dataclass
 from fastapi import FastAPI, HTTPException, Request
 from fastapi.responses import JSONResponse
 
-from paxos.objects import ObjectCluster, PaxosError, join
+from paxos.errors import PaxosError
+from paxos.objects import ObjectCluster, join
 
 logging.basicConfig(format="%(asctime)s [%(process)d] %(levelname)s %(message)s")
 log = logging.getLogger("shop")

@@ -7,24 +7,19 @@ To build a service, start with `paxos.objects`, or with `paxos.state_machine` an
 """
 
 from paxos.errors import ConflictError, FaultError, MisuseError, PaxosError
-from paxos.heartbeat import HeartbeatNode, Heartbeats, Reaction
+from paxos.heartbeat import HeartbeatNode
 from paxos.machine import Machine, Propose, Ready, Snapshot, Step, Tick
 from paxos.messages import (
-    FORMAT_VERSION,
     NO_PROPOSAL,
-    NO_VALUE,
     NOTHING_ACCEPTED,
     NOTHING_CHOSEN,
     Accept,
     Accepted,
     BallotLost,
     Chosen,
-    CompactIDs,
     Envelope,
     EnvelopeRefused,
     Event,
-    Heartbeat,
-    HeartbeatAnswer,
     Identity,
     LeaderChanged,
     LeadershipAcquired,
@@ -39,34 +34,28 @@ from paxos.messages import (
     Stopped,
     ValueChosen,
 )
-from paxos.node import Acceptor, DurableState, Learner, Node, Phase, Proposer
+from paxos.node import Acceptor, DurableState, Learner, Node, Proposer
 from paxos.quorum import Quorums
 from paxos.timing import Timing
 
 __version__ = "0.11.0"
 
 __all__ = [
-    "FORMAT_VERSION",
     "NOTHING_ACCEPTED",
     "NOTHING_CHOSEN",
     "NO_PROPOSAL",
-    "NO_VALUE",
     "Accept",
     "Accepted",
     "Acceptor",
     "BallotLost",
     "Chosen",
-    "CompactIDs",
     "ConflictError",
     "DurableState",
     "Envelope",
     "EnvelopeRefused",
     "Event",
     "FaultError",
-    "Heartbeat",
-    "HeartbeatAnswer",
     "HeartbeatNode",
-    "Heartbeats",
     "Identity",
     "LeaderChanged",
     "LeadershipAcquired",
@@ -78,7 +67,6 @@ __all__ = [
     "Nack",
     "Node",
     "PaxosError",
-    "Phase",
     "Prepare",
     "Promise",
     "Proposal",
@@ -86,7 +74,6 @@ __all__ = [
     "Propose",
     "Proposer",
     "Quorums",
-    "Reaction",
     "Ready",
     "Request",
     "Snapshot",

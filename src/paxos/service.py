@@ -14,7 +14,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.machine import Ready
 from paxos.messages import Envelope
 
-__all__ = ["ClientService", "Save", "Service", "World", "perform"]
+__all__ = ["Save", "Service", "World", "perform"]
 
 ENOUGH_OUTPUTS = 256
 """The number of pending outputs at which to call `ready` before the next input, because a machine's

@@ -15,8 +15,9 @@ from paxos import MisuseError, blocking
 from paxos.cli import main
 from paxos.cli._status.access import summarize_access
 from paxos.engine.wire_reports import AccessStatus
-from paxos.objects import AccessDeniedError, connect
-from paxos.runtime import NodeInfo, find_cluster, read_cluster_file, write_cluster_file
+from paxos.objects import connect
+from paxos.runtime import find_cluster, read_cluster_file, write_cluster_file
+from paxos.runtime.errors import AccessDeniedError
 from paxos.runtime.tls import TokenContext
 from paxos.runtime.tokens import read_revoked
 from runtime.access_kit import Secured

@@ -16,8 +16,6 @@ from paxos import (
     Chosen,
     DurableState,
     Envelope,
-    Heartbeat,
-    HeartbeatAnswer,
     Identity,
     Message,
     Nack,
@@ -27,7 +25,7 @@ from paxos import (
     ProposalID,
     Request,
 )
-from paxos.codec import MAX_NAME_LENGTH, MAX_NUMBER
+from paxos.codec.decision import MAX_NAME_LENGTH, MAX_NUMBER
 from paxos.log.entries import NO_OP, C, Change, Commands, Configuration, Entry, Member
 from paxos.log.messages import (
     AcceptedIn,
@@ -47,7 +45,7 @@ from paxos.log.messages import (
     TakeOver,
 )
 from paxos.log.slots import ChosenRecord, PromiseRecord, Record, VoteRecord
-from paxos.messages import IDOrNone, NothingAccepted, Number, Seconds, V
+from paxos.messages import Heartbeat, HeartbeatAnswer, IDOrNone, NothingAccepted, Number, Seconds, V
 
 AnyMessage: TypeAlias = Message[bytes]
 AnyEnvelope: TypeAlias = Envelope[AnyMessage]

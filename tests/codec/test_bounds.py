@@ -19,8 +19,6 @@ from paxos import (
     Chosen,
     DurableState,
     Envelope,
-    Heartbeat,
-    HeartbeatAnswer,
     Identity,
     MisuseError,
     Nack,
@@ -31,18 +29,21 @@ from paxos import (
     Request,
 )
 from paxos.codec import (
+    STATE_OVERHEAD,
+    MalformedError,
+    decode_envelope,
+    encode_envelope,
+    encode_state,
+)
+from paxos.codec.decision import (
     ENVELOPE_OVERHEAD,
     MAX_NAME_LENGTH,
     MAX_NUMBER,
     MAX_VALUE_BYTES,
-    STATE_OVERHEAD,
     STATE_VERSION,
-    MalformedError,
-    decode_envelope,
     decode_state,
-    encode_envelope,
-    encode_state,
 )
+from paxos.messages import Heartbeat, HeartbeatAnswer
 
 A1 = ProposalID(1, "A")
 LONGEST_NAME = "\N{SNAKE}" * MAX_NAME_LENGTH  # four bytes a character: UTF-8 has no longer ones

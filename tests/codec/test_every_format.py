@@ -30,6 +30,7 @@ from codec.samples import (
 from paxos import MisuseError, codec
 from paxos.codec import MalformedError
 from paxos.codec import log as log_codec
+from paxos.codec.decision import decode_state
 from paxos.codec.log import CHOSEN, PROMISE, Encoder, record_headers
 from paxos.log import messages as of_a_log
 from paxos.log.slots import ChosenRecord, PromiseRecord, Record, VoteRecord
@@ -76,9 +77,7 @@ of_one_decision = (
 FORMATS = {
     "envelope": Format(*of_one_decision, codec.encode_envelope, codec.decode_envelope),
     "envelope as JSON": Format(*of_one_decision, codec.envelope_to_json, codec.envelope_from_json),
-    "state": Format(
-        STATES.values(), states(GOOD), states(ANY), codec.encode_state, codec.decode_state
-    ),
+    "state": Format(STATES.values(), states(GOOD), states(ANY), codec.encode_state, decode_state),
     "envelope of a log": Format(
         [envelope(message) for message in LOG_MESSAGES.values()],
         drawn(of_a_log.LOG_MESSAGES, entries(NAMES), GOOD).map(envelope),

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from codec.samples import ENVELOPES, STATES
-from paxos.codec import decode_envelope, decode_state, encode_envelope, encode_state
+from paxos.codec import decode_envelope, encode_envelope, encode_state
+from paxos.codec.decision import decode_state
 from paxos.messages import MESSAGES
 
 FROZEN: dict[str, str] = json.loads(

@@ -22,17 +22,9 @@ from codec.samples import (
     envelope,
 )
 from codec.test_every_format import one_record
-from paxos import (
-    NO_PROPOSAL,
-    Envelope,
-    Heartbeat,
-    HeartbeatAnswer,
-    MisuseError,
-    Proposal,
-    ProposalID,
-    codec,
-)
-from paxos.codec import MAX_NAME_LENGTH, MAX_NUMBER, MalformedError
+from paxos import NO_PROPOSAL, Envelope, MisuseError, Proposal, ProposalID, codec
+from paxos.codec import MalformedError
+from paxos.codec.decision import MAX_NAME_LENGTH, MAX_NUMBER
 from paxos.codec.log import (
     MAX_ADDRESS_LENGTH,
     MAX_COMMANDS,
@@ -62,7 +54,7 @@ from paxos.log.messages import (
     TakeOver,
 )
 from paxos.log.slots import ChosenRecord, PromiseRecord, Record, VoteRecord
-from paxos.messages import CheckedEnvelope, flaw_in
+from paxos.messages import CheckedEnvelope, Heartbeat, HeartbeatAnswer, flaw_in
 
 FROZEN: dict[str, str] = json.loads(
     (Path(__file__).parent / "fixtures" / "log-format-1.json").read_text(encoding="utf-8")

@@ -16,7 +16,6 @@ import pytest
 from core.cluster import A1, A2, B1, B2, C1, C2, MAJORITY_OF_3, Value
 from paxos import (
     NO_PROPOSAL,
-    NO_VALUE,
     NOTHING_ACCEPTED,
     NOTHING_CHOSEN,
     Accept,
@@ -25,7 +24,6 @@ from paxos import (
     ConflictError,
     Learner,
     Nack,
-    Phase,
     Prepare,
     Promise,
     Proposal,
@@ -33,7 +31,8 @@ from paxos import (
     Proposer,
     Quorums,
 )
-from paxos.messages import NothingAccepted
+from paxos.messages import NO_VALUE, NothingAccepted
+from paxos.node import Phase
 from variants import first_quick
 
 pytestmark = pytest.mark.no_cover

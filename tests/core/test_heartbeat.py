@@ -7,16 +7,9 @@ from dataclasses import replace
 import pytest
 
 from core.cluster import A1, A2, B1, B2, C1, C2
-from paxos import (
-    NO_PROPOSAL,
-    Heartbeat,
-    HeartbeatAnswer,
-    Heartbeats,
-    ProposalID,
-    Quorums,
-    Timing,
-)
-from paxos.heartbeat import NEVER, NOBODY, Reaction, Stance
+from paxos import NO_PROPOSAL, ProposalID, Quorums, Timing
+from paxos.heartbeat import NEVER, NOBODY, Heartbeats, Reaction, Stance
+from paxos.messages import Heartbeat, HeartbeatAnswer
 
 INTERVAL, WINDOW = 1.0, 6.0
 TIMING = Timing(interval=INTERVAL, window=WINDOW, backoff=0.5)

@@ -11,7 +11,6 @@ import pytest
 from core.cluster import A1, A2, B1, B2, C1, MAJORITY_OF_3, envelope, identity
 from paxos import (
     NO_PROPOSAL,
-    NO_VALUE,
     NOTHING_ACCEPTED,
     NOTHING_CHOSEN,
     Accept,
@@ -23,8 +22,6 @@ from paxos import (
     EnvelopeRefused,
     Event,
     FaultError,
-    Heartbeat,
-    HeartbeatAnswer,
     HeartbeatNode,
     Identity,
     LeaderChanged,
@@ -32,7 +29,6 @@ from paxos import (
     LeadershipLost,
     Machine,
     Nack,
-    Phase,
     Prepare,
     Promise,
     Proposal,
@@ -48,6 +44,8 @@ from paxos import (
 )
 from paxos.heartbeat import Stance
 from paxos.machine import PersistBegan, PersistEnded, PersistFailed
+from paxos.messages import NO_VALUE, Heartbeat, HeartbeatAnswer
+from paxos.node import Phase
 
 AnyNode: TypeAlias = HeartbeatNode[Any]
 AnyStep: TypeAlias = Step[AnyNode, Any]

@@ -18,12 +18,9 @@ from paxos import (
     Accepted,
     Chosen,
     Envelope,
-    Heartbeat,
-    HeartbeatAnswer,
     LeadershipAcquired,
     LeadershipLost,
     Nack,
-    Phase,
     Prepare,
     Promise,
     ProposalID,
@@ -31,6 +28,8 @@ from paxos import (
     Stopped,
 )
 from paxos.heartbeat import Stance
+from paxos.messages import Heartbeat, HeartbeatAnswer
+from paxos.node import Phase
 
 pytestmark = [pytest.mark.no_cover, pytest.mark.long]
 

@@ -41,7 +41,6 @@ from paxos import (
     Envelope,
     EnvelopeRefused,
     FaultError,
-    Heartbeat,
     Identity,
     Message,
     Nack,
@@ -55,6 +54,7 @@ from paxos import (
     Request,
     Stopped,
 )
+from paxos.messages import Heartbeat
 
 Votes: TypeAlias = list[tuple[str, Proposal[Value]]]
 

@@ -9,7 +9,7 @@ import pytest
 from paxos.engine.events import Restore
 from paxos.objects import ObjectCluster
 
-LAZY_PACKAGES = ["codec", "durable", "engine", "objects", "runtime", "state_machine", "store"]
+LAZY_PACKAGES = ["codec", "durable", "objects", "runtime", "state_machine", "store"]
 SERVER_MODULES = {
     "paxos.codec.log",
     "paxos.durable.write_ahead_log",

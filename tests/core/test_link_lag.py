@@ -2,11 +2,11 @@
 
 import pytest
 
-from paxos import Heartbeat, HeartbeatAnswer, Identity, ProposalID, Quorums, Timing
+from paxos import Identity, ProposalID, Quorums, Timing
 from paxos.heartbeat import HeartbeatNode, Heartbeats, Stance
 from paxos.log import Configuration, Configurations, Limits, LogNode, LogState, Member
 from paxos.machine import SetLinkLag
-from paxos.messages import NO_PROPOSAL
+from paxos.messages import NO_PROPOSAL, Heartbeat, HeartbeatAnswer
 
 TIMING = Timing(interval=0.25, window=1.0)
 QUORUMS = Quorums.majority("ABC")

@@ -22,8 +22,6 @@ from paxos import (
     Envelope,
     Event,
     FaultError,
-    Heartbeat,
-    HeartbeatAnswer,
     Machine,
     Message,
     MisuseError,
@@ -42,6 +40,7 @@ from paxos import (
     ValueChosen,
 )
 from paxos.machine import MAX_QUEUED, Input, PersistBegan, PersistEnded, PersistFailed
+from paxos.messages import Heartbeat, HeartbeatAnswer
 
 AnyEnvelope: TypeAlias = Envelope[Message[Any]]
 

@@ -11,8 +11,6 @@ import pytest
 
 from core.cluster import A1, B1, envelope, identity
 from paxos import (
-    FORMAT_VERSION,
-    NO_VALUE,
     NOTHING_ACCEPTED,
     NOTHING_CHOSEN,
     Accept,
@@ -21,8 +19,6 @@ from paxos import (
     Chosen,
     Envelope,
     Event,
-    Heartbeat,
-    HeartbeatAnswer,
     Identity,
     Message,
     Nack,
@@ -33,7 +29,15 @@ from paxos import (
     messages,
 )
 from paxos.machine import waits_for_persist
-from paxos.messages import Absent, Free, Waiting
+from paxos.messages import (
+    FORMAT_VERSION,
+    NO_VALUE,
+    Absent,
+    Free,
+    Heartbeat,
+    HeartbeatAnswer,
+    Waiting,
+)
 
 SENTINELS = (NO_VALUE, NOTHING_ACCEPTED, NOTHING_CHOSEN)
 

@@ -38,7 +38,6 @@ from paxos import (
     MisuseError,
     Nack,
     Node,
-    Phase,
     Prepare,
     Proposal,
     ProposalID,
@@ -50,6 +49,7 @@ from paxos import (
     ValueChosen,
 )
 from paxos.machine import Input, PersistBegan, PersistEnded, PersistFailed
+from paxos.node import Phase
 
 CHOSEN: Proposal[Value] = Proposal(B1, "chosen")
 

@@ -6,7 +6,8 @@ from itertools import product
 
 import pytest
 
-from paxos import NO_PROPOSAL, CompactIDs, MisuseError, ProposalID
+from paxos import NO_PROPOSAL, MisuseError, ProposalID
+from paxos.messages import CompactIDs
 
 NODE_IDS = ("A", "B", "C", "D", "E")
 

@@ -32,7 +32,6 @@ from core.cluster import (
 )
 from paxos import (
     NO_PROPOSAL,
-    NO_VALUE,
     NOTHING_ACCEPTED,
     NOTHING_CHOSEN,
     Accept,
@@ -43,14 +42,14 @@ from paxos import (
     MisuseError,
     Nack,
     Node,
-    Phase,
     Prepare,
     Promise,
     Proposal,
     ProposalID,
     Proposer,
 )
-from paxos.messages import NothingAccepted
+from paxos.messages import NO_VALUE, NothingAccepted
+from paxos.node import Phase
 
 Accepting: TypeAlias = Proposal[Value] | NothingAccepted
 NOTHING: Accepting = NOTHING_ACCEPTED

@@ -1,6 +1,7 @@
 """How long a node waits for its disk: longer if it is slow each time than if it hangs once."""
 
-from paxos import Heartbeats, Quorums, Timing
+from paxos import Quorums, Timing
+from paxos.heartbeat import Heartbeats
 from paxos.timing import MAX_LAG
 
 WINDOW = 1.0

@@ -19,6 +19,7 @@ from durable.stores import (
     torn_store,
 )
 from paxos import durable
+from paxos.durable.store import StoreExistsError
 from paxos.proof.sim.disk_state import DiskState, crash_states
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 
@@ -116,7 +117,7 @@ def test_an_interrupted_init_is_atomic_and_can_be_retried() -> None:
             assert {reopened(left).state for left in crash_states([again.state])} == {NEW}
         else:
             assert report.state == OLD
-            with pytest.raises(durable.StoreExistsError):
+            with pytest.raises(StoreExistsError):
                 durable.init(DIRECTORY, OWNER, initial=NEW, disk=again)
     assert answers == {durable.Answer.LOST, durable.Answer.FRESH}
 

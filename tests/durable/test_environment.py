@@ -14,7 +14,7 @@ import pytest
 from durable.stores import OWNER, SECRET, store_with
 from paxos import durable
 from paxos.durable import write_ahead_log
-from paxos.durable.errors import FullError, NoHandleError
+from paxos.durable.errors import DiskError, FullError, NoHandleError, UnsupportedError
 from paxos.proof.sim.disk_state import old
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 
@@ -91,7 +91,7 @@ def test_a_share_without_locks_is_refused(directory: Path, monkeypatch: pytest.M
         raise OSError(errno.ENOLCK, "No locks available")
 
     monkeypatch.setattr(fcntl, "flock", without_locks)
-    with pytest.raises(durable.UnsupportedError, match="a network file system that supports locks"):
+    with pytest.raises(UnsupportedError, match="a network file system that supports locks"):
         durable.open(directory)
 
 
@@ -102,7 +102,7 @@ def test_a_missing_feature_of_a_file_system_is_not_blamed_on_the_disk(
 ) -> None:
     disk = SimulatedDisk()
     disk.fault = lambda called: number if called == method else None
-    with pytest.raises(durable.UnsupportedError, match="directory syncs"):
+    with pytest.raises(UnsupportedError, match="directory syncs"):
         init_log(disk, sectors=16)
 
 
@@ -233,7 +233,7 @@ def test_a_note_survives_a_power_cut_although_earlier_ones_were_never_synced() -
     for _ in range(2):
         with write_ahead_log.open("/log", disk=disk) as log:
             disk.fault = lambda method: errno.EIO if method == "sync" else None
-            with pytest.raises(durable.DiskError):
+            with pytest.raises(DiskError):
                 log.keep_note(b"lost")
             disk.fault = None
     with write_ahead_log.open("/log", disk=disk) as log:

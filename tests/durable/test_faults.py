@@ -9,24 +9,25 @@ import pytest
 
 from durable.stores import DIRECTORY, OWNER, SLOTS, STATE, filling, reopened, store_with, torn_store
 from paxos import durable
+from paxos.durable.errors import DeniedError, DiskError, ForeignError, ReadOnlyError
 from paxos.proof.sim.disk_state import DiskState
 from paxos.proof.sim.simulated_disk import SimulatedDisk, nth_call_fails
 
 OLD, NEW, TORN = filling("o"), filling("n"), filling("t")
 
 NAMES = {
-    errno.EIO: durable.DiskError,
-    errno.EINTR: durable.DiskError,
+    errno.EIO: DiskError,
+    errno.EINTR: DiskError,
     errno.ENOSPC: durable.FullError,
     errno.EDQUOT: durable.FullError,
     errno.EFBIG: durable.FullError,
-    errno.EACCES: durable.DeniedError,
-    errno.EPERM: durable.DeniedError,
-    errno.EROFS: durable.ReadOnlyError,
+    errno.EACCES: DeniedError,
+    errno.EPERM: DeniedError,
+    errno.EROFS: ReadOnlyError,
     errno.ENOENT: durable.LostError,
-    errno.ENOTDIR: durable.ForeignError,
-    errno.ENAMETOOLONG: durable.ForeignError,
-    errno.EISDIR: durable.ForeignError,
+    errno.ENOTDIR: ForeignError,
+    errno.ENAMETOOLONG: ForeignError,
+    errno.EISDIR: ForeignError,
 }
 
 
@@ -106,7 +107,7 @@ def test_sync_failure_is_final() -> None:
     disk = SimulatedDisk(store_with(OLD))
     store = durable.open(DIRECTORY, disk=disk)
     disk.fault = lambda method: errno.EIO if method == "sync" else None
-    with pytest.raises(durable.DiskError) as first:
+    with pytest.raises(DiskError) as first:
         store.save(NEW)
     disk.fault = None  # the disk is well again, and that changes nothing
     with disk.recorded() as record:
@@ -139,7 +140,7 @@ def test_a_short_write_is_a_failure() -> None:
     disk = SimulatedDisk(store_with(OLD))
     store = durable.open(DIRECTORY, disk=disk)
     disk.taken_by_a_write = 1024
-    with pytest.raises(durable.DiskError, match="wrote only 1024 of 4096 bytes at byte 8192"):
+    with pytest.raises(DiskError, match="wrote only 1024 of 4096 bytes at byte 8192"):
         store.save(NEW)
     with pytest.raises(durable.BrokenError):
         store.save(NEW)
@@ -149,7 +150,7 @@ def test_a_short_write_is_a_failure() -> None:
 def test_init_never_exposes_a_partially_written_store() -> None:
     disk = SimulatedDisk()
     disk.taken_by_a_write = 4096
-    with pytest.raises(durable.DiskError):
+    with pytest.raises(DiskError):
         init(disk)
     assert durable.inspect(DIRECTORY, disk=disk).answer is durable.Answer.LOST
 
@@ -159,7 +160,7 @@ def test_a_short_read_is_a_failure() -> None:
         def read_at(self, file: int, offset: int, length: int) -> bytes:
             return super().read_at(file, offset, length - 1)
 
-    with pytest.raises(durable.DiskError, match="read returned 12287 of 12288 bytes"):
+    with pytest.raises(DiskError, match="read returned 12287 of 12288 bytes"):
         durable.open(DIRECTORY, disk=ShortReads(store_with(OLD)))
 
 
@@ -181,7 +182,7 @@ def test_an_os_error_without_a_message_is_still_described() -> None:
         def sync(self, file: int) -> None:
             raise OSError
 
-    with pytest.raises(durable.DiskError, match=r"sync failed \(OSError\(\)\)"):
+    with pytest.raises(DiskError, match=r"sync failed \(OSError\(\)\)"):
         durable.open(DIRECTORY, disk=Wordless(store_with(OLD)))
 
 
@@ -190,9 +191,9 @@ def test_an_os_error_without_a_message_is_still_described() -> None:
     [
         durable.BrokenError,
         durable.CorruptError,
-        durable.DeniedError,
-        durable.DiskError,
-        durable.ForeignError,
+        DeniedError,
+        DiskError,
+        ForeignError,
         durable.FullError,
         durable.LockedError,
         durable.LostError,

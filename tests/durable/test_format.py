@@ -22,6 +22,7 @@ from durable.stores import (
 )
 from paxos import durable
 from paxos.durable import Answer
+from paxos.durable.errors import ForeignError
 from paxos.proof.sim.disk_state import DiskState
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 
@@ -91,7 +92,7 @@ def test_each_format_is_read(version: int) -> None:
 def test_a_store_with_a_later_format_is_foreign() -> None:
     state = patched(12, b"\0\3")
     assert inspected(state).answer is Answer.FOREIGN
-    with pytest.raises(durable.ForeignError, match="format 3, but this release reads 1 to 2"):
+    with pytest.raises(ForeignError, match="format 3, but this release reads 1 to 2"):
         durable.open(DIRECTORY, disk=SimulatedDisk(state))
 
 

@@ -12,6 +12,8 @@ import pytest
 from durable.stores import CAPACITY, DIRECTORY, FILE_BYTES, OWNER, store_with
 from paxos import durable
 from paxos.durable import Answer
+from paxos.durable.errors import ForeignError
+from paxos.durable.store import StoreExistsError
 from paxos.errors import MisuseError
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 
@@ -96,7 +98,7 @@ def test_init_needs_the_parent_directory(tmp_path: Path) -> None:
 
 def test_init_leaves_a_store_alone(directory: Path) -> None:
     before = bytes_in(directory)
-    with pytest.raises(durable.StoreExistsError, match="open it"):
+    with pytest.raises(StoreExistsError, match="open it"):
         durable.init(directory, OWNER, initial=b"other")
     assert bytes_in(directory) == before
 
@@ -158,26 +160,26 @@ def test_a_missing_file_is_lost_and_stays_missing(tmp_path: Path) -> None:
 def test_a_file_in_place_of_the_directory_is_foreign(tmp_path: Path) -> None:
     (tmp_path / "store").write_bytes(b"")
     assert durable.inspect(tmp_path / "store").answer is Answer.FOREIGN
-    with pytest.raises(durable.ForeignError):
+    with pytest.raises(ForeignError):
         durable.open(tmp_path / "store")
-    with pytest.raises(durable.ForeignError):
+    with pytest.raises(ForeignError):
         durable.init(tmp_path / "store", OWNER, initial=b"")
 
 
 def test_a_directory_in_place_of_the_file_is_foreign(tmp_path: Path) -> None:
     (tmp_path / "state").mkdir()
-    with pytest.raises(durable.ForeignError):
+    with pytest.raises(ForeignError):
         durable.open(tmp_path)
-    with pytest.raises(durable.StoreExistsError):
+    with pytest.raises(StoreExistsError):
         durable.init(tmp_path, OWNER, initial=b"")
 
 
 def test_somebody_elses_file_is_foreign_and_left_alone(tmp_path: Path) -> None:
     (tmp_path / "state").write_bytes(b"my diary\n" * 1000)
     assert durable.inspect(tmp_path).answer is Answer.FOREIGN
-    with pytest.raises(durable.ForeignError, match="not a store"):
+    with pytest.raises(ForeignError, match="not a store"):
         durable.open(tmp_path)
-    with pytest.raises(durable.StoreExistsError):
+    with pytest.raises(StoreExistsError):
         durable.init(tmp_path, OWNER, initial=b"")
     assert (tmp_path / "state").read_bytes() == b"my diary\n" * 1000
 
@@ -194,7 +196,7 @@ def test_the_store_of_another_node_is_foreign_and_left_alone(
     directory: Path, cluster: str | None, node_id: str | None, complaint: str
 ) -> None:
     before = bytes_in(directory)
-    with pytest.raises(durable.ForeignError, match=complaint):
+    with pytest.raises(ForeignError, match=complaint):
         durable.open(directory, cluster=cluster, node_id=node_id)
     assert bytes_in(directory) == before
 
@@ -242,7 +244,7 @@ def test_the_lock_is_released_after_close_or_a_failed_open(directory: Path) -> N
     with pytest.raises(durable.LockedError):
         durable.open(directory)
     store.close()
-    with pytest.raises(durable.ForeignError):
+    with pytest.raises(ForeignError):
         durable.open(directory, node_id="other")
     durable.open(directory).close()
 

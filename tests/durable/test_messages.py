@@ -23,6 +23,7 @@ from durable.test_format import patched, with_file
 from paxos import MisuseError, durable
 from paxos.durable import Answer
 from paxos.durable.disk import real_disk
+from paxos.durable.errors import DiskError, ForeignError
 from paxos.proof.sim.disk_state import DiskState
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 
@@ -33,7 +34,7 @@ def failures(state: DiskState, action: Callable[[SimulatedDisk], object]) -> lis
     """For each call that an action makes: the path and the first words of what its failure says."""
     told: list[tuple[str, str]] = []
     for failing in range(calls_of(state, action)):
-        with pytest.raises(durable.DiskError) as caught:
+        with pytest.raises(DiskError) as caught:
             action(disk_that_fails_once(state, failing, errno.EIO))
         words = str(caught.value).removeprefix(f"{caught.value.path}: ").split(" (")[0]
         told.append((str(caught.value.path), words))
@@ -78,7 +79,7 @@ def test_a_short_write_or_read_is_reported_with_its_path() -> None:
     disk = SimulatedDisk(store_with(OLD))
     store = durable.open(DIRECTORY, disk=disk)
     disk.taken_by_a_write = 512
-    with pytest.raises(durable.DiskError) as caught:
+    with pytest.raises(DiskError) as caught:
         store.save(NEW)
     assert caught.value.path == STATE
     assert f"{STATE}: wrote only 512 of {SLOT_BYTES} bytes at byte " in str(caught.value)
@@ -87,7 +88,7 @@ def test_a_short_write_or_read_is_reported_with_its_path() -> None:
         def read_at(self, file: int, offset: int, length: int) -> bytes:
             return super().read_at(file, offset, length - 1)
 
-    with pytest.raises(durable.DiskError) as caught:
+    with pytest.raises(DiskError) as caught:
         durable.open(DIRECTORY, disk=ShortReads(store_with(OLD)))
     assert caught.value.path == STATE
 
@@ -96,7 +97,7 @@ def test_a_broken_store_names_its_file() -> None:
     disk = SimulatedDisk(store_with(OLD))
     store = durable.open(DIRECTORY, disk=disk)
     disk.fault = lambda method: errno.EIO
-    with pytest.raises(durable.DiskError):
+    with pytest.raises(DiskError):
         store.save(NEW)
     with pytest.raises(durable.BrokenError) as caught:
         store.save(NEW)
@@ -104,7 +105,7 @@ def test_a_broken_store_names_its_file() -> None:
 
 
 def test_an_owner_mismatch_is_reported_with_the_file() -> None:
-    with pytest.raises(durable.ForeignError) as caught:
+    with pytest.raises(ForeignError) as caught:
         durable.open(DIRECTORY, node_id="Z", disk=SimulatedDisk(store_with(OLD)))
     assert caught.value.path == STATE
     assert "not to 'Z'" in str(caught.value)

@@ -10,7 +10,6 @@ import pytest
 from paxos import (
     Envelope,
     FaultError,
-    Heartbeat,
     HeartbeatNode,
     Identity,
     Machine,
@@ -31,7 +30,7 @@ from paxos.engine.decision_service import (
     Watch,
 )
 from paxos.engine.events import Called, Stop
-from paxos.messages import NO_PROPOSAL, HeartbeatAnswer, Stopped
+from paxos.messages import NO_PROPOSAL, Heartbeat, HeartbeatAnswer, Stopped
 from paxos.service import Save, World, perform
 
 

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from paxos import Heartbeat, ProposalID, Timing
+from paxos import ProposalID, Timing
 from paxos.codec.decision import MalformedError
 from paxos.engine import link
 from paxos.engine.link import PROBE, Reassembler, SendQueue
@@ -13,7 +13,7 @@ from paxos.engine.wire_peers import Piece, Want
 from paxos.heartbeat import NEVER
 from paxos.log.entries import NO_OP
 from paxos.log.messages import AcceptIn, ChosenBelow, Decisions, PromiseFrom
-from paxos.messages import Accept, Proposal
+from paxos.messages import Accept, Heartbeat, Proposal
 from paxos.timing import allowance_for_size
 
 WINDOW = Timing().window

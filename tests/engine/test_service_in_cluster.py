@@ -7,7 +7,7 @@ from typing import ClassVar
 import pytest
 
 from engine.cluster import COUNT, TIMING, Cluster, add, members
-from paxos import Envelope, FaultError, Heartbeat, Tick
+from paxos import Envelope, FaultError, Tick
 from paxos.engine._timeouts import stretched
 from paxos.engine.events import (
     Called,
@@ -37,7 +37,7 @@ from paxos.engine.rpc import (
     Unclear,
 )
 from paxos.log.messages import AcceptedIn, TakeOver
-from paxos.messages import NO_PROPOSAL, HeartbeatAnswer
+from paxos.messages import NO_PROPOSAL, Heartbeat, HeartbeatAnswer
 from paxos.state_machine._typed.versions import is_outdated, version_of
 from paxos.state_machine.sessions import REQUEST_OVERHEAD, ActivateVersion, encode_request
 from support.ledger import Ledger, replace_number

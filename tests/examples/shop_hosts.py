@@ -11,7 +11,7 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
 from examples.nodes import HOST, ROOT, free_ports
-from paxos.durable import STATE_FILE
+from paxos.durable.store import STATE_FILE
 from support.hosts import TIMEOUT, poll
 
 SHOP = ROOT / "examples" / "shop"

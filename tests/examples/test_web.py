@@ -24,7 +24,7 @@ PROGRAM = ROOT / "examples" / "web.py"
 FAILING = """
 import sys, uvicorn
 from pathlib import Path
-from paxos.durable import DiskError
+from paxos.durable.errors import DiskError
 from paxos.store import LogStore
 
 save = LogStore.save

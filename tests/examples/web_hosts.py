@@ -11,7 +11,7 @@ from itertools import count
 from pathlib import Path
 
 from examples.nodes import HOST, ROOT, free_ports
-from paxos.durable import STATE_FILE
+from paxos.durable.store import STATE_FILE
 from paxos.runtime._data_dir.running import RUNNING_FILE
 from support.hosts import ENVIRONMENT, poll
 

@@ -4,8 +4,10 @@ import asyncio
 from contextlib import AsyncExitStack, contextmanager, suppress
 
 from load.run import PROMPT, Activity, WorkError, may_time_out, now
-from paxos.objects import CommandError, LockLostError, OverloadedError
+from paxos.objects import LockLostError
 from paxos.objects._leases import locks
+from paxos.runtime.errors import OverloadedError
+from paxos.state_machine.errors import CommandError
 
 
 def is_held(held):

@@ -9,8 +9,11 @@ from typing import Annotated
 from msgspec import Meta
 
 from load.run import PROMPT, Activity, WorkError, may_time_out, now
-from paxos.objects import DecodeError, LockLostError, MisuseError, UnknownOutcomeError
+from paxos.errors import MisuseError
+from paxos.objects import LockLostError
 from paxos.objects._leases import locks
+from paxos.objects._values.decoding import DecodeError
+from paxos.runtime.errors import UnknownOutcomeError
 
 Readable = Annotated[int, Meta(ge=0)]
 """Workers cannot decode negative items."""

@@ -10,7 +10,8 @@ import random
 from collections import Counter
 from contextlib import asynccontextmanager, contextmanager, suppress
 
-from paxos.objects import ClusterFullError, FaultError, MisuseError
+from paxos.errors import FaultError, MisuseError
+from paxos.runtime.errors import ClusterFullError
 
 SESSION_TTL = 2.0
 RECOVERY = 6.0

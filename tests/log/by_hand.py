@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from log.log_world import SMALL, configuration
-from paxos import NO_PROPOSAL, Envelope, HeartbeatAnswer, Identity, Proposal, ProposalID, Timing
+from paxos import NO_PROPOSAL, Envelope, Identity, Proposal, ProposalID, Timing
 from paxos.log.entries import Change, Commands, Configurations, Entry, Limits
 from paxos.log.events import LogStep
 from paxos.log.log import Log
@@ -21,6 +21,7 @@ from paxos.log.messages import (
 from paxos.log.reads import Lease
 from paxos.log.slots import LogState
 from paxos.machine import Tick
+from paxos.messages import HeartbeatAnswer
 
 A1, B1, C1 = (ProposalID(1, node_id) for node_id in "ABC")
 A2, B2, C2 = (ProposalID(2, node_id) for node_id in "ABC")

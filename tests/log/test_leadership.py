@@ -15,8 +15,6 @@ from paxos import (
     NO_PROPOSAL,
     Envelope,
     FaultError,
-    Heartbeat,
-    HeartbeatAnswer,
     LeadershipAcquired,
     LeadershipLost,
     MisuseError,
@@ -39,6 +37,7 @@ from paxos.log.messages import (
     TakeOver,
 )
 from paxos.machine import PersistBegan, Tick
+from paxos.messages import Heartbeat, HeartbeatAnswer
 from paxos.node import Phase
 from variants import first_quick
 

@@ -10,7 +10,7 @@ import pytest
 from core.virtual_time import WINDOW
 from log.by_hand import A1, ByHand, change, envelope, new_machine
 from log.log_world import SMALL, configuration
-from paxos import Heartbeat, MisuseError, Proposal, ProposalID, Timing
+from paxos import MisuseError, Proposal, ProposalID, Timing
 from paxos.log.entries import Entry
 from paxos.log.events import Append, ChangeMembers, Read, ReadReady, Transfer
 from paxos.log.log_node import LogMachine
@@ -28,6 +28,7 @@ from paxos.log.messages import (
     TakeOver,
 )
 from paxos.log.reads import Lease, ReadLeases
+from paxos.messages import Heartbeat
 
 LEASE = Lease(0.25, 0.2)
 HELD = 0.25 * 0.8 / 1.2

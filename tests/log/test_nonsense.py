@@ -14,16 +14,7 @@ import pytest
 
 from log.by_hand import change, commands, envelope, identity, leading, new_log, new_machine
 from log.log_world import SMALL, LogWorld
-from paxos import (
-    Envelope,
-    FaultError,
-    Heartbeat,
-    HeartbeatAnswer,
-    MisuseError,
-    Nack,
-    Proposal,
-    ProposalID,
-)
+from paxos import Envelope, FaultError, MisuseError, Nack, Proposal, ProposalID
 from paxos.log.entries import NO_OP
 from paxos.log.log_node import LogMachine
 from paxos.log.messages import (
@@ -42,7 +33,7 @@ from paxos.log.messages import (
     SavedBelow,
     TakeOver,
 )
-from paxos.messages import EnvelopeRefused, Stopped
+from paxos.messages import EnvelopeRefused, Heartbeat, HeartbeatAnswer, Stopped
 
 SLOTS = (-(1 << 70), -7, -1, 0, 1, 2, 3, 5, 8, 13, 1 << 40, EVERY_LATER_SLOT, 1 << 70)
 IDS = tuple(ProposalID(number, node_id) for number in (-1, 0, 1, 2, 1 << 70) for node_id in "ABCX")

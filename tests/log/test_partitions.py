@@ -12,7 +12,8 @@ import pytest
 
 from log.clients import append_often, assert_stable_and_committing, follower_in, longest_gap
 from log.log_world import LogWorld
-from paxos import Heartbeat, LeadershipLost
+from paxos import LeadershipLost
+from paxos.messages import Heartbeat
 from variants import first_quick
 
 each_seed = pytest.mark.parametrize("seed", first_quick(range(2)))

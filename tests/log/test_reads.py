@@ -14,7 +14,7 @@ from core.virtual_time import WINDOW
 from log.by_hand import A1, B1, C1, ByHand, change, commands, envelope
 from log.clients import append_often, grown
 from log.log_world import SMALL, LogWorld, configuration
-from paxos import Heartbeat, Proposal, ProposalID
+from paxos import Proposal, ProposalID
 from paxos.log.entries import Entry
 from paxos.log.events import Append, ChangeMembers, Read, ReadFailed, ReadReady
 from paxos.log.messages import (
@@ -33,6 +33,7 @@ from paxos.log.messages import (
     ReadFrom,
 )
 from paxos.log.reads import TIMEOUTS_TO_READ, Reader, Reads
+from paxos.messages import Heartbeat
 
 W = SMALL.window
 

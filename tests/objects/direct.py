@@ -20,10 +20,11 @@ from objects.local import in_virtual_time
 from paxos import Quorums
 from paxos.engine._client.operations import Priority
 from paxos.engine.identity import NodeInfo
-from paxos.objects import ObjectCluster, UnknownOutcomeError, with_objects
+from paxos.objects import ObjectCluster, with_objects
 from paxos.objects.combined import MARK, EmptyMachine
 from paxos.objects.machine import Objects
 from paxos.runtime import Address, Cluster
+from paxos.runtime.errors import UnknownOutcomeError
 from paxos.runtime.log_client import DEFAULT_TIMEOUT
 from paxos.state_machine._typed.versions import version_of
 from paxos.state_machine.application import Call

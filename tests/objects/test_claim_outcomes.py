@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from objects.local import on_local_nodes
-from paxos.objects import LockLostError, ObjectCluster, OverloadedError
+from paxos.objects import LockLostError, ObjectCluster
 from paxos.objects._leases import locks
+from paxos.runtime.errors import OverloadedError
 from paxos.testing import AsyncLocalCluster
 
 BLOCKS = {

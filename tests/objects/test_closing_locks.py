@@ -9,7 +9,8 @@ import pytest
 
 from objects.direct import DirectCluster, without_nodes
 from objects.local import until
-from paxos.objects import LockLostError, MisuseError
+from paxos.errors import MisuseError
+from paxos.objects import LockLostError
 from paxos.objects._leases import locks
 
 

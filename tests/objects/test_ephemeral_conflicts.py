@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from objects.local import on_local_nodes
-from paxos.objects import UnknownOutcomeError, UnreachableError
+from paxos.runtime.errors import UnknownOutcomeError, UnreachableError
 from paxos.testing import AsyncLocalCluster
 from paxos.testing.virtual_network import LATENCY
 

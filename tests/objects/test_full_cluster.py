@@ -11,9 +11,10 @@ import pytest
 from paxos.cli.periods import Period
 from paxos.engine._client.caller import Caller
 from paxos.engine.rpc import Unclear
-from paxos.objects import ClusterFullError, _memory
+from paxos.objects import _memory
 from paxos.objects.machine import Objects
 from paxos.runtime._capacity.memory_report import describe_memory
+from paxos.runtime.errors import ClusterFullError
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop
 from variants import first_quick

@@ -9,15 +9,11 @@ import pytest
 
 from objects.direct import DirectCluster, without_nodes
 from objects.local import logged
-from paxos.objects import (
-    CommandError,
-    MisuseError,
-    OverloadedError,
-    UnavailableError,
-    UnknownOutcomeError,
-    UnreachableError,
-)
+from paxos.errors import MisuseError
+from paxos.objects import UnavailableError
 from paxos.runtime import RefusedError
+from paxos.runtime.errors import OverloadedError, UnknownOutcomeError, UnreachableError
+from paxos.state_machine.errors import CommandError
 from runtime.event_loop import other_tasks
 
 # Ephemeral keys.

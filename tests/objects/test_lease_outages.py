@@ -12,14 +12,9 @@ from typing import Any
 import pytest
 
 from objects.local import on_local_nodes
-from paxos.objects import (
-    LockLostError,
-    ObjectCluster,
-    OverloadedError,
-    UnknownOutcomeError,
-    UnreachableError,
-)
+from paxos.objects import LockLostError, ObjectCluster
 from paxos.objects.machine import Objects
+from paxos.runtime.errors import OverloadedError, UnknownOutcomeError, UnreachableError
 from paxos.testing import AsyncLocalCluster
 from paxos.testing.virtual_network import LATENCY
 

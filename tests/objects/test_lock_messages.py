@@ -10,7 +10,9 @@ import pytest
 
 from objects.direct import DirectCluster, without_nodes
 from objects.local import logged
-from paxos.objects import LockLostError, MisuseError, UnreachableError
+from paxos.errors import MisuseError
+from paxos.objects import LockLostError
+from paxos.runtime.errors import UnreachableError
 from paxos.testing import LocalCluster
 
 BLOCKS = {

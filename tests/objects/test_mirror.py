@@ -12,13 +12,17 @@ from datetime import timedelta
 import pytest
 
 from objects.local import in_virtual_time, logged, on_local_nodes, programs, until
-from paxos.objects import CommandError, DecodeError, MisuseError, UnreachableError, reader
+from paxos.errors import MisuseError
+from paxos.objects import reader
 from paxos.objects._machine.state import ITEM_BYTES
 from paxos.objects._mirror.entries import LocalEntries
+from paxos.objects._values.decoding import DecodeError
 from paxos.objects.machine import Objects
 from paxos.objects.reader import MissedError, ObjectReader
 from paxos.objects.records import RawChange, Watched
+from paxos.runtime.errors import UnreachableError
 from paxos.state_machine import Call
+from paxos.state_machine.errors import CommandError
 from paxos.testing import AsyncLocalCluster, LocalCluster
 
 

@@ -13,23 +13,18 @@ from objects.direct import LATENCY, SETTINGS, TIMEOUT, DirectCluster, Request, w
 from objects.local import logged
 from objects.test_timers import elapse
 from paxos.engine._client.operations import Priority
-from paxos.objects import (
-    MisuseError,
-    ObjectCluster,
-    RefusedError,
-    UnknownCommandError,
-    UnknownOutcomeError,
-    UnreachableError,
-    join,
-)
+from paxos.errors import MisuseError
+from paxos.objects import ObjectCluster, join
 from paxos.objects import cluster as cluster_module
 from paxos.objects.client import RETRY_DELAY, WARN_AFTER
 from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES
+from paxos.runtime.errors import RefusedError, UnknownOutcomeError, UnreachableError
 from paxos.runtime.log_client import DEFAULT_TIMEOUT
 from paxos.state_machine import Call
 from paxos.state_machine._typed.versions import parts_of
+from paxos.state_machine.errors import UnknownCommandError
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, LogLoopback
 

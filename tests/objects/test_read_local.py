@@ -2,7 +2,8 @@
 
 import pytest
 
-from paxos.objects import MisuseError, UnreachableError
+from paxos.errors import MisuseError
+from paxos.runtime.errors import UnreachableError
 from paxos.state_machine.key_values import KeyValues
 from paxos.testing import LocalCluster
 from runtime.log_loopback import Ledger

@@ -9,21 +9,15 @@ import pytest
 
 from objects.local import in_virtual_time
 from paxos.engine import long_poll
-from paxos.objects import (
-    CommandError,
-    FaultError,
-    LockLostError,
-    MisuseError,
-    UnavailableError,
-    connect,
-    watch,
-)
+from paxos.errors import FaultError, MisuseError
+from paxos.objects import LockLostError, UnavailableError, connect, watch
 from paxos.objects._waiting import query_polls as query_polls_module
 from paxos.objects._waiting import waits as waits_module
 from paxos.objects._waiting.semaphore import FifoSemaphore
 from paxos.objects.records import Watched
 from paxos.runtime._net import connection
 from paxos.state_machine import TypedStateMachine, command, query
+from paxos.state_machine.errors import CommandError
 from paxos.testing import AsyncLocalCluster
 from variants import first_quick
 

@@ -9,6 +9,7 @@ import pytest
 
 from operations.sequences import run_procedure
 from paxos import Quorums, durable
+from paxos.durable.errors import ForeignError
 from paxos.engine._peers.succession import is_predecessor
 from paxos.runtime import LogClient, RefusedError, create_store, read_membership, restore
 from paxos.runtime._bootstrap import first_start
@@ -232,7 +233,7 @@ def test_a_directory_of_another_cluster_is_refused_with_the_remedies():
         operator.start(a, replace(a.settings, name="other"))
         await asyncio.sleep(1)
 
-    with pytest.raises(durable.ForeignError, match=r"Correct the cluster name.*empty data dir"):
+    with pytest.raises(ForeignError, match=r"Correct the cluster name.*empty data dir"):
         run_procedure(procedure)
 
 

@@ -13,17 +13,10 @@ from typing import Any
 
 from paxos.cli import main
 from paxos.engine import rpc
-from paxos.runtime import (
-    Access,
-    Cluster,
-    LogClient,
-    LogServer,
-    TLSFiles,
-    find_cluster,
-    write_cluster_file,
-)
+from paxos.runtime import Cluster, LogClient, LogServer, TLSFiles, find_cluster, write_cluster_file
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.dial import close, open_streams
+from paxos.runtime.tokens import Access
 from runtime.event_loop import until
 from runtime.log_loopback import LogLoopback, Speaker
 

@@ -11,10 +11,11 @@ from typing import Any
 import pytest
 
 from paxos import durable
+from paxos.durable.errors import DiskError
 from paxos.runtime._data_dir import create
 from paxos.runtime.decision import server
 
-DISK_FAILED = durable.DiskError(Path("/disk/A/state"), "sync failed (Input/output error)")
+DISK_FAILED = DiskError(Path("/disk/A/state"), "sync failed (Input/output error)")
 
 
 class Clock:

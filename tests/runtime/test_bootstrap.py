@@ -16,6 +16,7 @@ import pytest
 
 from paxos import durable
 from paxos.durable import LockedError
+from paxos.durable.store import STATE_FILE
 from paxos.engine.bootstrap import BootstrapPlan, BootstrapRecord
 from paxos.errors import MisuseError
 from paxos.log.entries import Member
@@ -370,7 +371,7 @@ async def test_a_node_that_must_be_replaced_is_told_that_this_needs_a_quorum(
         async with AsyncExitStack() as stack:
             await started(stack, log, "A")
             await add(log, "tea")
-        damage(log.data_dir("A") / durable.STATE_FILE)
+        damage(log.data_dir("A") / STATE_FILE)
         async with AsyncExitStack() as stack:
             with pytest.raises(durable.StorageError, match=r"replace.* needs a quorum"):
                 await started(stack, log, "A")

@@ -8,7 +8,7 @@ import pytest
 
 from paxos import Timing, durable
 from paxos.codec import MalformedError
-from paxos.durable.errors import NoHandleError
+from paxos.durable.errors import DiskError, NoHandleError
 from paxos.durable.write_ahead_log import WriteAheadLog, inspect
 from paxos.engine.rollback_detection import PeerDisks
 from paxos.engine.wire_peers import DiskPosition, DiskReport
@@ -121,7 +121,7 @@ async def test_a_job_that_fails_on_the_disk_stops_the_node(log_of_one, monkeypat
     def fail(*_):
         raise DISK_FAILED
 
-    with pytest.raises(durable.DiskError):  # noqa: PT012 - the node raises it in the block
+    with pytest.raises(DiskError):  # noqa: PT012 - the node raises it in the block
         async with log_of_one.serve("A") as server:
             monkeypatch.setattr(SavePeerPositions, "__call__", fail)
             server.world.work(SavePeerPositions(b""))

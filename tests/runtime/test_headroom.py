@@ -12,9 +12,9 @@ from paxos.engine.events import SnapshotWanted
 from paxos.engine.log_service import LogService
 from paxos.engine.snapshot_taking import SnapshotTaking
 from paxos.log.messages import AcceptedIn
-from paxos.objects import ClusterFullError
 from paxos.runtime._capacity import headroom_driver
 from paxos.runtime._capacity.memory_report import describe_memory
+from paxos.runtime.errors import ClusterFullError
 from paxos.state_machine import TypedStateMachine, command
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop, until

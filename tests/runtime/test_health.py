@@ -17,7 +17,7 @@ from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
 from docs.pages import code_in, tables
-from paxos.durable import DiskError
+from paxos.durable.errors import DiskError
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime import AddressTakenError, LogServer, create_store, serve_log
 from paxos.runtime._http import health

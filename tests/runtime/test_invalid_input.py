@@ -29,9 +29,11 @@ from paxos import (
     Proposal,
     ProposalID,
 )
-from paxos.codec import MAX_NUMBER, encode_envelope
+from paxos.codec import encode_envelope
 from paxos.engine.wire_protocol import PROTOCOL, RefusalKind, Refused
-from paxos.runtime import NodeServer, RefusedError, inspect_store, protocol
+from paxos.messages import MAX_NUMBER
+from paxos.runtime import NodeServer, RefusedError, protocol
+from paxos.runtime._data_dir.create import inspect_store
 from paxos.runtime._net import listen, log_protocol
 from paxos.runtime.decision import client
 from paxos.runtime.protocol import ClientHandshake, ConnectionClosedError, Decide, PeerHandshake
@@ -85,9 +87,7 @@ GARBAGE = {
     "ones": b"\xff" * 100,
     "an empty frame": protocol.frame(b""),
     "a frame of another protocol version": b"\0\0\0\x01\x03\xc0",
-    "a frame longer than any handshake": protocol.FRAME.pack(
-        protocol.HANDSHAKE_BYTES + 1, PROTOCOL
-    ),
+    "a frame longer than a handshake": protocol.FRAME.pack(protocol.HANDSHAKE_BYTES + 1, PROTOCOL),
     "a handshake of an unknown kind": framed(["stranger", "shop"]),
     "a handshake with no name": framed(["client", ""]),
     "a handshake with a name that is too long": framed(["client", "x" * 65]),

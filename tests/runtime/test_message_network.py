@@ -18,7 +18,6 @@ from paxos.cli.client import change_members
 from paxos.engine._streams import SILENCE_TIMEOUT, WINDOW_BYTES, Stall
 from paxos.objects import ObjectCluster, connect, join
 from paxos.runtime import (
-    Access,
     AddressTakenError,
     LogClient,
     Member,
@@ -35,6 +34,7 @@ from paxos.runtime._net.message_network import endpoint_of
 from paxos.runtime._net.message_transport import MAX_QUEUED_PACKETS, Mailbox
 from paxos.runtime._net.network import SENDER
 from paxos.runtime._net.send_failures import SMALL_PACKETS_PERIOD, SendFailures
+from paxos.runtime.tokens import Access
 from paxos.store import open_log_store
 from runtime.event_loop import connection, in_event_loop, until
 from runtime.faulty_network import Faults, FaultyBroker, FaultyCluster

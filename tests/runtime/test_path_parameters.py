@@ -15,6 +15,7 @@ import pytest
 from paxos import blocking, durable, objects, proof, runtime, store
 from paxos.durable.segments import SECRET_BYTES
 from paxos.log.entries import Configurations
+from paxos.runtime._data_dir.create import inspect_store
 from runtime.log_loopback import Ledger, log_loopback
 from runtime.loopback import loopback
 
@@ -34,7 +35,7 @@ def decision(root, one, _) -> None:
     with loopback(root, "A") as shop:
         enter(runtime.serve(shop.cluster, one(shop.data_dir("A"))))
         runtime.create_store(shop.cluster, "A", one(root / "new"))
-        assert runtime.inspect_store(one(root / "new")).is_sound
+        assert inspect_store(one(root / "new")).is_sound
 
 
 def cluster_file(root, one, other) -> None:

@@ -16,7 +16,8 @@ from paxos import (
     Timing,
     ValueChosen,
 )
-from paxos.runtime import inspect_store, protocol
+from paxos.runtime import protocol
+from paxos.runtime._data_dir.create import inspect_store
 from paxos.runtime.decision import client, server
 from runtime.event_loop import in_event_loop, with_threads
 from runtime.loopback import Loopback

@@ -15,6 +15,7 @@ import pytest
 
 from paxos import ConflictError, Envelope, Identity, Proposal, ProposalID, Stopped, durable
 from paxos.codec import encode_envelope
+from paxos.durable.errors import DiskError
 from paxos.messages import Chosen
 from paxos.runtime import SyncHungError, protocol
 from paxos.runtime._driver import loop as world
@@ -158,7 +159,7 @@ async def test_a_disk_failure_ends_the_block_with_a_disk_error(
     slow = SlowStore(error=DISK_FAILED)
     slow.go_on.set()
     put_on_slow_disk(monkeypatch, slow)
-    with pytest.raises(durable.DiskError, match="/disk/A/state: sync failed"):
+    with pytest.raises(DiskError, match="/disk/A/state: sync failed"):
         async with alone.serve("A") as (a,):
             await a.decide(b"a value")
     assert other_tasks() == set()
@@ -195,7 +196,7 @@ async def test_a_block_interrupted_by_a_node_failure_gets_the_cause(
                 while not isinstance(await events.get(), Stopped):
                     pass
 
-    with pytest.raises(durable.DiskError):
+    with pytest.raises(DiskError):
         await until_it_stops()
 
 
@@ -215,7 +216,7 @@ async def test_a_disk_failure_wakes_all_waiters(
             slow.go_on.set()
             await asyncio.Event().wait()
 
-    with pytest.raises(durable.DiskError):
+    with pytest.raises(DiskError):
         await run()
     with pytest.raises(server.StoppedError):
         await waiting[0]
@@ -259,7 +260,7 @@ async def test_a_call_during_the_cleanup_of_a_failed_node_leaves_no_trace(
                 ):
                     assert await reader.read() == b""
 
-    with pytest.raises(durable.DiskError):
+    with pytest.raises(DiskError):
         await run()
 
 
@@ -324,7 +325,7 @@ async def test_a_save_failure_during_shutdown_is_reported(
             await until(slow.begun.is_set)
             asyncio.get_running_loop().call_later(0, slow.go_on.set)  # once the block is left
 
-    with pytest.raises(durable.DiskError):
+    with pytest.raises(DiskError):
         await run()
 
 

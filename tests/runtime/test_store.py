@@ -8,8 +8,9 @@ import pytest
 
 from paxos import NOTHING_ACCEPTED, DurableState, MisuseError, Proposal, ProposalID, durable
 from paxos.codec import STATE_OVERHEAD, encode_state
-from paxos.runtime import create_store, inspect_store
-from paxos.runtime._data_dir.create import open_store
+from paxos.durable.store import StoreExistsError
+from paxos.runtime import create_store
+from paxos.runtime._data_dir.create import inspect_store, open_store
 from runtime.log_loopback import LogLoopback
 from runtime.loopback import Loopback
 
@@ -32,7 +33,7 @@ def test_two_stores_have_different_incarnations(alone: Loopback, tmp_path: Path)
 
 def test_a_store_can_be_created_only_once(alone: Loopback) -> None:
     before = inspect_store(alone.data_dir("A"))
-    with pytest.raises(durable.StoreExistsError, match=str(alone.data_dir("A"))):
+    with pytest.raises(StoreExistsError, match=str(alone.data_dir("A"))):
         create_store(alone.cluster, "A", alone.data_dir("A"))
     assert inspect_store(alone.data_dir("A")) == before
 

@@ -6,8 +6,8 @@ from contextlib import suppress
 import pytest
 
 from paxos.engine._capacity import headroom, quota, snapshot_schedule
-from paxos.objects import ClusterFullError
 from paxos.runtime._capacity import headroom_driver
+from paxos.runtime.errors import ClusterFullError
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import command
 from runtime.event_loop import in_event_loop, until

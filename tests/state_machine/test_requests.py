@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from paxos.codec import MAX_VALUE_BYTES, MalformedError
+from paxos.codec import MalformedError
+from paxos.codec.decision import MAX_VALUE_BYTES
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands
 from paxos.state_machine.replica import Replica

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.codec import MAX_VALUE_BYTES, MalformedError
+from paxos.codec import MalformedError
+from paxos.codec.decision import MAX_VALUE_BYTES
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands
 from paxos.state_machine import CommandError, MalformedCommandError

@@ -11,11 +11,11 @@ from paxos.errors import MisuseError
 from paxos.state_machine import (
     CommandError,
     MalformedCommandError,
-    Operation,
     TypedStateMachine,
     UnknownCommandError,
     command,
 )
+from paxos.state_machine import MachineMethod as Operation
 from paxos.state_machine._typed.chunking import ITEMS_PER_PART
 from state_machine.machines import Inventory
 

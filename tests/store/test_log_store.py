@@ -11,16 +11,9 @@ import pytest
 from durable.stores import SECRET
 from paxos import NOTHING_ACCEPTED
 from paxos.codec.log import MAX_PAGE, Encoder
-from paxos.durable import (
-    Answer,
-    CorruptError,
-    DiskError,
-    ForeignError,
-    FullError,
-    LostError,
-    StoreExistsError,
-    write_ahead_log,
-)
+from paxos.durable import Answer, CorruptError, FullError, LostError, write_ahead_log
+from paxos.durable.errors import DiskError, ForeignError
+from paxos.durable.store import StoreExistsError
 from paxos.errors import MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations
 from paxos.log.slots import LogState, records_since

@@ -8,10 +8,17 @@ from typing import Any
 
 import pytest
 
-from paxos import NO_VALUE, Accept
+from paxos import Accept
 from paxos.heartbeat import HeartbeatNode
 from paxos.machine import Step
-from paxos.messages import NO_PROPOSAL, NOTHING_ACCEPTED, NOTHING_CHOSEN, Proposal, Request
+from paxos.messages import (
+    NO_PROPOSAL,
+    NO_VALUE,
+    NOTHING_ACCEPTED,
+    NOTHING_CHOSEN,
+    Proposal,
+    Request,
+)
 from paxos.node import Phase, Proposer
 from paxos.proof.scenario.cluster import ClusterModel, Kind
 from paxos.proof.verify import Bounds, explore

@@ -7,10 +7,10 @@ from typing import Any, TypeAlias
 
 import pytest
 
-from paxos import NO_VALUE, Accept, Accepted, Chosen, Prepare
+from paxos import Accept, Accepted, Chosen, Prepare
 from paxos.errors import MisuseError
 from paxos.machine import Step
-from paxos.messages import NOTHING_ACCEPTED, ValueChosen
+from paxos.messages import NO_VALUE, NOTHING_ACCEPTED, ValueChosen
 from paxos.node import Node
 from paxos.proof.rules import mutants
 from paxos.proof.rules.breakage import Breakage

@@ -14,12 +14,12 @@ from paxos.durable import (
     Answer,
     BrokenError,
     CorruptError,
-    ForeignError,
     FullError,
     LockedError,
     segment_files,
     write_ahead_log,
 )
+from paxos.durable.errors import DiskError, ForeignError
 from paxos.durable.segments import PAYLOAD_BYTES
 from paxos.durable.write_ahead_log import WriteAheadLog
 from paxos.errors import MisuseError
@@ -482,7 +482,7 @@ def test_a_spare_segment_whose_rename_was_never_synced_is_renamed_again() -> Non
     disk.fault = lambda method: (
         errno.EIO if method == "sync_folder" and segment(1) in disk.state.paths else None
     )
-    with pytest.raises(durable.DiskError):
+    with pytest.raises(DiskError):
         opened(disk)
     disk.fault = None
     disk.kill()
@@ -518,7 +518,7 @@ def test_a_failed_sync_is_final() -> None:
     disk = log_with(b"one")
     log, _ = opened(disk)
     disk.fault = lambda method: errno.EIO if method == "sync" else None
-    with pytest.raises(durable.DiskError):
+    with pytest.raises(DiskError):
         log.append(b"two")
     disk.fault = None
     calls: list[Callable[[], object]] = [

@@ -84,7 +84,7 @@ from paxos.objects.errors import (
 from paxos.objects.handles import OnLost
 from paxos.objects.job_list import JobInfo
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, QueueStats
+from paxos.objects.records import Claim, LockInfo, ObjectInfo, QueueStats
 from paxos.runtime._driver.forks import expects_unsafe_forks
 from paxos.runtime._net.message_network import MessageNetwork
 from paxos.runtime.cluster_file import Cluster
@@ -101,11 +101,9 @@ __all__ = [
     "ClusterFullError",
     "ClusterMismatchError",
     "CommandError",
-    "Contender",
     "Counter",
     "DecodeError",
     "Dict",
-    "DictMaker",
     "Election",
     "FaultError",
     "HeldLock",
@@ -115,14 +113,11 @@ __all__ = [
     "MachineError",
     "Mirror",
     "MisuseError",
-    "ObjectClient",
     "ObjectCluster",
-    "ObjectInfo",
     "OlderNodeError",
     "OverloadedError",
     "PaxosError",
     "Queue",
-    "QueueMaker",
     "QueueStats",
     "ReadWriteLock",
     "ReceivedJob",
@@ -130,8 +125,6 @@ __all__ = [
     "RequestError",
     "SessionExpiredError",
     "Set",
-    "SetMaker",
-    "SharedObject",
     "StorageError",
     "SyncHungError",
     "ThreadBlock",

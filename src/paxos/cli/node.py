@@ -26,7 +26,6 @@ from paxos.runtime import (
     Cluster,
     LogServer,
     create_store,
-    inspect_store,
     protocol,
     read_cluster_file,
     serve,
@@ -46,6 +45,7 @@ from paxos.runtime._bootstrap.from_backup import BACKUP
 from paxos.runtime._capacity.allocator import use_one_arena
 from paxos.runtime._capacity.free_memory import free_addresses
 from paxos.runtime._capacity.process_memory import ROOT
+from paxos.runtime._data_dir.create import inspect_store
 from paxos.runtime._data_dir.inspect import LAST_ENTRIES, LogInspection, inspect_log
 from paxos.runtime._data_dir.recover import OtherMachineError
 from paxos.runtime._driver.disk_thread import InlineDisk

@@ -26,12 +26,13 @@ from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, plural, write_line
 from paxos.cli.values import parse_json, value_of
 from paxos.errors import MisuseError
-from paxos.objects import CommandError, Dict, ObjectCluster, connect
+from paxos.objects import Dict, ObjectCluster, connect
 from paxos.objects._values.serializers import Coder
 from paxos.objects.base import SharedObject
 from paxos.objects.client import ObjectClient
 from paxos.objects.job_list import cancel_call, move_items, read_claims, read_jobs
 from paxos.objects.machine import Objects
+from paxos.state_machine.errors import CommandError
 
 _SCALARS = str, int, float, bool, bytes
 _CONTAINERS = list, dict, tuple, set, frozenset

@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING
 from paxos._lazy import lazy_exports
 from paxos.objects.combined import with_objects
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
-from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, QueueStats
+from paxos.objects.records import Claim, LockInfo, QueueStats
 from paxos.objects.ticking import ticking
 
 if TYPE_CHECKING:
@@ -42,9 +42,7 @@ if TYPE_CHECKING:
     from paxos.objects.job_list import JobInfo
     from paxos.objects.named_locks import Election, ReadWriteLock
 else:  # these import the network code, which the simulator does not need
-    __getattr__ = lazy_exports(
-        __name__, "containers", "cluster", "named_locks", "errors", "job_list", "handles"
-    )
+    __getattr__ = lazy_exports(__name__, "containers", "cluster", "errors", "job_list")
 
 __all__ = [
     "AccessDeniedError",
@@ -55,7 +53,6 @@ __all__ = [
     "ClusterFullError",
     "ClusterMismatchError",
     "CommandError",
-    "Contender",
     "Counter",
     "DecodeError",
     "Dict",
@@ -69,7 +66,6 @@ __all__ = [
     "Mirror",
     "MisuseError",
     "ObjectCluster",
-    "ObjectInfo",
     "OlderNodeError",
     "OverloadedError",
     "PaxosError",

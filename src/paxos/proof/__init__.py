@@ -5,8 +5,7 @@ from typing import TYPE_CHECKING
 from paxos._lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from paxos.proof.scenario.cluster import ClusterModel, Kind
-    from paxos.proof.sim.disk_state import DiskState
+    from paxos.proof.scenario.cluster import ClusterModel
     from paxos.proof.sim.player import Player, play
     from paxos.proof.sim.simulated_disk import SimulatedDisk
     from paxos.proof.verify import (
@@ -17,20 +16,14 @@ if TYPE_CHECKING:
         HistoryError,
         KeyValue,
         Linearizability,
-        Missing,
         Model,
         Operation,
-        Plan,
         Register,
         Result,
-        Specification,
         check_history,
         explore,
         read_history,
-        separate_roles,
-        specification,
     )
-    from paxos.proof.verify.explore import LogResult, explore_log
     from paxos.proof.verify.log_bounds import LogBounds
     from paxos.proof.verify.verdicts import Violation
 else:
@@ -48,30 +41,21 @@ __all__ = [
     "Bounds",
     "ClusterModel",
     "Counterexample",
-    "DiskState",
     "Hint",
     "History",
     "HistoryError",
     "KeyValue",
-    "Kind",
     "Linearizability",
     "LogBounds",
-    "LogResult",
-    "Missing",
     "Model",
     "Operation",
-    "Plan",
     "Player",
     "Register",
     "Result",
     "SimulatedDisk",
-    "Specification",
     "Violation",
     "check_history",
     "explore",
-    "explore_log",
     "play",
     "read_history",
-    "separate_roles",
-    "specification",
 ]

@@ -4,7 +4,6 @@ For a replicated log, `serve_log` runs a node and `LogClient` talks to the clust
 decision, `serve` runs a node, and `decide`, `status` and `watch` talk to it.
 """
 
-from importlib import import_module
 from typing import TYPE_CHECKING
 
 from paxos._lazy import lazy_exports
@@ -12,7 +11,6 @@ from paxos._printable import escape_records
 from paxos.engine.rpc import LogStatus
 from paxos.engine.wire_reports import NodeInfo
 from paxos.log import Member
-from paxos.runtime import protocol
 from paxos.runtime._net.message_network import MessageNetwork
 from paxos.runtime.cluster_file import Address, Cluster, read_cluster_file, write_cluster_file
 from paxos.runtime.cluster_url import find_cluster
@@ -32,7 +30,6 @@ from paxos.runtime.log_client import (
     log_status,
 )
 from paxos.runtime.tls import TLS, TLSFiles
-from paxos.runtime.tokens import Access
 from paxos.state_machine.sessions import SessionExpiredError
 
 if TYPE_CHECKING:
@@ -42,8 +39,7 @@ if TYPE_CHECKING:
     from paxos.runtime._bootstrap.membership import StoredMembership, read_membership
     from paxos.runtime._bootstrap.restore import rename_restored, restore
     from paxos.runtime._capacity.process_memory import memory_quota
-    from paxos.runtime._data_dir.create import Inspection, create_store, inspect_store
-    from paxos.runtime.decision import client
+    from paxos.runtime._data_dir.create import create_store
     from paxos.runtime.decision.client import decide, status, watch
     from paxos.runtime.decision.server import NodeServer, StoppedError, serve
     from paxos.runtime.discovery import cluster_expecting, cluster_name_at
@@ -51,7 +47,7 @@ if TYPE_CHECKING:
     from paxos.runtime.log_server import LogServer, serve_log
     from paxos.runtime.work_budget import WorkBudget
 else:  # the client of a log does not need these
-    _find = lazy_exports(
+    __getattr__ = lazy_exports(
         __name__,
         "event_loop",
         "work_budget",
@@ -68,15 +64,9 @@ else:  # the client of a log does not need these
         "decision.server",
     )
 
-    def __getattr__(name: str) -> object:
-        if name == "client":
-            return import_module(f"{__name__}.decision.client")
-        return _find(name)
-
 
 __all__ = [
     "TLS",
-    "Access",
     "AccessDeniedError",
     "Address",
     "AddressTakenError",
@@ -84,14 +74,12 @@ __all__ = [
     "Cluster",
     "ClusterFullError",
     "ClusterMismatchError",
-    "Inspection",
     "LogBackup",
     "LogClient",
     "LogServer",
     "LogStatus",
     "Member",
     "MessageNetwork",
-    "NodeInfo",
     "NodeServer",
     "OverloadedError",
     "RefusedError",
@@ -103,7 +91,6 @@ __all__ = [
     "UnknownOutcomeError",
     "UnreachableError",
     "WorkBudget",
-    "client",
     "cluster_expecting",
     "cluster_name_at",
     "create_backup",
@@ -111,11 +98,9 @@ __all__ = [
     "create_store",
     "decide",
     "find_cluster",
-    "inspect_store",
     "log_status",
     "memory_quota",
     "new_event_loop",
-    "protocol",
     "read_backup",
     "read_cluster_file",
     "read_membership",

@@ -7,20 +7,12 @@ from paxos.store.snapshot_info import SnapshotInfo
 
 if TYPE_CHECKING:
     from paxos.durable.snapshot_files import SnapshotReader
-    from paxos.store.log_store import (
-        MANIFEST_BYTES,
-        IncomingSnapshot,
-        LogStore,
-        SnapshotRefusedError,
-        create_log_store,
-    )
+    from paxos.store.log_store import LogStore, SnapshotRefusedError, create_log_store
     from paxos.store.recovery import open_log_store
 else:  # clients do not need these
     __getattr__ = lazy_exports(__name__, "log_store", "recovery")
 
 __all__ = [
-    "MANIFEST_BYTES",
-    "IncomingSnapshot",
     "LogStore",
     "SnapshotInfo",
     "SnapshotReader",

@@ -19,7 +19,8 @@ from paxos.errors import FaultError, MisuseError
 from paxos.messages import NO_PROPOSAL, NOTHING_ACCEPTED, ProposalID
 from paxos.node import DurableState
 from paxos.quorum import Quorums
-from paxos.runtime import Cluster, inspect_store, protocol
+from paxos.runtime import Cluster, protocol
+from paxos.runtime._data_dir.create import inspect_store
 from paxos.runtime._net.listen import free_addresses
 from paxos.runtime.decision import client
 from paxos.runtime.protocol import text

@@ -22,6 +22,7 @@ from msgspec.msgpack import Encoder
 from paxos import durable
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.segments import SECRET_BYTES
+from paxos.durable.store import STATE_FILE, UNFINISHED_FILE
 from paxos.engine import bootstrap
 from paxos.engine._advice import NEEDS_QUORUM, TWO_MEMBERS
 from paxos.engine._peers.affiliation import is_chosen_id
@@ -43,7 +44,8 @@ from paxos.runtime.log_client import ProbeClient
 from paxos.runtime.tls import TLS
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Make
-from paxos.store import MANIFEST_BYTES, create_log_store
+from paxos.store import create_log_store
+from paxos.store.log_store import MANIFEST_BYTES
 
 BOOTSTRAP_DIR: Final = "founding"
 """The subdirectory that holds the bootstrap state."""
@@ -57,7 +59,7 @@ WARN_AFTER = 1.0
 MAX_LISTED_FILES = 5
 """How many unexpected files an error names."""
 
-IGNORED = {"lost+found", "lock", durable.UNFINISHED_FILE}
+IGNORED = {"lost+found", "lock", UNFINISHED_FILE}
 """Entries that an empty directory may contain on a new volume or after a crash."""
 
 log = logging.getLogger("paxos.runtime")
@@ -110,7 +112,7 @@ def prepare(
 def is_unused(data_dir: Path, disk: durable.Disk | None = None) -> bool:
     """Return whether a directory is missing, or holds neither a log nor a bootstrap record."""
     names = _names(data_dir, disk)
-    has_record = durable.STATE_FILE in _names(data_dir / BOOTSTRAP_DIR, disk)
+    has_record = STATE_FILE in _names(data_dir / BOOTSTRAP_DIR, disk)
     return names <= {BOOTSTRAP_DIR} and not has_record
 
 
@@ -141,10 +143,10 @@ def _require_node(node_id: str, data_dir: Path, disk: durable.Disk | None) -> No
 def _require_log_or_empty(data_dir: Path, disk: durable.Disk | None) -> None:
     """Raise `LostError` for other files. They may show a wrong path, or the remains of a log."""
     names = sorted(_names(data_dir, disk) - {BOOTSTRAP_DIR})
-    if names and durable.STATE_FILE not in names:
+    if names and STATE_FILE not in names:
         listing = ", ".join(names[:MAX_LISTED_FILES])
         raise durable.LostError(
-            data_dir / durable.STATE_FILE,
+            data_dir / STATE_FILE,
             f"no such file, but the directory has others, such as {listing}. If the node is new, "
             "move them away",
         )
@@ -165,8 +167,8 @@ def _open(
 
     entries = _names(data_dir, disk)
     bootstrap_entries = _names(bootstrap_dir, disk)
-    has_log = durable.STATE_FILE in entries
-    has_record = durable.STATE_FILE in bootstrap_entries
+    has_log = STATE_FILE in entries
+    has_record = STATE_FILE in bootstrap_entries
     if has_log:
         _discard_record(data_dir, disk)
         return None
@@ -209,7 +211,7 @@ def _earlier_directories(node_id: str, data_dir: Path, disk: durable.Disk | None
         if name.endswith(f"-{node_id}"):
             with suppress(durable.StorageError):
                 is_restored = BACKUP in _names(parent / name / BOOTSTRAP_DIR, disk)
-                if is_restored or durable.STATE_FILE in _names(parent / name, disk):
+                if is_restored or STATE_FILE in _names(parent / name, disk):
                     found.append(parent / name)
     return found
 
@@ -229,7 +231,7 @@ def _hint_at_rename(node_id: str, data_dir: Path, disk: durable.Disk | None) -> 
 
 def inspect_bootstrap(data_dir: Path, disk: durable.Disk | None = None) -> BootstrapRecord | None:
     """Return the bootstrap record, or None if bootstrap is not in progress. Read-only."""
-    if durable.STATE_FILE in _names(data_dir, disk):
+    if STATE_FILE in _names(data_dir, disk):
         return None
     state = durable.inspect(data_dir / BOOTSTRAP_DIR, disk=disk).state
     return None if state is None else decode_record(state)
@@ -237,7 +239,7 @@ def inspect_bootstrap(data_dir: Path, disk: durable.Disk | None = None) -> Boots
 
 def pending_bootstrap(data_dir: Path, disk: durable.Disk | None = None) -> BootstrapRecord | None:
     """Like `inspect_bootstrap`, but first remove leftovers of a completed bootstrap."""
-    if durable.STATE_FILE in _names(data_dir, disk):
+    if STATE_FILE in _names(data_dir, disk):
         _discard_record(data_dir, disk)
     return inspect_bootstrap(data_dir, disk)
 
@@ -262,7 +264,7 @@ def _is_free(record: BootstrapRecord) -> bool:
 
 def _remove_record(data_dir: Path, disk: durable.Disk | None) -> None:
     with Directory(disk or real_disk(), data_dir / BOOTSTRAP_DIR) as opened:
-        opened.remove(durable.STATE_FILE)
+        opened.remove(STATE_FILE)
         opened.sync()
 
 
@@ -272,7 +274,7 @@ def _discard_record(data_dir: Path, disk: durable.Disk | None) -> None:
     Otherwise, if an operator deleted the log files but not the subdirectory, the node would create
     a new log and vote again without its promises.
     """
-    if durable.STATE_FILE in _names(data_dir / BOOTSTRAP_DIR, disk):
+    if STATE_FILE in _names(data_dir / BOOTSTRAP_DIR, disk):
         _remove_record(data_dir, disk)
     if disk is None:
         shutil.rmtree(data_dir / BOOTSTRAP_DIR, ignore_errors=True)

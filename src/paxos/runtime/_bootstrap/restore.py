@@ -9,6 +9,7 @@ from typing import Final
 
 from paxos import durable
 from paxos.durable.disk import Directory, real_disk
+from paxos.durable.store import STATE_FILE
 from paxos.engine.identity import SLOTS_A_SECOND
 from paxos.errors import MisuseError
 from paxos.runtime._backup.format import File, LogBackup, on_disk, read_backup
@@ -111,7 +112,7 @@ def rename_restored(cluster: Cluster, node_id: str, data_dir: Path | str) -> Non
         if not record.state or record.plan is not None or len(record.initial_members) != 1:
             raise refusal
         with Directory(real_disk(), bootstrap_dir) as directory:
-            directory.remove(durable.STATE_FILE)
+            directory.remove(STATE_FILE)
     prepare(cluster, node_id, data_dir, state=record.state, first_slot=record.first_slot)
 
 

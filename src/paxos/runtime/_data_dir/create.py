@@ -8,6 +8,7 @@ from pathlib import Path
 
 from paxos import durable
 from paxos.codec.decision import STATE_OVERHEAD, MalformedError, decode_state, encode_state
+from paxos.durable.errors import ForeignError
 from paxos.durable.segment_files import is_of_a_log
 from paxos.durable.segments import SECRET_BYTES
 from paxos.errors import MisuseError
@@ -134,7 +135,7 @@ def open_node_log(data_dir: Path, cluster: Cluster, disk: durable.Disk | None = 
         error.add_note("If this process already started the node, exit that block first")
         error.add_note("To use a running node, call `connect`. Under gunicorn, pass --preload")
         raise
-    except durable.ForeignError:
+    except ForeignError:
         require_cluster(data_dir, durable.inspect(data_dir, disk=disk).owner, cluster)
         raise
     try:
@@ -153,7 +154,7 @@ def open_node_log(data_dir: Path, cluster: Cluster, disk: durable.Disk | None = 
 def require_cluster(data_dir: Path, owner: durable.Owner | None, cluster: Cluster) -> None:
     """Raise `ForeignError`, with the remedies, if the directory belongs to another cluster."""
     if owner is not None and owner.cluster != cluster.name:
-        raise durable.ForeignError(
+        raise ForeignError(
             data_dir,
             f"it belongs to cluster {owner.cluster!r}, not to {cluster.name!r}. Correct the "
             f"cluster name or the path. To join {cluster.name!r}, move this directory aside, and "

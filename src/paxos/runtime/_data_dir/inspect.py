@@ -15,6 +15,7 @@ from paxos.durable import write_ahead_log
 from paxos.durable.errors import CorruptError, ForeignError
 from paxos.durable.segment_files import Manifest, is_of_a_log
 from paxos.durable.segments import place_of
+from paxos.durable.store import STATE_FILE
 from paxos.engine.rollback_detection import PeerDisks, StaleDataError
 from paxos.log.entries import Entry
 from paxos.log.slots import LogState
@@ -156,4 +157,4 @@ def inspect_log(data_dir: Path, *, last_entries: int = 0) -> LogInspection | Non
 
 def holds_log(data_dir: Path) -> bool:
     """Return whether a directory's first start is over. This takes no lock, and never raises."""
-    return os.path.exists(data_dir / durable.STATE_FILE)  # noqa: PTH110 - `Path.exists` may raise
+    return os.path.exists(data_dir / STATE_FILE)  # noqa: PTH110 - `Path.exists` may raise
