@@ -14,6 +14,7 @@ from pathlib import Path
 
 from paxos import PaxosError
 from paxos.runtime import LogClient, create_backup, log_status, read_cluster_file
+from paxos.runtime._inquiries import ask_metrics
 
 MIB = 1 << 20
 NAMES = "ABC"
@@ -84,7 +85,7 @@ class LimitedNodes:
 
         async def ask() -> int:
             async with LogClient(read_cluster_file(self.file)) as client:
-                metrics = await client.metrics(timeout=PATIENCE)
+                metrics = await ask_metrics(client, timeout=PATIENCE)
             return metrics.memory.objects_bytes
 
         return asyncio.run(ask())

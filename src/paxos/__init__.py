@@ -34,7 +34,7 @@ from paxos.messages import (
     Stopped,
     ValueChosen,
 )
-from paxos.node import Acceptor, DurableState, Learner, Node, Proposer
+from paxos.node import Acceptor, DurableState, Learner, Node, Phase, Proposer
 from paxos.quorum import Quorums
 from paxos.timing import Timing
 
@@ -67,6 +67,7 @@ __all__ = [
     "Nack",
     "Node",
     "PaxosError",
+    "Phase",
     "Prepare",
     "Promise",
     "Proposal",

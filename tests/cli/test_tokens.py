@@ -14,7 +14,7 @@ from msgspec import structs
 from paxos import MisuseError, blocking
 from paxos.cli import main
 from paxos.cli._status.access import summarize_access
-from paxos.engine.wire_reports import AccessStatus
+from paxos.engine.wire_reports import AccessStatus, NodeInfo
 from paxos.objects import connect
 from paxos.runtime import find_cluster, read_cluster_file, write_cluster_file
 from paxos.runtime.errors import AccessDeniedError

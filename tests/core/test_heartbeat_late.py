@@ -26,7 +26,8 @@ from paxos import (
     Tick,
     Timing,
 )
-from paxos.heartbeat import NOBODY, Stance
+from paxos.heartbeat import NOBODY, Heartbeats, Stance
+from paxos.messages import Heartbeat, HeartbeatAnswer
 from paxos.timing import MAX_CHALLENGE_WINDOWS
 
 QUORUMS = Quorums.majority("ABC")

@@ -12,17 +12,17 @@ from docs.pages import ROOT
 from docs.test_public_api import PINNED
 
 OPAQUE = {
-    "LeaderID": "a `ProposalID` with an old attribute",
+    "IncomingSnapshot": "only passed back to its store",
     "MachineWithObjects": "only passed on to `serve_log`",
     "Ticker": "`ticking` is used without `as`",
 }
 """The results whose classes a program never names."""
 
 INTERNAL = [
-    r"(Counter|Dict|Election|Queue|ReadWriteLock|Set|Shared|SharedObject|ThreadBlock)\.__init__",
+    r"(Counter|Dict|Election|Queue|ReadWriteLock|Set|ThreadBlock)\.__init__",
     r"(AcquiredLock|ReceivedJob|Transaction|LogServer|NodeServer|(Log)?Result|Restored)\.__init__",
-    r"(Database|Mirror|Store|LogStore|IncomingSnapshot|SnapshotReader)\.__init__",
-    r"LogService\.(__init__|receive)|LogClient\.(heard|lost)|(Log)?Result\.by|DiskState\.with_file",
+    r"(Database|Mirror|Store|LogStore|SnapshotReader)\.__init__",
+    r"LogClient\.(heard|lost|other_protocol|snapshot_part)|(Log)?Result\.by|DiskState\.with_file",
     r"Player\.(__init__|delivery_of|opening|servers)",
     r"\w+Suite\.(crashes|failing|network|open|some)",
 ]
@@ -81,9 +81,10 @@ def test_signatures_need_only_public_classes(package):
 
 
 def test_the_guides_name_only_public_classes():
-    not_guides = {"design-decisions.md", "older-releases.md", "upgrade.md"}
+    not_guides = {"design-decisions.md", "upgrade.md"}
     guides = [page for page in ROOT.glob("docs/**/*.md") if page.name not in not_guides]
     text = "".join(page.read_text() for page in guides)
     without_source_links = re.sub(r"\[`[\w.]+`\]\([./]+src/", "", text)  # to read, not to import
     named = re.findall(r"`(\w+)[`(.]", without_source_links)
-    assert private_classes().intersection(named) <= {"KeyValues"}  # named as one to avoid
+    unrelated = {"KeyValues", "Note"}  # a name to avoid, and a model of Django
+    assert private_classes().intersection(named) <= unrelated

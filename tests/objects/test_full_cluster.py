@@ -14,6 +14,7 @@ from paxos.engine.rpc import Unclear
 from paxos.objects import _memory
 from paxos.objects.machine import Objects
 from paxos.runtime._capacity.memory_report import describe_memory
+from paxos.runtime._inquiries import ask_metrics
 from paxos.runtime.errors import ClusterFullError
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop
@@ -148,7 +149,7 @@ async def test_a_node_reports_its_largest_objects_and_warns_once(caplog):
     async with full_cluster() as cluster:
         async with cluster.lock("renewed"):
             await asyncio.sleep(10)
-        report = describe_memory((await cluster.client.metrics()).memory)
+        report = describe_memory((await ask_metrics(cluster.client)).memory)
     assert "objects: 1.0 MiB of 1.0 MiB" in report
     assert "largest: 'jobs' 0." in report
     assert caplog.text.count("is running out of memory") == 1

@@ -11,8 +11,7 @@ from paxos import blocking
 from paxos.codec import MalformedError
 from paxos.log import Commands
 from paxos.runtime import read_cluster_file
-from paxos.state_machine import CommandError, MachineError
-from paxos.state_machine.replica import Replica
+from paxos.state_machine import CommandError, MachineError, Replica
 from replay.machines import MACHINES, Schedule, Sloppy
 
 

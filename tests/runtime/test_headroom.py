@@ -14,6 +14,7 @@ from paxos.engine.snapshot_taking import SnapshotTaking
 from paxos.log.messages import AcceptedIn
 from paxos.runtime._capacity import headroom_driver
 from paxos.runtime._capacity.memory_report import describe_memory
+from paxos.runtime._inquiries import ask_metrics
 from paxos.runtime.errors import ClusterFullError
 from paxos.state_machine import TypedStateMachine, command
 from paxos.testing import AsyncLocalCluster
@@ -295,7 +296,7 @@ async def test_even_an_empty_node_notices_a_tight_disk(full_disks):
 async def test_a_tiny_state_shows_no_headroom():
     async with AsyncLocalCluster(nodes="A") as cluster:
         await cluster.counter("writes").add()
-        assert (await cluster.client.metrics()).headroom is None
+        assert (await ask_metrics(cluster.client)).headroom is None
 
 
 @in_event_loop
@@ -306,7 +307,7 @@ async def test_a_small_state_is_never_refused_and_a_larger_one_says_why(full_dis
         with pytest.raises(ClusterFullError, match=r"no room for a larger state: A \(disk\)"):
             await cluster.counter("new").add()
         await asyncio.sleep(1)
-        metrics = await cluster.client.metrics()
+        metrics = await ask_metrics(cluster.client)
     assert metrics.shortage.endswith("0.5 MiB, and it has disk space for no more")
     assert caplog.text.count("A is running out of room") == 1
 
@@ -405,7 +406,7 @@ async def test_the_report_of_a_node_counts_its_small_and_empty_objects():
         carts = [cluster.dict[str, int](f"cart:{user}") for user in range(120)]
         await asyncio.gather(*(cart.set("tea", 1) for cart in carts))
         await asyncio.gather(*(cart.pop("tea") for cart in carts[20:]))
-        metrics = await cluster.client.metrics()
+        metrics = await ask_metrics(cluster.client)
     assert "120 small objects, of which 100 are empty" in describe_memory(metrics.memory)
 
 

@@ -9,6 +9,7 @@ from paxos import Envelope
 from paxos.log.messages import AcceptIn, Decisions
 from paxos.log.reads import TIMEOUTS_TO_READ
 from paxos.runtime import LogClient, UnreachableError
+from paxos.runtime._inquiries import ask_applied_below
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 
 pytestmark = pytest.mark.long
@@ -59,7 +60,7 @@ async def lagging_follower():
 async def read_while_busy(client, window):
     """Read, while other replies on the connection keep the client from leaving a silent node."""
     timeout = 2 * LAG * window
-    read = asyncio.create_task(client.applied_below(timeout=timeout))
+    read = asyncio.create_task(ask_applied_below(client, timeout=timeout))
     while not read.done():
         await client.status()
         await asyncio.sleep(window)
@@ -97,7 +98,7 @@ def test_the_query_of_a_pinned_client_that_has_left_stops_counting_as_pending():
             window = follower.cluster.timing.window
             async with follower.client(pinned=True) as client:
                 with pytest.raises(UnreachableError):
-                    await client.applied_below(timeout=window)
+                    await ask_applied_below(client, timeout=window)
             requests = follower._service._requests
             assert requests.count == 1
             await asyncio.sleep((TIMEOUTS_TO_READ - 0.5) * window)

@@ -14,10 +14,10 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from paxos.codec import MAX_NAME_LENGTH, MalformedError
+from paxos.codec import MalformedError
 from paxos.codec.decision import MAX_VALUE_BYTES
 from paxos.engine.wire_protocol import PROTOCOL, ProtocolMismatchError, Refused
-from paxos.messages import MAX_NUMBER
+from paxos.messages import MAX_NAME_LENGTH, MAX_NUMBER
 from paxos.runtime import protocol
 from paxos.runtime.protocol import (
     AskStatus,

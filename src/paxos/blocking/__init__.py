@@ -35,7 +35,6 @@ from paxos.blocking.containers import (
     QueueMaker,
     Set,
     SetMaker,
-    SharedObject,
     unwrap_queues,
 )
 from paxos.blocking.handles import (
@@ -114,6 +113,7 @@ __all__ = [
     "Mirror",
     "MisuseError",
     "ObjectCluster",
+    "ObjectInfo",
     "OlderNodeError",
     "OverloadedError",
     "PaxosError",

@@ -39,13 +39,13 @@ from paxos.runtime import (
     log_status,
     protocol,
 )
+from paxos.runtime._inquiries import ask_metrics, inquire
 from paxos.runtime._net.dial import CONNECT_TIMEOUT
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime._net.settings import on_network
 from paxos.runtime.cluster_url import find_settings
 from paxos.runtime.decision import client
 from paxos.runtime.errors import OtherNodeError
-from paxos.runtime.log_client import inquire
 from paxos.state_machine._checksums import differing_names
 from paxos.state_machine._typed.versions import parts_of
 
@@ -433,7 +433,7 @@ async def details_of(
                 details.info = await node.node_info(timeout=seconds)
                 if details.info.has_tls:
                     details.trust = await read_trust(node, seconds)
-                details.metrics = await node.metrics(timeout=seconds)
+                details.metrics = await ask_metrics(node, timeout=seconds)
                 details.has_answered = True
                 if with_checksums or details.metrics.has_findings:
                     details.findings = await read_findings(node, seconds)

@@ -51,7 +51,7 @@ from paxos.log.events import (
 )
 from paxos.log.log import Log
 from paxos.log.log_node import LogMachine, LogNode
-from paxos.log.messages import Decisions
+from paxos.log.messages import Decisions, LogMessage
 from paxos.log.proposer import LogProposer, ProposerStep
 from paxos.log.reads import Lease
 from paxos.log.slots import (
@@ -85,6 +85,7 @@ __all__ = [
     "LogEvent",
     "LogInput",
     "LogMachine",
+    "LogMessage",
     "LogNode",
     "LogProposer",
     "LogState",

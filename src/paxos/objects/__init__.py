@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING
 from paxos._lazy import lazy_exports
 from paxos.objects.combined import with_objects
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
-from paxos.objects.records import Claim, LockInfo, QueueStats
+from paxos.objects.records import Claim, LockInfo, ObjectInfo, QueueStats
 from paxos.objects.ticking import ticking
 
 if TYPE_CHECKING:
@@ -66,6 +66,7 @@ __all__ = [
     "Mirror",
     "MisuseError",
     "ObjectCluster",
+    "ObjectInfo",
     "OlderNodeError",
     "OverloadedError",
     "PaxosError",

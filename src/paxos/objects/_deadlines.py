@@ -9,9 +9,10 @@ from typing import Any, Final, Protocol, TypeVar, cast
 from paxos.engine._timeouts import IdleTimeout
 from paxos.heartbeat import NEVER
 from paxos.objects.lock_handle import UnavailableError
+from paxos.runtime._inquiries import ONE_TRY_TIMEOUT
 from paxos.runtime._net.client_driver import TIMER_RESOLUTION, answer_timeout, silence_deadline
 from paxos.runtime.errors import UnreachableError
-from paxos.runtime.log_client import ONE_TRY_TIMEOUT, LogClient
+from paxos.runtime.log_client import LogClient
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 

@@ -6,6 +6,7 @@ from paxos._lazy import lazy_exports
 
 if TYPE_CHECKING:
     from paxos.proof.scenario.cluster import ClusterModel
+    from paxos.proof.sim.disk_state import DiskState
     from paxos.proof.sim.player import Player, play
     from paxos.proof.sim.simulated_disk import SimulatedDisk
     from paxos.proof.verify import (
@@ -41,6 +42,7 @@ __all__ = [
     "Bounds",
     "ClusterModel",
     "Counterexample",
+    "DiskState",
     "Hint",
     "History",
     "HistoryError",

@@ -33,6 +33,8 @@ from paxos.runtime.tls import TLS, TLSFiles
 from paxos.state_machine.sessions import SessionExpiredError
 
 if TYPE_CHECKING:
+    from paxos.engine.decision_service import ChosenOutcome, Happened, Status
+    from paxos.engine.stats import Stats
     from paxos.runtime._background_output import write_output_in_background
     from paxos.runtime._backup.create import create_backup, create_backup_from_dir
     from paxos.runtime._backup.format import BackupError, LogBackup, read_backup
@@ -71,19 +73,24 @@ __all__ = [
     "Address",
     "AddressTakenError",
     "BackupError",
+    "ChosenOutcome",
     "Cluster",
     "ClusterFullError",
     "ClusterMismatchError",
+    "Happened",
     "LogBackup",
     "LogClient",
     "LogServer",
     "LogStatus",
     "Member",
     "MessageNetwork",
+    "NodeInfo",
     "NodeServer",
     "OverloadedError",
     "RefusedError",
     "SessionExpiredError",
+    "Stats",
+    "Status",
     "StoppedError",
     "StoredMembership",
     "SyncHungError",

@@ -21,6 +21,7 @@ from paxos.state_machine.sessions import (
     ActivateVersion,
     ClientRequest,
     OpenSession,
+    Origin,
     Outcome,
     RequestError,
     SessionClient,
@@ -32,7 +33,7 @@ from paxos.state_machine.sessions import (
 )
 
 if TYPE_CHECKING:
-    from paxos.state_machine.replica import Replica
+    from paxos.state_machine.replica import Replica, Restored
     from paxos.state_machine.snapshots import (
         Description,
         SnapshotError,
@@ -54,10 +55,12 @@ __all__ = [
     "MachineMethod",
     "MalformedCommandError",
     "OpenSession",
+    "Origin",
     "Outbox",
     "Outcome",
     "Replica",
     "RequestError",
+    "Restored",
     "SessionClient",
     "SessionExpiredError",
     "SessionID",

@@ -11,7 +11,7 @@ from paxos.engine.wire_reports import IDS_PER_PAGE, AccessStatus, Trust
 from paxos.errors import MisuseError
 from paxos.runtime import Cluster, LogClient
 from paxos.runtime._authorities import Authorities, authorities_of, read_authorities
-from paxos.runtime.log_client import inquire
+from paxos.runtime._inquiries import inquire
 from paxos.runtime.tokens import read_revoked
 
 MAX_IDS_SHOWN = 5

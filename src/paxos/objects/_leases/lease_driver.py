@@ -18,14 +18,10 @@ from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects._machine.state import LARGEST
 from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
+from paxos.runtime._inquiries import ONE_TRY_TIMEOUT
 from paxos.runtime._net.client_driver import answer_timeout
 from paxos.runtime.errors import RefusedError, UnreachableError
-from paxos.runtime.log_client import (
-    ONE_TRY_TIMEOUT,
-    LogClient,
-    OverloadedError,
-    UnknownOutcomeError,
-)
+from paxos.runtime.log_client import LogClient, OverloadedError, UnknownOutcomeError
 from paxos.state_machine.application import Call
 from paxos.state_machine.sessions import RequestError
 

@@ -15,8 +15,9 @@ from paxos.objects._values.unknown_fields import UnknownFields
 from paxos.objects.client import ObjectClient
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
+from paxos.runtime._inquiries import ONE_TRY_TIMEOUT
 from paxos.runtime._net.client_driver import answer_timeout
-from paxos.runtime.log_client import ONE_TRY_TIMEOUT, UnknownOutcomeError
+from paxos.runtime.log_client import UnknownOutcomeError
 from paxos.state_machine.application import Call, CommandError
 
 R = TypeVar("R")

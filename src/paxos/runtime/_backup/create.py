@@ -49,6 +49,7 @@ from paxos.runtime._backup.round_trip import checked_chunks
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.runtime._backup.survivor import Survivor, newest_state
 from paxos.runtime._data_dir.machine import machine_for_entries
+from paxos.runtime._inquiries import ask_applied_below
 from paxos.runtime._net.message_network import MessageNetwork
 from paxos.runtime._net.settings import on_network
 from paxos.runtime._private_files import for_owner_only
@@ -135,7 +136,7 @@ async def create_backup(
         try:
             # This read is linearizable, so the slots below cover all acknowledged commands.
             longest = stretched(DEFAULT_TIMEOUT, cluster.timing)
-            applied_below = await client.applied_below(timeout=min(timeout, longest))
+            applied_below = await ask_applied_below(client, timeout=min(timeout, longest))
         except UnreachableError as error:
             raise UnreachableError(
                 f"{error}. Start the missing nodes. If too many disks are lost, run `paxos backup "

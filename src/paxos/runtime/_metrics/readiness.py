@@ -5,6 +5,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from paxos.engine._timeouts import NetworkTimeout
+from paxos.runtime._inquiries import ask_metrics
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import LogClient
 from paxos.state_machine.errors import words
@@ -43,5 +44,5 @@ async def ask_for_report(cluster: Cluster, node_id: str, tls: ssl.SSLContext | N
     """Ask the node at this node's address. Raises `UnreachableError`, or the node's refusal."""
     async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as client:
         await client.status(timeout=TIMEOUT)  # a bootstrapping node answers only this
-        metrics = await client.metrics(timeout=TIMEOUT)
+        metrics = await ask_metrics(client, timeout=TIMEOUT)
         return NodeReport(client.cluster_id, metrics.not_ready_reason, metrics.ids)

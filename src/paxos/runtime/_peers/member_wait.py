@@ -14,9 +14,9 @@ from typing import Final, Protocol
 
 from paxos.engine._timeouts import IdleTimeout, stretched
 from paxos.engine.rpc import LogStatus
-from paxos.engine.wire_reports import NodeMetrics
 from paxos.errors import PaxosError
 from paxos.log.entries import Member
+from paxos.runtime._inquiries import Reader, ask_applied_below, ask_metrics
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.errors import (
     AccessDeniedError,
@@ -36,14 +36,12 @@ class ChangePendingError(UnknownOutcomeError):
     """A membership change is chosen, but the new members may still need the old ones."""
 
 
-class Client(Protocol):
+class Client(Reader, Protocol):
     """What the wait needs of a `LogClient`."""
 
     @property
     def cluster_id(self) -> str: ...
     async def status(self, *, timeout: float) -> LogStatus: ...
-    async def metrics(self, *, timeout: float) -> NodeMetrics: ...
-    async def applied_below(self, *, timeout: float) -> int: ...
     async def change_members(
         self, members: Iterable[Member], *, expected: Iterable[Member], timeout: float
     ) -> None: ...
@@ -104,7 +102,7 @@ class MemberWait:
             except UnknownOutcomeError:  # the leader has changed
                 await asyncio.sleep(delay)
         with suppress(RefusedError):
-            await client.applied_below(timeout=self._timeout)  # this needs the quorum
+            await ask_applied_below(client, timeout=self._timeout)  # this needs the quorum
         return await client.status(timeout=self._timeout)
 
     async def _have_enough_saved(self, status: LogStatus) -> bool:
@@ -148,7 +146,7 @@ class MemberWait:
             async with self._pinned_client(alone) as node:
                 for delay in _delays():
                     status = await node.status(timeout=timeout)
-                    metrics = await node.metrics(timeout=timeout)
+                    metrics = await ask_metrics(node, timeout=timeout)
                     is_ours = node.cluster_id in ("", self._client.cluster_id)
                     if not (is_ours and _is_from(member, status)):
                         break

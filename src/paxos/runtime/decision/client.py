@@ -8,6 +8,7 @@ import ssl
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
+from paxos.engine.decision_service import ChosenOutcome, Happened, Status
 from paxos.engine.wire_protocol import ProtocolMismatchError, Refused
 from paxos.heartbeat import NEVER
 from paxos.runtime import protocol
@@ -19,7 +20,7 @@ from paxos.runtime.tls import client_certificate_hint
 
 async def decide(
     cluster: Cluster, node_id: str, value: bytes, *, tls: ssl.SSLContext | None = None
-) -> protocol.ChosenOutcome:
+) -> ChosenOutcome:
     """Ask a node to propose a value, and wait until a value is chosen.
 
     There is no timeout: use `asyncio.timeout` to set one. After a timeout, a cancellation or any
@@ -36,30 +37,28 @@ async def decide(
     cluster.require_value(value)
     async with _call(cluster, node_id, protocol.Decide(value), tls) as reader:
         reply = await _reply(reader, cluster)
-        return protocol.expected(protocol.ChosenOutcome, reply, node_id)
+        return protocol.expected(ChosenOutcome, reply, node_id)
 
 
-async def status(
-    cluster: Cluster, node_id: str, *, tls: ssl.SSLContext | None = None
-) -> protocol.Status:
+async def status(cluster: Cluster, node_id: str, *, tls: ssl.SSLContext | None = None) -> Status:
     """Return a node's status. Raises `UnreachableError` or another `FaultError`."""
     async with _call(cluster, node_id, protocol.AskStatus(), tls) as reader:
         reply = await _reply(reader, cluster)
-    answer = protocol.expected(protocol.Status, reply, node_id)
+    answer = protocol.expected(Status, reply, node_id)
     cluster.require_answer_from(node_id, answer.node_id)
     return answer
 
 
 async def watch(
     cluster: Cluster, node_id: str, *, tls: ssl.SSLContext | None = None
-) -> AsyncGenerator[protocol.Status | protocol.Happened]:
+) -> AsyncGenerator[Status | Happened]:
     """Yield a node's status, then its events, until the connection breaks (`FaultError`)."""
     async with _call(cluster, node_id, protocol.Watch(), tls) as reader:
         while True:
             reply = await _reply(reader, cluster)
-            if isinstance(reply, protocol.Status):
+            if isinstance(reply, Status):
                 cluster.require_answer_from(node_id, reply.node_id)
-            if isinstance(reply, protocol.Status | protocol.Happened):
+            if isinstance(reply, Status | Happened):
                 yield reply
 
 
