@@ -29,7 +29,7 @@ from testbed import PaxosTestbed
 
 import paxos.contrib.celery
 import paxos.contrib.limits  # noqa: F401 - these register paxos://
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 
 TASKS = 1000
 ROUND_TRIPS = 100

@@ -29,7 +29,7 @@ from types import FrameType
 from typing import Any
 
 from paxos.objects import connect, with_objects
-from paxos.objects.ticking import ticking
+from paxos.objects._node.ticking import ticking
 from paxos.runtime import Cluster, create_store, read_cluster_file, serve_log
 from paxos.runtime._driver.disk_thread import InlineDisk, WhenDone
 from paxos.state_machine import TypedStateMachine, command, query

@@ -18,12 +18,12 @@ from typing import cast
 import msgspec
 import uvloop
 
-from paxos.engine import rpc as calls
+from paxos._wire import rpc as calls
 from paxos.objects import connect
-from paxos.objects.combined import MARK
-from paxos.runtime._net import log_protocol as wire
-from paxos.runtime.protocol import frame
-from paxos.state_machine.sessions import (
+from paxos.objects._node.combined import MARK
+from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets.protocol import frame
+from paxos.state_machine._calls.sessions import (
     REQUEST_VERSION,
     ClientRequest,
     OpenSession,

@@ -48,7 +48,7 @@ from paxos.runtime import (
     log_status,
     write_cluster_file,
 )
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 
 HERE = Path(__file__).parent
 NAMES = ("A", "B", "C")

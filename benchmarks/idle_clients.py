@@ -25,7 +25,7 @@ import commits
 from paxos import Quorums
 from paxos.objects import ObjectCluster, connect
 from paxos.runtime import Cluster, create_store, log_status, read_cluster_file, write_cluster_file
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 
 SETTLE = 10.0
 """Seconds between starting the last client and the measurement."""

@@ -21,7 +21,7 @@ from pathlib import Path
 from sqlite_nodes import PATIENCE, Nodes, Table, sqlite_nodes
 
 from paxos.runtime import LogClient
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 
 ROW_BYTES = 1000
 CALLERS = 64

@@ -26,7 +26,7 @@ from expiry import ballots
 from paxos import Quorums
 from paxos.objects import Counter, Transaction, connect
 from paxos.runtime import Cluster, log_status, write_cluster_file
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 
 BATCH = 500
 READER = "from paxos import blocking; keys = blocking.connect().dict[str, int]('keys'); "

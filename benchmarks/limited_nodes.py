@@ -14,7 +14,7 @@ from pathlib import Path
 
 from paxos import PaxosError
 from paxos.runtime import LogClient, create_backup, log_status, read_cluster_file
-from paxos.runtime._inquiries import ask_metrics
+from paxos.runtime._client.inquiries import ask_metrics
 
 MIB = 1 << 20
 NAMES = "ABC"

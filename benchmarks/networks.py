@@ -28,7 +28,7 @@ import zmq
 from paxos import Quorums
 from paxos.objects import connect, join
 from paxos.runtime import Cluster, MessageNetwork, write_cluster_file
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 
 EXAMPLE = Path(__file__).parent.parent / "examples" / "zeromq.py"
 ON_THREAD = "ZeroMQ with a thread"

@@ -42,7 +42,7 @@ from typed_node import Rows
 
 from paxos import Quorums
 from paxos.runtime import Cluster, LogClient, write_cluster_file
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 
 R = TypeVar("R")
 

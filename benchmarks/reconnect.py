@@ -31,7 +31,7 @@ from paxos import Quorums
 from paxos.cli.key_values import KeyValues
 from paxos.errors import FaultError
 from paxos.runtime import Cluster, LogClient, create_store, read_cluster_file, write_cluster_file
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 
 NAMES = "ABC"
 CLIENT_PROCESSES = 2

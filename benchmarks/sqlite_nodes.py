@@ -13,7 +13,7 @@ from pathlib import Path
 
 from paxos import PaxosError, Quorums, Timing
 from paxos.runtime import Cluster, LogStatus, log_status, write_cluster_file
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import command, query
 

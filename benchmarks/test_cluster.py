@@ -27,8 +27,8 @@ from paxos.cli.key_values import KeyValues
 from paxos.errors import FaultError
 from paxos.objects import connect, with_objects
 from paxos.runtime import Cluster, log_status, read_cluster_file
-from paxos.runtime._data_dir.recover import Recovered, recover
-from paxos.state_machine.sessions import DEFAULT_LIMITS
+from paxos.runtime._recovery.recover import Recovered, recover
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
 
 KEYS = 100_000
 KILLS = 20

@@ -13,14 +13,14 @@ import pytest
 
 from paxos.log.entries import Commands, Entry
 from paxos.state_machine import StateMachine, TypedStateMachine, command
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     ClientRequest,
     OpenSession,
     SessionID,
     Verdict,
     encode_request,
 )
+from paxos.state_machine._replica.replica import Replica
 
 BATCH = 64
 SLOTS = 300

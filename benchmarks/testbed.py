@@ -19,7 +19,7 @@ from links import Proxy, Shape
 from paxos import Quorums
 from paxos.errors import FaultError
 from paxos.runtime import Address, Cluster, RefusedError, log_status, write_cluster_file
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 
 PAXOS_NODE = ("-m", "paxos", "node")
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from paxos import Quorums
 from paxos.objects import ObjectCluster, join
 from paxos.runtime import Cluster, LogClient, create_store, serve_log
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 from paxos.state_machine import TypedStateMachine, command, query
 
 WATCHES = 300

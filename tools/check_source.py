@@ -11,7 +11,7 @@ Run as `python tools/check_source.py DIRECTORY ...`. It prints each problem as
   no new member relies on `:meta private:`. `exposed.toml` lists the old ones.
 - A comment that silences a tool (`type: ignore`, `pragma: no cover`, `noqa`, ...) is followed by
   its reason, on the same line.
-- The library builds decoders only through `paxos.codec.decoders`. An application, which cannot use
+- The library builds decoders only through `paxos.codec._decoders`. An application, which cannot use
   that private module, builds them at import.
 """
 
@@ -51,7 +51,7 @@ SILENCER = re.compile(
 )
 REASON = re.compile(r"\w+\W+\w+")  # two words at least
 
-DECODER_GUARD = "src/paxos/codec/decoders.py"
+DECODER_GUARD = "src/paxos/codec/_decoders.py"
 ANALYZES_TYPE = re.compile(r"msgspec\.(convert|\w+\.(Decoder|(multi_)?type_info|schema\w*))")
 DECODES = re.compile(r"msgspec\.\w+\.decode")
 
@@ -89,7 +89,7 @@ def unguarded_decoders(source: str, *, allow_at_import: bool = False) -> Iterato
         return
     module = ast.parse(source)
     imports = imported_names(module)
-    remedy = "build the decoder at import" if allow_at_import else "use paxos.codec.decoders"
+    remedy = "build the decoder at import" if allow_at_import else "use paxos.codec._decoders"
     for statement in module.body:
         if allow_at_import and isinstance(statement, ast.Assign | ast.AnnAssign):
             continue

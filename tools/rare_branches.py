@@ -25,7 +25,12 @@ from paxos.proof.sim.log.plan import LogSimOptions
 from paxos.proof.sim.outcome import simulate
 
 SOURCE = Path(paxos.__file__).parent
-PATTERNS = ("log/*.py", "store/*.py", "state_machine/sessions.py", "engine/_client/caller.py")
+PATTERNS = (
+    "log/*.py",
+    "store/*.py",
+    "state_machine/_calls/sessions.py",
+    "_engine/client/caller.py",
+)
 
 ArcCounts: TypeAlias = dict[str, Counter[tuple[int, int]]]
 """For each file, how many seeds went from one line to another."""

@@ -29,7 +29,7 @@ from libcst.metadata import MetadataWrapper, ParentNodeProvider, PositionProvide
 from mutmut.mutation.mutators import mutation_operators, operator_string
 
 SOURCE = Path("src").resolve()
-PACKAGES = ("engine", "state_machine", "objects", "runtime/_backup", "runtime/_try_deploy")
+PACKAGES = ("_engine", "state_machine", "objects", "runtime/_backup", "runtime/_try_deploy")
 PYTEST = (sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not long")
 
 TEST_TIMEOUT = 30

@@ -12,7 +12,7 @@ import pytest
 
 import paxos.objects
 from paxos import blocking
-from paxos.objects.cached import cached_property
+from paxos.objects._client.cached import cached_property
 from runtime.loopback import free_addresses
 
 PROGRAM = Path(__file__).with_name("descriptors.py")

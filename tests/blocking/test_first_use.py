@@ -13,7 +13,7 @@ import pytest
 from blocking import first_use
 from paxos import blocking
 from paxos._forks import decoder_lock
-from paxos.codec import decoders
+from paxos.codec import _decoders as decoders
 from runtime.loopback import free_addresses
 
 CHECKS = runpy.run_path(str(Path(__file__).parents[2] / "tools" / "check_source.py"))

@@ -13,7 +13,7 @@ from paxos import blocking
 from paxos.cli import main
 from paxos.objects._mirror import follower
 from paxos.runtime import Address
-from paxos.runtime._net import dial
+from paxos.runtime._sockets import dial
 from paxos.state_machine import TypedStateMachine, command, query
 from runtime.loopback import free_addresses
 from support.hosts import poll

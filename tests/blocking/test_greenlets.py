@@ -131,7 +131,7 @@ print("stopped" in events)
 """
 
 BLOCKED_QUERY = """
-from paxos.blocking.green import unpatched
+from paxos.blocking._green import unpatched
 from paxos.sqlite._timer import NativeTimer
 
 query = unpatched("allocate_lock")()
@@ -217,7 +217,7 @@ def test_django_runs_under_gunicorn(library: str, cluster_file: Path) -> None:
 
 FORK_DURING_A_WAIT = """
 import _thread, os, posix, threading, time
-from paxos.blocking.green import Wakeup
+from paxos.blocking._green import Wakeup
 
 wakeup, woken = Wakeup(), threading.Event()
 def wait():

@@ -13,7 +13,7 @@ import pytest
 
 from paxos import blocking
 from paxos.blocking import ClosedError, LockLostError, MisuseError
-from paxos.blocking.portal import Portal
+from paxos.blocking._portal import Portal
 from paxos.testing import LocalCluster
 
 pytestmark = pytest.mark.paxos_cluster(nodes="A")

@@ -11,7 +11,7 @@ import pytest
 
 from paxos import MisuseError
 from paxos.blocking import ClosedError
-from paxos.blocking.portal import Portal
+from paxos.blocking._portal import Portal
 from paxos.objects import Changed
 from paxos.testing import LocalCluster
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 import pytest
 
 from paxos.blocking import ClosedError, LockLostError
-from paxos.blocking.loop_thread import LoopThread
+from paxos.blocking._loop_thread import LoopThread
 from paxos.testing import LocalCluster
 
 

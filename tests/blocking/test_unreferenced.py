@@ -9,7 +9,7 @@ from contextvars import Context, ContextVar
 import pytest
 
 from paxos import blocking
-from paxos.blocking import portal
+from paxos.blocking import _portal as portal
 from runtime.loopback import free_addresses
 
 

@@ -17,7 +17,7 @@ import pytest
 
 import paxos
 from paxos import MisuseError, blocking
-from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks
+from paxos.runtime._process.forks import UWSGI_HOOKS, expects_unsafe_forks
 from runtime.loopback import free_addresses
 
 UWSGI = shutil.which("uwsgi", path=Path(sys.executable).parent) or shutil.which(

@@ -7,7 +7,7 @@ from pathlib import Path
 from cli.test_members import log_of
 from paxos import __version__
 from paxos.objects import connect
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from runtime.event_loop import with_threads
 from support.command_line import Capture, serving, told, told_error
 

@@ -12,7 +12,7 @@ from msgspec import structs
 
 from paxos.cli import main
 from paxos.cli.key_values import KeyValues
-from paxos.objects.combined import with_objects
+from paxos.objects._node.combined import with_objects
 from paxos.runtime import LogClient, serve_log, write_cluster_file
 from paxos.runtime._backup.format import write_backup
 from runtime.event_loop import with_threads

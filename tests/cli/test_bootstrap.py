@@ -16,8 +16,8 @@ import msgspec
 import pytest
 
 from paxos import Quorums, durable
+from paxos._engine.cluster.bootstrap import BootstrapPlan, BootstrapRecord
 from paxos.cli import main
-from paxos.engine.bootstrap import BootstrapPlan, BootstrapRecord
 from paxos.objects import connect, join
 from paxos.runtime import Cluster, read_cluster_file, write_cluster_file
 from paxos.runtime._bootstrap.first_start import prepare

@@ -17,7 +17,7 @@ import pytest
 from paxos import Quorums
 from paxos.cli import main
 from paxos.runtime import Cluster, write_cluster_file
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 from runtime.event_loop import with_threads
 from support.command_line import Capture, serving, told, told_error
 

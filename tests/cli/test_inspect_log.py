@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from durable.stores import SECRET
+from paxos._engine.cluster.rollback_detection import PeerDisks
+from paxos._wire.protocol import RefusalKind
 from paxos.cli import main
-from paxos.engine.rollback_detection import PeerDisks
-from paxos.engine.wire_protocol import RefusalKind
 from paxos.store import create_log_store, open_log_store
 from store.stores import INITIAL, OWNER, append
 from support.command_line import Capture, told

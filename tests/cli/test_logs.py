@@ -11,7 +11,7 @@ import pytest
 from paxos import Quorums
 from paxos.cli import main
 from paxos.runtime import Cluster, write_cluster_file
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 
 
 def node(cluster: Path, directory: str) -> list[str]:

@@ -19,7 +19,7 @@ from paxos import MisuseError, cli
 from paxos.cli import main
 from paxos.cli.arguments import program
 from paxos.cli.demo import decision
-from paxos.runtime.decision import server
+from paxos.runtime._decision import server
 
 Capture = pytest.CaptureFixture[str]
 

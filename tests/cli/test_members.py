@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from paxos import FaultError, MisuseError, Quorums
+from paxos._wire.rpc import AskForMembers, Declined, Done, LogCall, LogReply
 from paxos.cli import main
 from paxos.cli.client import change_members, wanted_members
-from paxos.engine.rpc import AskForMembers, Declined, Done, LogCall, LogReply
 from paxos.log.entries import Member
 from paxos.runtime import (
     Address,
@@ -19,8 +19,8 @@ from paxos.runtime import (
     read_cluster_file,
     write_cluster_file,
 )
-from paxos.runtime._net.listen import free_addresses
-from paxos.runtime.protocol import ConnectionClosedError
+from paxos.runtime._sockets.listen import free_addresses
+from paxos.runtime._sockets.protocol import ConnectionClosedError
 from runtime import loopback
 from runtime.event_loop import in_event_loop, until, with_threads
 from runtime.log_loopback import Ledger, log_loopback

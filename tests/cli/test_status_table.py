@@ -8,11 +8,11 @@ import pytest
 from msgspec.structs import replace
 
 from paxos import blocking
+from paxos._wire.reports import Load
 from paxos.cli import main
 from paxos.cli._status.table import limit_width, print_table
 from paxos.cli.output import Output
 from paxos.cli.status import Details
-from paxos.engine.wire_reports import Load
 from paxos.runtime import find_cluster, log_status
 from runtime.log_samples import METRICS
 from runtime.loopback import free_addresses

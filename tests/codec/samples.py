@@ -25,7 +25,7 @@ from paxos import (
     ProposalID,
     Request,
 )
-from paxos.codec.decision import MAX_NAME_LENGTH, MAX_NUMBER
+from paxos.codec._decision import MAX_NAME_LENGTH, MAX_NUMBER
 from paxos.log.entries import NO_OP, C, Change, Commands, Configuration, Entry, Member
 from paxos.log.messages import (
     AcceptedIn,

@@ -35,7 +35,7 @@ from paxos.codec import (
     encode_envelope,
     encode_state,
 )
-from paxos.codec.decision import (
+from paxos.codec._decision import (
     ENVELOPE_OVERHEAD,
     MAX_NAME_LENGTH,
     MAX_NUMBER,

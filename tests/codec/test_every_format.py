@@ -29,9 +29,9 @@ from codec.samples import (
 )
 from paxos import MisuseError, codec
 from paxos.codec import MalformedError
-from paxos.codec import log as log_codec
-from paxos.codec.decision import decode_state
-from paxos.codec.log import CHOSEN, PROMISE, Encoder, record_headers
+from paxos.codec import _log as log_codec
+from paxos.codec._decision import decode_state
+from paxos.codec._log import CHOSEN, PROMISE, Encoder, record_headers
 from paxos.log import messages as of_a_log
 from paxos.log.slots import ChosenRecord, PromiseRecord, Record, VoteRecord
 from paxos.messages import MESSAGES, Number

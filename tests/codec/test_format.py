@@ -12,7 +12,7 @@ import pytest
 
 from codec.samples import ENVELOPES, STATES
 from paxos.codec import decode_envelope, encode_envelope, encode_state
-from paxos.codec.decision import decode_state
+from paxos.codec._decision import decode_state
 from paxos.messages import MESSAGES
 
 FROZEN: dict[str, str] = json.loads(

@@ -24,8 +24,8 @@ from codec.samples import (
 from codec.test_every_format import one_record
 from paxos import NO_PROPOSAL, Envelope, MisuseError, Proposal, ProposalID, codec
 from paxos.codec import MalformedError
-from paxos.codec.decision import MAX_NAME_LENGTH, MAX_NUMBER
-from paxos.codec.log import (
+from paxos.codec._decision import MAX_NAME_LENGTH, MAX_NUMBER
+from paxos.codec._log import (
     MAX_ADDRESS_LENGTH,
     MAX_COMMANDS,
     MAX_ENTRY_BYTES,

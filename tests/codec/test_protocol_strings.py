@@ -20,14 +20,12 @@ import paxos
 from paxos.cli.key_values import KeyValues
 from paxos.log.entries import Commands
 from paxos.objects import Counter, Dict, Queue, Set
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import with_objects
 from paxos.objects._values.serializers import Coder
-from paxos.objects.combined import with_objects
-from paxos.objects.machine import Objects
 from paxos.proof.rules.table import RULES
 from paxos.state_machine import StateMachine, TypedStateMachine, command
-from paxos.state_machine.application import name_of
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     ClientRequest,
     OpenSession,
     SessionID,
@@ -35,19 +33,21 @@ from paxos.state_machine.sessions import (
     Verdict,
     encode_request,
 )
+from paxos.state_machine._classes.application import name_of
+from paxos.state_machine._replica.replica import Replica
 
 SOURCE = Path(paxos.__file__).parent
 
 CONSTANTS = {
     # Prefixes and keys in commands, frames and the replicated state.
-    "state_machine.sessions.REQUEST_VERSION": b"\x01",
-    "runtime._net.log_protocol.ENVELOPE": b"\0",
-    "runtime._net.log_protocol.PIECE": b"\1",
-    "state_machine._markers.ACKNOWLEDGMENT": b"\0acknowledge all differences",
-    "state_machine._markers.COMPARISON": b"\0compare all states",
-    "state_machine._checksums.OBJECTS": "the shared objects",
+    "state_machine._calls.sessions.REQUEST_VERSION": b"\x01",
+    "runtime._sockets.log_protocol.ENVELOPE": b"\0",
+    "runtime._sockets.log_protocol.PIECE": b"\1",
+    "state_machine._calls.markers.ACKNOWLEDGMENT": b"\0acknowledge all differences",
+    "state_machine._calls.markers.COMPARISON": b"\0compare all states",
+    "state_machine._fingerprints.checksums.OBJECTS": "the shared objects",
     "log.entries.JOINED_SUFFIX": "-joined",
-    "objects.combined.MARK": b"\xc1",
+    "objects._node.combined.MARK": b"\xc1",
     "objects._machine.locks.QUEUE": "\0queue ",
     "objects._machine.state.ONLY": b"",
     "objects._machine.keys.THERE": b"",
@@ -68,8 +68,8 @@ CONSTANTS = {
     "durable.snapshot_files._MAGIC": b"PaxosSnp",
     "runtime._backup.format._MAGIC": b"Paxos backup\0\0",
     # The name in a client's certificate, and an environment variable.
-    "runtime.tls.CLIENT": "client",
-    "runtime.tls.PHRASE_VARIABLE": "PAXOS_PASS_PHRASE",
+    "runtime._config.tls.CLIENT": "client",
+    "runtime._config.tls.PHRASE_VARIABLE": "PAXOS_PASS_PHRASE",
 }
 
 
@@ -396,7 +396,7 @@ def test_structs_that_are_encoded_as_maps_keep_their_keys():
 
 @pytest.mark.parametrize("keys", CLUSTER_FILE_SECTIONS.strip().split("\n    "))
 def test_the_cluster_file_keeps_its_keys(keys):
-    sections = [it for it in structs() if it.__module__ == "paxos.runtime.cluster_file"]
+    sections = [it for it in structs() if it.__module__ == "paxos.runtime._config.cluster_file"]
     assert any({*keys.split()} <= {*it.__struct_encode_fields__} for it in sections)
 
 
@@ -473,7 +473,7 @@ SCENARIOS = """
 
 
 def test_metrics_keep_their_names_and_labels():
-    tree = ast.parse((SOURCE / "runtime/_http/metrics.py").read_text())
+    tree = ast.parse((SOURCE / "runtime/_metrics/prometheus.py").read_text())
     literals = {node.value for node in ast.walk(tree) if isinstance(node, ast.Constant)}
     assert {*METRICS.split(), *METRIC_LABELS.split()} - literals == set()
 

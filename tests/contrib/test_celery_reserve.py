@@ -9,7 +9,7 @@ from celery import Celery
 from paxos.blocking import ClusterFullError
 from paxos.contrib.celery import _client
 from paxos.runtime._capacity.process_memory import MemoryLimit
-from paxos.runtime._data_dir import recover
+from paxos.runtime._recovery import recover
 from paxos.testing import LocalCluster
 
 

@@ -6,19 +6,19 @@ from typing import get_type_hints
 
 import pytest
 
-from paxos.engine.events import Restore
+from paxos._engine.events import Restore
 from paxos.objects import ObjectCluster
 
 LAZY_PACKAGES = ["codec", "durable", "objects", "runtime", "state_machine", "store"]
 SERVER_MODULES = {
-    "paxos.codec.log",
+    "paxos.codec._log",
     "paxos.durable.write_ahead_log",
-    "paxos.engine.log_service",
+    "paxos._engine.log_service",
     "paxos.runtime._driver.disk_thread",
     "paxos.runtime._driver.loop",
-    "paxos.runtime.log_server",
-    "paxos.state_machine.replica",
-    "paxos.store.log_store",
+    "paxos.runtime._server.log_server",
+    "paxos.state_machine._replica.replica",
+    "paxos.store._log_store",
 }
 
 
@@ -45,7 +45,7 @@ for command in "prove --lemmas", "explore --nodes 1", "explore --kind log --node
     assert main(command.split()) == 0
 print(*sys.modules)
 """
-    assert {"paxos.engine", "paxos.objects", "paxos.state_machine"}.isdisjoint(printed_by(program))
+    assert {"paxos._engine", "paxos.objects", "paxos.state_machine"}.isdisjoint(printed_by(program))
 
 
 @pytest.mark.long
@@ -57,8 +57,8 @@ def test_every_export_is_listed_before_it_is_loaded(package):
 
 @pytest.mark.long
 def test_a_submodule_is_an_attribute_of_its_package():
-    program = "import paxos.runtime; print(paxos.runtime.log_server.__name__)"
-    assert printed_by(program) == ["paxos.runtime.log_server"]
+    program = "import paxos.runtime; print(paxos.runtime._server.log_server.__name__)"
+    assert printed_by(program) == ["paxos.runtime._server.log_server"]
 
 
 @pytest.mark.parametrize("annotated", [ObjectCluster.__init__, Restore, Restore.perform])

@@ -12,7 +12,7 @@ from paxos import DurableState, FaultError, Proposal, ProposalID, durable
 from paxos.cli.demo.decision import DecisionDemo, RestartedNode
 from paxos.cli.output import Output
 from paxos.codec import encode_state
-from paxos.runtime import protocol
+from paxos.runtime._sockets import protocol
 
 CHOSEN = protocol.ChosenOutcome(1, "A", b"tea")
 ACCEPTED = DurableState(1, ProposalID(1, "A"), Proposal(ProposalID(1, "A"), b"tea"))

@@ -14,7 +14,7 @@ import pytest
 
 from paxos import Quorums
 from paxos.runtime import Cluster, write_cluster_file
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 
 pytestmark = pytest.mark.long
 

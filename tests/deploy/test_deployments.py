@@ -351,6 +351,6 @@ def test_the_image_is_built_from_what_it_copies(tmp_path: Path) -> None:
     for command in re.findall(r"^RUN (.*)$", first, re.MULTILINE):
         here = command.replace("/opt/paxos", str(place))
         subprocess.run(here, shell=True, cwd=source, env=os.environ | {"PATH": path}, check=True)  # noqa: S602 - as a container does
-    program = "import paxos.cli, paxos.runtime._http.metrics, uvloop; print(paxos.__file__)"
+    program = "import paxos.cli, paxos.runtime._metrics.prometheus, uvloop; print(paxos.__file__)"
     found = subprocess.check_output([place / "bin" / "python", "-c", program], text=True)
     assert found.startswith(str(place))

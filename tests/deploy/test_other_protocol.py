@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from paxos.engine.wire_protocol import PROTOCOL
+from paxos._wire.protocol import PROTOCOL
 from releases import source_of
 from support.hosts import ADMIN, Hosts, poll
 

@@ -23,8 +23,8 @@ from deploy.test_manual import (
     set_up_access,
 )
 from docs.manual import advice_in
+from paxos._engine.reports.advice import NEEDS_QUORUM
 from paxos.durable.store import STATE_FILE
-from paxos.engine._advice import NEEDS_QUORUM
 from support.hosts import ADMIN, TIMEOUT
 
 pytestmark = pytest.mark.long

@@ -15,7 +15,7 @@ import pytest
 from deploy import payments
 from deploy.payments import Payments
 from paxos import __version__
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.runtime import LogClient
 from releases import LATEST, RELEASES, source_of
 from runtime.event_loop import in_real_time

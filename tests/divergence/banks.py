@@ -9,8 +9,8 @@ from unittest.mock import patch
 
 from operations.hosts import simulated
 from paxos import Timing
+from paxos._wire.rpc import AskToAcknowledge
 from paxos.durable.errors import DiskError
-from paxos.engine.rpc import AskToAcknowledge
 from paxos.proof.rules.breakage import UNBROKEN
 from paxos.runtime import serve_log
 from paxos.state_machine import CommandError, TypedStateMachine, command, query
@@ -165,4 +165,4 @@ async def deployment(root, node_ids, joining="", **settings):
 
 def without_room_for_copies():
     full = DiskError(Path("earlier-state"), "write failed (No space left on device)")
-    return patch("paxos.runtime._data_dir.earlier_state._copy", side_effect=full)
+    return patch("paxos.runtime._recovery.earlier_state._copy", side_effect=full)

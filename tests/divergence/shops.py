@@ -3,9 +3,9 @@
 import asyncio
 from contextlib import suppress
 
-from paxos.engine._divergence.probation import PROBATION_TIME
-from paxos.engine._divergence.rewrites import ChangedReplayError
-from paxos.engine._timeouts import stretched
+from paxos._engine.divergence.probation import PROBATION_TIME
+from paxos._engine.divergence.rewrites import ChangedReplayError
+from paxos._engine.pacing.timeouts import stretched
 from paxos.runtime import (
     LogClient,
 )

@@ -9,9 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from paxos.state_machine import _syntax
-from paxos.state_machine._syntax import Source
-from paxos.state_machine._typed.lint import methods_called_by
+from paxos.state_machine._source import syntax as _syntax
+from paxos.state_machine._source.lint import methods_called_by
+from paxos.state_machine._source.syntax import Source
 
 
 def sell(self):

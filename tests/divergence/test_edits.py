@@ -11,8 +11,8 @@ from types import ModuleType
 import pytest
 
 from divergence.banks import deployment
-from paxos.engine._divergence.replay import LostCommandError
-from paxos.engine._divergence.rewrites import ChangedReplayError
+from paxos._engine.divergence.replay import LostCommandError
+from paxos._engine.divergence.rewrites import ChangedReplayError
 from runtime.event_loop import in_event_loop
 
 pytestmark = pytest.mark.long

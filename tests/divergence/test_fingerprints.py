@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from paxos.objects import with_objects
-from paxos.state_machine._command_code import changed_commands, fingerprints_of
+from paxos.state_machine._fingerprints.command_code import changed_commands, fingerprints_of
 
 PRICES = """
 TAX = 101

@@ -9,9 +9,8 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from divergence.banks import Bank
-from paxos.codec.decision import MalformedError
-from paxos.engine._divergence.comparison import DigestReport, FirstRun, decode_report, encode_report
-from paxos.engine._divergence.findings import (
+from paxos._engine.divergence.comparison import DigestReport, FirstRun, decode_report, encode_report
+from paxos._engine.divergence.findings import (
     Advice,
     Difference,
     Divergence,
@@ -20,7 +19,7 @@ from paxos.engine._divergence.findings import (
     Span,
     Stage,
 )
-from paxos.engine._divergence.record import (
+from paxos._engine.divergence.record import (
     Code,
     Deploy,
     Header,
@@ -33,17 +32,18 @@ from paxos.engine._divergence.record import (
     encode_page,
     result_of,
 )
-from paxos.engine.wire_peers import Digests
+from paxos._wire.peers import Digests
+from paxos.codec._decision import MalformedError
 from paxos.log import Commands
 from paxos.state_machine import Replica
-from paxos.state_machine._checksums import checksums_of
-from paxos.state_machine._command_code import checksum_of
+from paxos.state_machine._calls.markers import COMPARISON
+from paxos.state_machine._calls.sessions import Outcome, Verdict
 from paxos.state_machine._disk.receipts import checksum_of_effect
-from paxos.state_machine._effects import CancelTimer, PutJob, SetTimer
-from paxos.state_machine._logged_calls import signatures_of, versions_of
-from paxos.state_machine._markers import COMPARISON
-from paxos.state_machine._type_checksums import meanings_in
-from paxos.state_machine.sessions import Outcome, Verdict
+from paxos.state_machine._fingerprints.checksums import checksums_of
+from paxos.state_machine._fingerprints.command_code import checksum_of
+from paxos.state_machine._fingerprints.logged_calls import signatures_of, versions_of
+from paxos.state_machine._fingerprints.type_checksums import meanings_in
+from paxos.state_machine._typed.effects import CancelTimer, PutJob, SetTimer
 
 FIXTURE = Path(__file__).parent / "fixtures" / "divergence-1.json"
 

@@ -10,7 +10,7 @@ from typing import Annotated, Literal, NamedTuple
 from msgspec import Meta, Struct, json
 
 from paxos.state_machine import Outbox, Since, Timers, TypedStateMachine, command
-from paxos.state_machine._interface import Interface, interface_of
+from paxos.state_machine._fingerprints.interface import Interface, interface_of
 
 FIXTURE = Path(__file__).parent / "fixtures" / "interface-1.json"
 

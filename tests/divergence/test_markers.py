@@ -12,20 +12,25 @@ import pytest
 from divergence.banks import deployment
 from divergence.statuses import status
 from divergence.tills import PAY, Book, SkimmingBook, SkimmingTill, Till, total
+from paxos._engine.divergence import markers
+from paxos._engine.divergence.findings import Reading, Stage
+from paxos._engine.divergence.markers import Next, next_for
+from paxos._engine.events import MarkerWanted
+from paxos._engine.log_service import controls_of
+from paxos._engine.storage.snapshot_taking import _Wait
 from paxos.cli._status import comparison
 from paxos.cli.output import FAILED, OK, UNKNOWN
-from paxos.engine._divergence import markers
-from paxos.engine._divergence.findings import Reading, Stage
-from paxos.engine._divergence.markers import Next, next_for
-from paxos.engine.events import MarkerWanted
-from paxos.engine.log_service import controls_of
-from paxos.engine.snapshot_taking import _Wait
 from paxos.log import Commands
-from paxos.runtime._data_dir.checked_replay import CheckedReplay
+from paxos.runtime._recovery.checked_replay import CheckedReplay
 from paxos.state_machine import Replica, command
-from paxos.state_machine._checksums import DATABASE, Key, checksums_of, incomparable_names
-from paxos.state_machine._markers import COMPARISON
-from paxos.state_machine.snapshots import CHUNK_BYTES, MAX_COMPARED
+from paxos.state_machine._calls.markers import COMPARISON
+from paxos.state_machine._fingerprints.checksums import (
+    DATABASE,
+    Key,
+    checksums_of,
+    incomparable_names,
+)
+from paxos.state_machine._replica.snapshots import CHUNK_BYTES, MAX_COMPARED
 from runtime.event_loop import in_event_loop, until
 
 ENLARGE = Till.pad.call(3 * MAX_COMPARED)

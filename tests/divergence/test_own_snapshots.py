@@ -2,13 +2,13 @@
 
 import pytest
 
-from paxos.engine._divergence.sampler import Sampler
-from paxos.engine.budget import stopped_clock
+from paxos._engine.divergence.sampler import Sampler
+from paxos._engine.pacing.budget import stopped_clock
 from paxos.objects import with_objects
 from paxos.state_machine import Replica, StateMachine, TypedStateMachine
-from paxos.state_machine._checksums import checksums_of
-from paxos.state_machine._composite import own_machine
-from paxos.state_machine.snapshots import MAX_COMPARED
+from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._fingerprints.checksums import checksums_of
+from paxos.state_machine._replica.snapshots import MAX_COMPARED
 
 
 class Untyped(StateMachine):

@@ -5,8 +5,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from paxos import Quorums
-from paxos.codec.decision import MAX_NUMBER
-from paxos.engine._divergence.comparison import (
+from paxos._engine.divergence.comparison import (
     MAX_HISTORY,
     MAX_STATES,
     Comparison,
@@ -14,11 +13,12 @@ from paxos.engine._divergence.comparison import (
     DigestReport,
     FirstRun,
 )
-from paxos.engine._divergence.findings import MAX_LISTED, MAX_NAMES, Difference, Divergence, Span
-from paxos.engine._divergence.record import Sample
-from paxos.engine._divergence.verdict import RESULTS, NodeHistory, QuorumVerdict, Run
-from paxos.state_machine._checksums import Key
-from paxos.state_machine._composite import OBJECTS
+from paxos._engine.divergence.findings import MAX_LISTED, MAX_NAMES, Difference, Divergence, Span
+from paxos._engine.divergence.record import Sample
+from paxos._engine.divergence.verdict import RESULTS, NodeHistory, QuorumVerdict, Run
+from paxos.codec._decision import MAX_NUMBER
+from paxos.state_machine._calls.composite import OBJECTS
+from paxos.state_machine._fingerprints.checksums import Key
 
 SAME = bytes(8)
 OTHER = b"another!"

@@ -8,9 +8,9 @@ import pytest
 from divergence.test_replay_check import with_wrong_follower
 from divergence.tills import PAY, Book, FailingTill, RejectingBook, SkimmingTill, Till
 from paxos import Timing
-from paxos.engine._divergence.probation import PROBATION_TIME
-from paxos.engine.catch_up import COPY_TIMEOUT
-from paxos.engine.events import StepDown
+from paxos._engine.divergence.probation import PROBATION_TIME
+from paxos._engine.events import StepDown
+from paxos._engine.replication.catch_up import COPY_TIMEOUT
 from paxos.runtime._monitors.probation_driver import ProbationDriver
 
 

@@ -6,9 +6,8 @@ from pathlib import Path
 import pytest
 
 from divergence.benches import OWNER
-from paxos.durable.disk import Directory
-from paxos.engine._divergence.findings import Difference
-from paxos.engine._divergence.record import (
+from paxos._engine.divergence.findings import Difference
+from paxos._engine.divergence.record import (
     MAX_DEPLOYS,
     Code,
     Deploy,
@@ -20,8 +19,9 @@ from paxos.engine._divergence.record import (
     decode_record,
     encode_page,
 )
-from paxos.engine._divergence.unsaved import UnsavedRecord
-from paxos.engine._divergence.verdict import NodeHistory, Run
+from paxos._engine.divergence.unsaved import UnsavedRecord
+from paxos._engine.divergence.verdict import NodeHistory, Run
+from paxos.durable.disk import Directory
 from paxos.proof.sim.disk_state import crash_states
 from paxos.proof.sim.simulated_disk import FailingCall, SimulatedDisk
 from paxos.runtime._data_dir import results

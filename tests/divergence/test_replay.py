@@ -18,8 +18,9 @@ from divergence.banks import (
     deployment,
     without_room_for_copies,
 )
-from paxos.engine._divergence.replay import LostCommandError
-from paxos.objects import ticking, with_objects
+from paxos._engine.divergence.replay import LostCommandError
+from paxos.objects import with_objects
+from paxos.objects._node import ticking
 from paxos.runtime import create_backup_from_dir
 from paxos.runtime._data_dir import results
 from paxos.state_machine import (
@@ -30,7 +31,7 @@ from paxos.state_machine import (
     UnknownCommandError,
     command,
 )
-from paxos.state_machine._type_checksums import signature_of
+from paxos.state_machine._fingerprints.type_checksums import signature_of
 from runtime.event_loop import in_event_loop
 
 T = TypeVar("T")

@@ -26,16 +26,16 @@ from divergence.tills import (
     Till,
     read_day,
 )
-from paxos.engine._divergence.answers import Answers
-from paxos.engine._divergence.findings import Difference, Span
-from paxos.engine._divergence.probation import confirming_member, differs_from_all
-from paxos.engine._divergence.record import Page, RunRecord, Sample
-from paxos.engine._divergence.replay import LostCommandError
-from paxos.engine._divergence.rewrites import Refusing
+from paxos._engine.divergence.answers import Answers
+from paxos._engine.divergence.findings import Difference, Span
+from paxos._engine.divergence.probation import confirming_member, differs_from_all
+from paxos._engine.divergence.record import Page, RunRecord, Sample
+from paxos._engine.divergence.replay import LostCommandError
+from paxos._engine.divergence.rewrites import Refusing
 from paxos.objects import with_objects
 from paxos.state_machine import CommandError, Outbox, command
-from paxos.state_machine._checksums import DATABASE, checksums_of
-from paxos.state_machine._composite import OBJECTS, OWN
+from paxos.state_machine._calls.composite import OBJECTS, OWN
+from paxos.state_machine._fingerprints.checksums import DATABASE, checksums_of
 from paxos.state_machine._trust import Doubt
 
 OTHER = Till.ignore.call(b"")

@@ -6,9 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from paxos import Quorums
-from paxos.engine._divergence.comparison import FirstRun
-from paxos.engine._divergence.findings import Difference, Span
-from paxos.engine._divergence.probation import (
+from paxos._engine.divergence.comparison import FirstRun
+from paxos._engine.divergence.findings import Difference, Span
+from paxos._engine.divergence.probation import (
     Case,
     a_voter_agrees,
     all_others_agree,
@@ -16,9 +16,9 @@ from paxos.engine._divergence.probation import (
     first_run_agrees,
     leader_agrees,
 )
-from paxos.engine._divergence.record import Code, Deploy
-from paxos.engine._divergence.rewrites import Refusing, Rewrites
-from paxos.state_machine._command_code import ANY_COMMAND, checksum_of
+from paxos._engine.divergence.record import Code, Deploy
+from paxos._engine.divergence.rewrites import Refusing, Rewrites
+from paxos.state_machine._fingerprints.command_code import ANY_COMMAND, checksum_of
 
 OLD = {"pay": 1, "pad": 1}
 NEW = {"pay": 2, "pad": 1}

@@ -27,33 +27,27 @@ from divergence.shops import (
     take_snapshots,
 )
 from divergence.test_replay import drop_unsynced_results, files_in
-from paxos.engine import _storage_upkeep
-from paxos.engine._divergence.findings import Span
-from paxos.engine._divergence.probation import PROBATION_TIME
-from paxos.engine._divergence.rewrites import ChangedReplayError
-from paxos.engine._divergence.verdict import is_within
-from paxos.engine._timeouts import stretched
-from paxos.engine.log_service import LogService
+from paxos._engine.divergence.findings import Span
+from paxos._engine.divergence.probation import PROBATION_TIME
+from paxos._engine.divergence.rewrites import ChangedReplayError
+from paxos._engine.divergence.verdict import is_within
+from paxos._engine.log_service import LogService
+from paxos._engine.pacing.timeouts import stretched
+from paxos._engine.storage import storage_upkeep as _storage_upkeep
 from paxos.log.entries import Member
-from paxos.runtime import (
-    LogClient,
-    RefusedError,
-    UnreachableError,
-    create_store,
-    log_server,
-    serve_log,
-)
-from paxos.runtime._backup.repair import repair
-from paxos.runtime._data_dir.checked_replay import CheckedReplay
+from paxos.runtime import LogClient, RefusedError, UnreachableError, create_store, serve_log
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._monitors import probation_driver
+from paxos.runtime._recovery.checked_replay import CheckedReplay
+from paxos.runtime._recovery.repair import repair
+from paxos.runtime._server import log_server
 from paxos.state_machine import CommandError, TypedStateMachine, command
-from paxos.state_machine._composite import own_machine
+from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._disk.stored import durable_receipts
-from paxos.state_machine.errors import MachineError
-from paxos.state_machine.replica import Replica, is_at_rest
-from paxos.store.disk_tasks import FinishSnapshot
-from paxos.store.task_results import TaskRefusedError
+from paxos.state_machine._errors import MachineError
+from paxos.state_machine._replica.replica import Replica, is_at_rest
+from paxos.store._disk_tasks import FinishSnapshot
+from paxos.store._task_results import TaskRefusedError
 from runtime.event_loop import in_event_loop, until, with_threads
 
 

@@ -6,17 +6,17 @@ import pytest
 
 from divergence.benches import entry_of
 from divergence.tills import PAY, Book, Till
-from paxos.engine._divergence import scanner as scanning
-from paxos.engine._divergence.record import Sample
-from paxos.engine._divergence.sampler import MIN_STRIDE, SMALL_BYTES, Sampler
-from paxos.engine._divergence.scanner import FIRST_EXTRA_DELAY, Scanner
-from paxos.engine.budget import stopped_clock
+from paxos._engine.divergence import scanner as scanning
+from paxos._engine.divergence.record import Sample
+from paxos._engine.divergence.sampler import MIN_STRIDE, SMALL_BYTES, Sampler
+from paxos._engine.divergence.scanner import FIRST_EXTRA_DELAY, Scanner
+from paxos._engine.pacing.budget import stopped_clock
 from paxos.state_machine import Replica
-from paxos.state_machine._checksums import checksums_of
-from paxos.state_machine._composite import OBJECTS, OWN
+from paxos.state_machine._calls.composite import OBJECTS, OWN
 from paxos.state_machine._disk.stored import durable_receipts
+from paxos.state_machine._fingerprints.checksums import checksums_of
+from paxos.state_machine._replica.executor import SLOW
 from paxos.state_machine._trust import Doubt
-from paxos.state_machine.executor import SLOW
 
 
 def test_a_large_state_is_not_read_again_until_a_snapshot_finds_it_small():

@@ -5,8 +5,8 @@ from functools import partial
 import pytest
 
 from divergence.tills import Book
-from paxos.engine._divergence import scanner as scanning
-from paxos.engine._divergence.record import Sample
+from paxos._engine.divergence import scanner as scanning
+from paxos._engine.divergence.record import Sample
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
 from paxos.state_machine import (
@@ -17,9 +17,9 @@ from paxos.state_machine import (
     command,
     encode_request,
 )
-from paxos.state_machine._checksums import Checksummer, checksums_of
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.storage import Place
+from paxos.state_machine._fingerprints.checksums import Checksummer, checksums_of
 from paxos.state_machine._typed.versions import version_of
 
 

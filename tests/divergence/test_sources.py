@@ -13,8 +13,8 @@ from divergence.shops import take_snapshots
 from divergence.statuses import status
 from divergence.test_markers import ENLARGE
 from divergence.tills import PAY, WORLD, Book, DatedBook, DatedTill, SkimmingBook, Till, total
-from paxos.engine._divergence.comparison import DigestReport
-from paxos.engine._divergence.findings import (
+from paxos._engine.divergence.comparison import DigestReport
+from paxos._engine.divergence.findings import (
     Advice,
     Difference,
     Divergence,
@@ -24,10 +24,10 @@ from paxos.engine._divergence.findings import (
     describe_replay,
     describe_unchecked,
 )
-from paxos.engine._divergence.verdict import NodeHistory
-from paxos.runtime._backup.repair import repair
-from paxos.runtime._data_dir.checked_replay import CheckedReplay
+from paxos._engine.divergence.verdict import NodeHistory
 from paxos.runtime._driver.disk_thread import on_the_loop
+from paxos.runtime._recovery.checked_replay import CheckedReplay
+from paxos.runtime._recovery.repair import repair
 from runtime.event_loop import in_event_loop
 
 

@@ -5,8 +5,8 @@ from msgspec.structs import replace
 
 from divergence.test_peer_digests import state
 from divergence.tills import PAY, Book, Till
-from paxos.engine._divergence.findings import Difference
-from paxos.engine._divergence.record import Code, Deploy, Page, RunRecord, Sample
+from paxos._engine.divergence.findings import Difference
+from paxos._engine.divergence.record import Code, Deploy, Page, RunRecord, Sample
 from paxos.runtime._try_deploy.rehearsal import (
     CALLS_PER_COMMAND,
     RECENT_CALLS,
@@ -21,12 +21,12 @@ from paxos.runtime._try_deploy.rehearsal import (
 from paxos.runtime._try_deploy.trial_run import Activation, JobReport, Stages
 from paxos.runtime._try_deploy.trial_verdict import Evidence, Pair, judge
 from paxos.state_machine import CommandError, Replica, command
-from paxos.state_machine._checksums import Key
-from paxos.state_machine._command_code import ANY_COMMAND
-from paxos.state_machine._composite import OBJECTS
+from paxos.state_machine._calls.composite import OBJECTS
 from paxos.state_machine._disk import stored
-from paxos.state_machine._interface import Aspect, MemberKind, Part
-from paxos.state_machine._tracing import RunningCall
+from paxos.state_machine._fingerprints.checksums import Key
+from paxos.state_machine._fingerprints.command_code import ANY_COMMAND
+from paxos.state_machine._fingerprints.interface import Aspect, MemberKind, Part
+from paxos.state_machine._replica.tracing import RunningCall
 from paxos.state_machine._typed.versions import OBJECTS_MARK
 
 STATE = state(cents=0)

@@ -15,14 +15,14 @@ from divergence.trial_edits import SAFE, SOURCES, UNSAFE, Edit
 from paxos import FaultError
 from paxos.cli import _release, main
 from paxos.objects import with_objects
-from paxos.objects.combined import EmptyMachine
+from paxos.objects._node.combined import EmptyMachine
 from paxos.runtime import create_backup, serve_log
 from paxos.runtime._backup import create
 from paxos.runtime._data_dir.running import RunningFile
 from paxos.runtime._try_deploy import rehearsal
 from paxos.runtime._try_deploy.trial import try_deploy
 from paxos.state_machine import MachineError, StateMachine
-from paxos.state_machine._tracing import RunningCall
+from paxos.state_machine._replica.tracing import RunningCall
 from paxos.store import create_log_store
 from runtime.event_loop import with_threads
 from runtime.log_loopback import log_loopback

@@ -3,7 +3,7 @@
 from contextlib import asynccontextmanager
 
 from divergence.banks import deployment
-from paxos.engine._divergence.sampler import SMALL_BYTES
+from paxos._engine.divergence.sampler import SMALL_BYTES
 from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import CommandError, TypedStateMachine, command, query

@@ -24,7 +24,7 @@ HARMLESS = (
     "snapshot restore --help",
 )
 
-PACKAGES = "cli", "codec", "durable", "engine", "runtime", "store"
+PACKAGES = "cli", "codec", "durable", "_engine", "_wire", "runtime", "store"
 
 
 def messages_in(path):

@@ -8,9 +8,9 @@ from check_source import exposed_internals
 @pytest.mark.parametrize(
     ("name", "source", "is_refused"),
     [
-        ("engine/new.py", "", True),
+        ("store/new.py", "", True),
         ("new/__init__.py", "", True),
-        ("engine/_new.py", "", False),
+        ("store/_new.py", "", False),
         ("runtime/_net/new.py", "", False),
         ("__init__.py", "", False),
         ("node.py", "", False),

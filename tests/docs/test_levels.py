@@ -63,7 +63,7 @@ def long_files_of(batches, *stages):
 
 def test_the_later_of_two_older_changes_is_tested_first():
     newest, everything = ALL_CHANGED
-    batches = plan(RULES, TIMES, [newest, ["src/paxos/store/log_store.py"], everything], 0)
+    batches = plan(RULES, TIMES, [newest, ["src/paxos/store/_log_store.py"], everything], 0)
     assert "tests/store/test_crashes.py" in files_of(batches, Stage.CHANGED)
 
 
@@ -83,7 +83,7 @@ def test_a_change_to_the_log_or_its_storage_requires_the_simulator(package):
 
 
 def test_a_change_without_python_files_does_not_displace_the_newest_change():
-    changes = [["notes.txt"], ["src/paxos/store/log_store.py"], ["src/paxos/log/log_node.py"]]
+    changes = [["notes.txt"], ["src/paxos/store/_log_store.py"], ["src/paxos/log/log_node.py"]]
     required = files_of(plan(RULES, TIMES, changes, 0), Stage.NEWEST)
     assert "tests/store/test_crashes.py" in required
     assert "tests/log/test_refinement.py" not in required
@@ -95,7 +95,7 @@ def test_a_reserved_test_is_required_once_it_is_edited():
 
 
 def test_the_newest_change_takes_its_time_from_the_optional_stages():
-    batches = plan(RULES, TIMES, [["src/paxos/store/log_store.py"], *ALL_CHANGED], 0)
+    batches = plan(RULES, TIMES, [["src/paxos/store/_log_store.py"], *ALL_CHANGED], 0)
     shared = [batch for batch in batches if batch.stage is Stage.NEWEST or batch.stage.is_optional]
     assert round(sum(batch.seconds for batch in shared)) <= RULES.optional_seconds
 

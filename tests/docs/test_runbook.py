@@ -17,16 +17,17 @@ from paxos.durable import errors as storage
 from paxos.durable.errors import StorageError
 
 SPEAKING = (
-    "runtime/_bootstrap/first_start runtime/_bootstrap/from_backup runtime/_data_dir/create "
-    "runtime/_data_dir/recover runtime/_driver/alarms runtime/_driver/disk_thread "
-    "runtime/_driver/loop runtime/_http/health runtime/_net/inbound runtime/_net/listen "
-    "runtime/_net/access_control runtime/_net/connection "
-    "runtime/_net/outbound runtime/log_server runtime/decision/server runtime/tls "
-    "codec/compatibility engine/bootstrap engine/catch_up engine/identity engine/requests "
-    "engine/disk_procedures engine/snapshot_taking engine/handshakes "
-    "engine/authentication engine/client_gate engine/_peers/gate runtime/_peers/log_peers "
-    "engine/_peers/rules engine/_peers/cluster_guard engine/_peers/standing "
-    "engine/rollback_detection state_machine/_typed/lint state_machine/_collisions"
+    "_engine/access/authentication _engine/access/client_gate _engine/calls/requests "
+    "_engine/cluster/bootstrap _engine/cluster/identity _engine/cluster/rollback_detection "
+    "_engine/peers/cluster_guard _engine/peers/gate _engine/peers/rules _engine/peers/standing "
+    "_engine/replication/catch_up _engine/storage/disk_procedures _engine/storage/snapshot_taking "
+    "_wire/handshakes _wire/protocol runtime/_bootstrap/first_start "
+    "runtime/_bootstrap/from_backup runtime/_config/tls runtime/_data_dir/create "
+    "runtime/_decision/server runtime/_driver/alarms runtime/_driver/disk_thread "
+    "runtime/_driver/loop runtime/_metrics/health runtime/_net/access_control "
+    "runtime/_net/connection runtime/_net/inbound runtime/_net/outbound runtime/_peers/log_peers "
+    "runtime/_recovery/recover runtime/_server/log_server runtime/_sockets/listen "
+    "state_machine/_classes/collisions state_machine/_source/lint"
 )
 """The modules whose errors end in a node's log, or end the node. Others may warn, too."""
 
@@ -34,7 +35,8 @@ ROOMS = (
     "sqlite/_index_origin.py",
     "sqlite/_storage.py",
     "runtime/**/*.py",
-    "engine/**/*.py",
+    "_engine/**/*.py",
+    "_wire/*.py",
     "state_machine/**/*.py",
     "objects/**/*.py",
     "cli/logs.py",

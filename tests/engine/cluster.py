@@ -5,18 +5,18 @@ from pathlib import Path
 
 from durable.stores import SECRET
 from paxos import Envelope, Identity, Tick, Timing
+from paxos._engine.events import Called, JobDone, PartReceived, PeerConnected, PeerLost
+from paxos._engine.log_service import LogService
+from paxos._wire.rpc import Ask, Submit
 from paxos.durable import Owner
-from paxos.engine.events import Called, JobDone, PartReceived, PeerConnected, PeerLost
-from paxos.engine.log_service import LogService
-from paxos.engine.rpc import Ask, Submit
 from paxos.log import Configuration, Configurations, Limits, LogMachine, LogNode, Member
 from paxos.log.messages import Decisions
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.service import World, perform
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ClientRequest, encode_request
+from paxos.state_machine._calls.sessions import ClientRequest, encode_request
+from paxos.state_machine._replica.replica import Replica
 from paxos.store import create_log_store, open_log_store
-from paxos.store.archive import Archive
+from paxos.store._archive import Archive
 from support.ledger import Ledger, replace_number
 
 TIMING = Timing(interval=0.5, window=2.0)

@@ -4,8 +4,9 @@ from itertools import product
 
 import pytest
 
-from paxos.engine import rpc
-from paxos.engine.access import STARTUP_PERIOD, AccessPolicy, Grant, Role, requirement_of
+from paxos._engine.access.policy import STARTUP_PERIOD, AccessPolicy, Role, requirement_of
+from paxos._wire import rpc
+from paxos._wire.grants import Grant
 from paxos.state_machine._typed.versions import (
     ADDED,
     BOOTSTRAP,

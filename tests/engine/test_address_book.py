@@ -3,7 +3,7 @@
 import pytest
 
 from engine.test_client import members_are
-from paxos.engine._client.address_book import AddressBook
+from paxos._engine.client.address_book import AddressBook
 
 CONFIGURED = {"A": "a", "B": "b", "C": "c"}
 

@@ -5,16 +5,16 @@ from itertools import count, pairwise
 import pytest
 
 from paxos import Tick
-from paxos.engine.admission import INITIAL_WINDOW
-from paxos.engine.budget import SLICE
-from paxos.engine.events import Called, RefusedByNode
-from paxos.engine.fair_queue import MAX_QUEUE_DELAY, STANDING_QUEUE_DELAY
-from paxos.engine.rpc import Answered, Ask, NotLeader, Overloaded, Submit
-from paxos.engine.wire_protocol import RefusalKind
+from paxos._engine.calls.admission import INITIAL_WINDOW
+from paxos._engine.calls.fair_queue import MAX_QUEUE_DELAY, STANDING_QUEUE_DELAY
+from paxos._engine.events import Called, RefusedByNode
+from paxos._engine.pacing.budget import SLICE
+from paxos._wire.protocol import RefusalKind
+from paxos._wire.rpc import Answered, Ask, NotLeader, Overloaded, Submit
 from paxos.heartbeat import NEVER
 from paxos.state_machine import command
-from paxos.state_machine.errors import MachineError
-from paxos.state_machine.sessions import ClientRequest, encode_request
+from paxos.state_machine._calls.sessions import ClientRequest, encode_request
+from paxos.state_machine._errors import MachineError
 from support.ledger import Ledger, Node
 
 BACKLOG = range(1000, 1000 + 4 * INITIAL_WINDOW // 1000)

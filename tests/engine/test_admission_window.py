@@ -4,7 +4,7 @@ from itertools import count
 
 import pytest
 
-from paxos.engine.admission import (
+from paxos._engine.calls.admission import (
     INITIAL_WINDOW,
     LATENCY_MARGIN,
     MAX_SLOW_QUEUE_DELAY,
@@ -14,14 +14,14 @@ from paxos.engine.admission import (
     USABLE_SHARE,
     Admission,
 )
-from paxos.engine.delay_window import MAX_PIPELINED_LATENCY, REQUEST_COST
-from paxos.engine.events import Outputs
-from paxos.engine.fair_queue import MAX_QUEUE_DELAY
-from paxos.engine.long_poll import Query
-from paxos.engine.requests import REQUEST_BYTES, PendingRequests
-from paxos.engine.rpc import Done, Overloaded, Submit
+from paxos._engine.calls.fair_queue import MAX_QUEUE_DELAY
+from paxos._engine.calls.long_poll import Query
+from paxos._engine.calls.requests import REQUEST_BYTES, PendingRequests
+from paxos._engine.events import Outputs
+from paxos._engine.pacing.delay_window import MAX_PIPELINED_LATENCY, REQUEST_COST
+from paxos._wire.rpc import Done, Overloaded, Submit
 from paxos.heartbeat import NEVER
-from paxos.state_machine.replica import Replica
+from paxos.state_machine._replica.replica import Replica
 from support.ledger import Ledger
 
 SMALL = 1024

@@ -1,6 +1,6 @@
 """Which steps restart a client's idle timeouts."""
 
-from paxos.engine._answer_times import AnswerTimes
+from paxos._engine.client.answer_times import AnswerTimes
 
 
 def after_connections_at(*moments):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.engine.requests import MAX_BATCH_DELAY, Batcher
+from paxos._engine.calls.requests import MAX_BATCH_DELAY, Batcher
 from paxos.heartbeat import NEVER
 
 

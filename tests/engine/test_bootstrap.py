@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.engine.bootstrap import Bootstrapper, BootstrapRecord, Voter, members_to_join
+from paxos._engine.cluster.bootstrap import Bootstrapper, BootstrapRecord, Voter, members_to_join
 from paxos.errors import MisuseError
 from paxos.immutable import replace
 from paxos.log.entries import Configuration, Member

@@ -1,6 +1,6 @@
 """`TimeBudget`, with a clock that the test controls."""
 
-from paxos.engine.budget import TimeBudget
+from paxos._engine.pacing.budget import TimeBudget
 
 
 class Clock:

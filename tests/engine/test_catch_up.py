@@ -4,24 +4,30 @@ import pytest
 
 from engine.cluster import add, configurations_of, new_archive
 from paxos import FaultError, Proposal, ProposalID
-from paxos.engine.catch_up import LARGE_PAGE_BYTES, REREAD_DELAY, STALL_TIMEOUT, CatchUp, catch_up
-from paxos.engine.events import JobDone, Outputs, Restore
-from paxos.engine.requests import PendingRequests
-from paxos.engine.rpc import AskForSnapshot
-from paxos.engine.wire_peers import Offer, Piece, Want
+from paxos._engine.calls.requests import PendingRequests
+from paxos._engine.events import JobDone, Outputs, Restore
+from paxos._engine.replication.catch_up import (
+    LARGE_PAGE_BYTES,
+    REREAD_DELAY,
+    STALL_TIMEOUT,
+    CatchUp,
+    catch_up,
+)
+from paxos._wire.peers import Offer, Piece, Want
+from paxos._wire.rpc import AskForSnapshot
 from paxos.log.entries import Commands, NoOp
 from paxos.log.events import Installed
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.snapshots import SnapshotError, encode_description
-from paxos.store.archive import TIMEOUT
-from paxos.store.disk_tasks import (
+from paxos.state_machine._replica.replica import Replica
+from paxos.state_machine._replica.snapshots import SnapshotError, encode_description
+from paxos.store._archive import TIMEOUT
+from paxos.store._disk_tasks import (
     AddChunk,
     BeginSnapshot,
     DropFetched,
     DropSnapshot,
     InstallFetched,
 )
-from paxos.store.task_results import Entries, TaskRefusedError
+from paxos.store._task_results import Entries, TaskRefusedError
 from support.ledger import Ledger, Node, StillLedger
 
 MEMBERS = configurations_of("AB")

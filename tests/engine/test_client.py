@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from paxos.engine._client.caller import Caller, PendingOperation, Problem
-from paxos.engine.rpc import (
+from paxos._engine.client.caller import Caller, PendingOperation, Problem
+from paxos._wire.rpc import (
     Answered,
     Ask,
     AskLogStatus,
@@ -14,7 +14,7 @@ from paxos.engine.rpc import (
     Submit,
     Unclear,
 )
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     ClientRequest,
     OpenSession,
     Outcome,

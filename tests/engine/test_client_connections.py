@@ -17,11 +17,11 @@ from engine.test_client import (
     sent_by,
 )
 from engine.test_client_flow_control import write
-from paxos.engine._client.caller import Caller, PendingOperation, Priority
-from paxos.engine._client.dialer import MAX_RETRY_DELAY, RETRY_DELAY
-from paxos.engine.rpc import AskForTransfer, AskLogStatus, Done, NotLeader, Overloaded, Unclear
+from paxos._engine.client.caller import Caller, PendingOperation, Priority
+from paxos._engine.client.dialer import MAX_RETRY_DELAY, RETRY_DELAY
+from paxos._wire.rpc import AskForTransfer, AskLogStatus, Done, NotLeader, Overloaded, Unclear
 from paxos.heartbeat import NEVER
-from paxos.state_machine.sessions import CloseSession, Verdict, decode_request
+from paxos.state_machine._calls.sessions import CloseSession, Verdict, decode_request
 
 
 def connection_times(client, count):

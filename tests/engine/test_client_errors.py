@@ -4,9 +4,9 @@ import pytest
 
 from engine.test_client import answer_to, caller, command, in_session, query, sent_by
 from engine.test_client_flow_control import backlog
-from paxos.engine._client.caller import TOO_BUSY, Problem
-from paxos.engine.rpc import Declined, Denied, NotLeader, Overloaded, Unclear
-from paxos.state_machine.sessions import Verdict
+from paxos._engine.client.caller import TOO_BUSY, Problem
+from paxos._wire.rpc import Declined, Denied, NotLeader, Overloaded, Unclear
+from paxos.state_machine._calls.sessions import Verdict
 
 REFUSALS = [(Declined, Problem.REFUSED), (Denied, Problem.DENIED)]
 RETRYABLE_REPLIES = {

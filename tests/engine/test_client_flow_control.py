@@ -4,10 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from engine.test_client import SESSION, answer_to, caller, in_session, members_are, query, sent_by
-from paxos.engine._client.caller import PendingOperation, Priority, Problem
-from paxos.engine._client.operations import INITIAL_WINDOW
-from paxos.engine.long_poll import when_changed
-from paxos.engine.rpc import (
+from paxos._engine.calls.long_poll import when_changed
+from paxos._engine.client.caller import PendingOperation, Priority, Problem
+from paxos._engine.client.operations import INITIAL_WINDOW
+from paxos._wire.rpc import (
     Answered,
     Ask,
     AskLogStatus,
@@ -18,8 +18,8 @@ from paxos.engine.rpc import (
     Unclear,
 )
 from paxos.objects._leases.lease_client import priority_of
-from paxos.objects.machine import Objects
-from paxos.state_machine.sessions import Outcome, Verdict, decode_request
+from paxos.objects._machine.machine import Objects
+from paxos.state_machine._calls.sessions import Outcome, Verdict, decode_request
 
 BACKLOGS = {"large": (INITIAL_WINDOW, 10), "small": (1, 500)}
 

@@ -3,9 +3,9 @@
 import pytest
 
 from engine.test_client import answer_to, caller, command, in_session, sent_by
-from paxos.engine._client.caller import PendingOperation, Priority
-from paxos.engine.rpc import Overloaded, Submit, Unclear
-from paxos.state_machine.sessions import Verdict, decode_request
+from paxos._engine.client.caller import PendingOperation, Priority
+from paxos._wire.rpc import Overloaded, Submit, Unclear
+from paxos.state_machine._calls.sessions import Verdict, decode_request
 
 
 def sequences(calls):

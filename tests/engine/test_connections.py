@@ -9,25 +9,31 @@ from msgspec.structs import replace
 
 from engine.cluster import COUNT, Cluster, add
 from paxos import Envelope, Identity
-from paxos.codec.decision import MalformedError
-from paxos.engine import rpc
-from paxos.engine._client.caller import Caller, PendingOperation, Problem
-from paxos.engine._peers.gate import PeerGate, PeerWorld
-from paxos.engine.access import AccessPolicy, Grant, Role
-from paxos.engine.authentication import Authenticator, Credentials, require_name
-from paxos.engine.client_gate import ClientGate
-from paxos.engine.connection_limit import ACTIVE_PERIOD, TOO_MANY, ConnectedClient, ConnectionLimit
-from paxos.engine.handshakes import (
+from paxos._engine.access.authentication import Authenticator, Credentials, require_name
+from paxos._engine.access.client_gate import ClientGate
+from paxos._engine.access.connection_limit import (
+    ACTIVE_PERIOD,
+    TOO_MANY,
+    ConnectedClient,
+    ConnectionLimit,
+)
+from paxos._engine.access.policy import AccessPolicy, Role
+from paxos._engine.client.caller import Caller, PendingOperation, Problem
+from paxos._engine.cluster.identity import ClusterPin
+from paxos._engine.cluster.rollback_detection import SAVE_INTERVAL, PeerDisks
+from paxos._engine.peers.gate import PeerGate, PeerWorld
+from paxos._wire import rpc
+from paxos._wire.grants import Grant
+from paxos._wire.handshakes import (
     LogClientHandshake,
     LogRelayHandshake,
     PeerHandshake,
     SharedSettings,
 )
-from paxos.engine.identity import ClusterPin
-from paxos.engine.rollback_detection import SAVE_INTERVAL, PeerDisks
-from paxos.engine.rpc import Identified, Identify
-from paxos.engine.wire_peers import DiskPosition, DiskReport
-from paxos.engine.wire_reports import NodeInfo
+from paxos._wire.peers import DiskPosition, DiskReport
+from paxos._wire.reports import NodeInfo
+from paxos._wire.rpc import Identified, Identify
+from paxos.codec._decision import MalformedError
 from paxos.errors import FaultError
 from paxos.log.messages import Learn
 

@@ -18,7 +18,7 @@ from paxos import (
     Tick,
     Timing,
 )
-from paxos.engine.decision_service import (
+from paxos._engine.decision_service import (
     AskStatus,
     Call,
     ChosenOutcome,
@@ -29,7 +29,7 @@ from paxos.engine.decision_service import (
     Status,
     Watch,
 )
-from paxos.engine.events import Called, Stop
+from paxos._engine.events import Called, Stop
 from paxos.messages import NO_PROPOSAL, Heartbeat, HeartbeatAnswer, Stopped
 from paxos.service import Save, World, perform
 

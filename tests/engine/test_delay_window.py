@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos.engine.delay_window import LATENCY_DECAY, REVIEW_INTERVAL, DelayWindow
+from paxos._engine.pacing.delay_window import LATENCY_DECAY, REVIEW_INTERVAL, DelayWindow
 
 TARGET = 0.1
 MINIMUM = 1000

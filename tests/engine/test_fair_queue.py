@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from paxos.engine import fair_queue
-from paxos.engine.fair_queue import SMALL_COST, STANDING_QUEUE_DELAY, FairQueue
+from paxos._engine.calls import fair_queue
+from paxos._engine.calls.fair_queue import SMALL_COST, STANDING_QUEUE_DELAY, FairQueue
 from paxos.heartbeat import NEVER
 
 

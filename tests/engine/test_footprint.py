@@ -3,18 +3,18 @@
 import pytest
 
 from paxos import Envelope, Identity, Proposal, ProposalID
-from paxos.engine._capacity.footprint import Footprint, Free, disk_room, memory_room
-from paxos.engine._capacity.headroom import DISK, MEMORY, Headroom, headroom_in, report_of
-from paxos.engine._capacity.quota import quota_for
-from paxos.engine._deferred import MAX_DEFERRED_BYTES, DeferredMessages
+from paxos._engine.capacity.footprint import Footprint, Free, disk_room, memory_room
+from paxos._engine.capacity.headroom import DISK, MEMORY, Headroom, headroom_in, report_of
+from paxos._engine.capacity.quota import quota_for
+from paxos._engine.replication.deferred import MAX_DEFERRED_BYTES, DeferredMessages
 from paxos.log import Limits
 from paxos.log.entries import NO_CONFIGURATIONS, Commands
 from paxos.log.messages import AcceptIn, Decisions
-from paxos.objects._memory import usage_of
-from paxos.objects.machine import Objects
-from paxos.state_machine._composite import Usage
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.memory import usage_of
+from paxos.state_machine._calls.composite import Usage
 from paxos.state_machine._disk.storage import Space
-from paxos.store.snapshot_info import SnapshotInfo
+from paxos.store._snapshot_info import SnapshotInfo
 
 MIB = 1 << 20
 GIB = 1 << 30

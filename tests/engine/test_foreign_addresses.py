@@ -6,9 +6,9 @@ from random import Random
 import pytest
 
 from engine.test_client import members_are
-from paxos.engine._client.caller import Caller, PendingOperation, Problem
-from paxos.engine.identity import ClusterPin, NodeInfo
-from paxos.engine.rpc import AskForTransfer, Identified, NotLeader
+from paxos._engine.client.caller import Caller, PendingOperation, Problem
+from paxos._engine.cluster.identity import ClusterPin, NodeInfo
+from paxos._wire.rpc import AskForTransfer, Identified, NotLeader
 
 OWN, FOREIGN, DOWN = "own", "foreign", "down"
 

@@ -3,8 +3,8 @@
 from typing import ClassVar
 
 from engine.cluster import Cluster, Ledger, add
-from paxos.engine import requests
-from paxos.engine.log_service import controls_of
+from paxos._engine.calls import requests
+from paxos._engine.log_service import controls_of
 
 
 class UnstableLedger(Ledger):

@@ -6,7 +6,8 @@ import pytest
 
 from engine.cluster import TIMING, Cluster, _Host, add
 from paxos import Envelope
-from paxos.engine._host_health import (
+from paxos._engine.events import HostFailed, Outputs, ReportedUnreachable, StepDown
+from paxos._engine.leadership.host_health import (
     CLIENT_TIME,
     GRACE_RESET_TIME,
     MIN_GRACE,
@@ -17,10 +18,9 @@ from paxos.engine._host_health import (
     WARNING_INTERVAL,
     HostHealth,
 )
-from paxos.engine._timeouts import stretched
-from paxos.engine.events import HostFailed, Outputs, ReportedUnreachable, StepDown
-from paxos.engine.leader_transfer import LeaderTransfer
-from paxos.engine.log_service import HUNG_READ_TIMEOUTS
+from paxos._engine.leadership.leader_transfer import LeaderTransfer
+from paxos._engine.log_service import HUNG_READ_TIMEOUTS
+from paxos._engine.pacing.timeouts import stretched
 from paxos.heartbeat import NEVER
 from paxos.log import LogMachine
 from paxos.log.messages import AcceptIn, TakeOver

@@ -1,8 +1,8 @@
 """If no member is healthier, a sick leader resigns only when its commands are stuck."""
 
 from engine.cluster import TIMING, Cluster, add
-from paxos.engine._host_health import STALL_TIMEOUTS
-from paxos.engine.events import HostFailed
+from paxos._engine.events import HostFailed
+from paxos._engine.leadership.host_health import STALL_TIMEOUTS
 from paxos.log.messages import AcceptIn
 
 STALL_SECONDS = int(STALL_TIMEOUTS * TIMING.window)

@@ -4,8 +4,7 @@ import pytest
 
 from engine.cluster import COUNT, TIMING, Cluster, add
 from paxos import Tick
-from paxos.engine.events import PeerConnected
-from paxos.engine.identity import (
+from paxos._engine.cluster.identity import (
     SLOTS_A_SECOND,
     Disputes,
     cluster_id_of,
@@ -13,13 +12,19 @@ from paxos.engine.identity import (
     new_origin,
     why_not_grow,
 )
-from paxos.engine.rpc import Answered, AskToActivate
+from paxos._engine.events import PeerConnected
+from paxos._wire.rpc import Answered, AskToActivate
 from paxos.log.entries import Commands, NoOp
 from paxos.log.messages import AcceptedIn, AcceptIn
-from paxos.objects.combined import with_objects
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import with_objects
+from paxos.state_machine._calls.sessions import (
+    MAX_POSITION,
+    ActivateVersion,
+    Origin,
+    encode_request,
+)
 from paxos.state_machine._typed.versions import BOOTSTRAP, parts_of, version_of
-from paxos.state_machine.sessions import MAX_POSITION, ActivateVersion, Origin, encode_request
 from support.ledger import Ledger
 
 ORIGIN = Origin(cluster_id=0xABC, position=77)

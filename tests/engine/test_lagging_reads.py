@@ -6,7 +6,7 @@ import pytest
 
 from engine.cluster import COUNT, TIMING, Cluster, add
 from paxos import Envelope
-from paxos.engine.rpc import NotLeader
+from paxos._wire.rpc import NotLeader
 from paxos.log.messages import AcceptIn, Decisions, ReadFrom
 from paxos.log.reads import TIMEOUTS_TO_READ
 from support.ledger import Ledger

@@ -3,7 +3,7 @@
 import pytest
 
 from engine.test_client_flow_control import write
-from paxos.engine._client.operations import (
+from paxos._engine.client.operations import (
     INITIAL_WINDOW,
     LATENCY_MARGIN,
     MAX_REFUSAL_MARGIN,
@@ -11,7 +11,7 @@ from paxos.engine._client.operations import (
     TARGET_DELAY,
     Lane,
 )
-from paxos.engine.delay_window import MAX_PIPELINED_LATENCY, REQUEST_COST
+from paxos._engine.pacing.delay_window import MAX_PIPELINED_LATENCY, REQUEST_COST
 
 COST = 1024
 BURST = INITIAL_WINDOW // COST

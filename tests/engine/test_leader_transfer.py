@@ -1,8 +1,8 @@
 """Which members a leader asks to take over, and for how long."""
 
 from engine.cluster import TIMING, Cluster
-from paxos.engine.events import ReportedUnreachable, StepDown
-from paxos.engine.leader_transfer import MAX_SUCCESSORS, LeaderTransfer
+from paxos._engine.events import ReportedUnreachable, StepDown
+from paxos._engine.leadership.leader_transfer import MAX_SUCCESSORS, LeaderTransfer
 from paxos.heartbeat import NEVER
 from paxos.log import LogMachine
 

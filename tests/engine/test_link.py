@@ -6,10 +6,10 @@ import random
 import pytest
 
 from paxos import ProposalID, Timing
-from paxos.codec.decision import MalformedError
-from paxos.engine import link
-from paxos.engine.link import PROBE, Reassembler, SendQueue
-from paxos.engine.wire_peers import Piece, Want
+from paxos._engine.replication import link
+from paxos._engine.replication.link import PROBE, Reassembler, SendQueue
+from paxos._wire.peers import Piece, Want
+from paxos.codec._decision import MalformedError
 from paxos.heartbeat import NEVER
 from paxos.log.entries import NO_OP
 from paxos.log.messages import AcceptIn, ChosenBelow, Decisions, PromiseFrom

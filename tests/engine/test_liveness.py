@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos.engine._client.liveness import MAX_GROWTH, Liveness
+from paxos._engine.client.liveness import MAX_GROWTH, Liveness
 from paxos.heartbeat import NEVER
 
 TIMEOUT = 2.0

@@ -7,26 +7,27 @@ import pytest
 from msgspec import Struct
 
 from paxos import Envelope, FaultError, Identity, Nack, ProposalID, Tick
-from paxos.engine import catch_up
-from paxos.engine.catch_up import CatchUp
-from paxos.engine.events import CallBatch, Called, JobDone, Outputs, PartReceived, Restore, Stop
-from paxos.engine.requests import PendingRequests
-from paxos.engine.rpc import Answered, Ask, AskForTransfer, NotLeader, Submit
-from paxos.engine.wire_peers import Offer, Piece, Want
+from paxos._engine.calls.requests import PendingRequests
+from paxos._engine.events import CallBatch, Called, JobDone, Outputs, PartReceived, Restore, Stop
+from paxos._engine.replication import catch_up
+from paxos._engine.replication.catch_up import CatchUp
+from paxos._wire.peers import Offer, Piece, Want
+from paxos._wire.rpc import Answered, Ask, AskForTransfer, NotLeader, Submit
 from paxos.log.messages import Decisions, Learn
 from paxos.messages import Stopped
-from paxos.state_machine import command, query, snapshots
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import (
+from paxos.state_machine import command, query
+from paxos.state_machine._calls.sessions import (
     DEFAULT_LIMITS,
     ClientRequest,
     OpenSession,
     encode_request,
 )
-from paxos.state_machine.snapshots import Description, digest_of, encode_description
-from paxos.store import snapshot_info
-from paxos.store.disk_tasks import AddChunk, AddPiece, BeginFetch, BeginSnapshot, FinishSnapshot
-from paxos.store.task_results import TaskRefusedError
+from paxos.state_machine._replica import snapshots
+from paxos.state_machine._replica.replica import Replica
+from paxos.state_machine._replica.snapshots import Description, digest_of, encode_description
+from paxos.store import _snapshot_info as snapshot_info
+from paxos.store._disk_tasks import AddChunk, AddPiece, BeginFetch, BeginSnapshot, FinishSnapshot
+from paxos.store._task_results import TaskRefusedError
 from support.ledger import ALONE, Ledger, Node, StillLedger
 
 NAMES = 2_000

@@ -8,10 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from paxos import Timing
-from paxos.engine import long_poll
-from paxos.engine.events import Called
-from paxos.engine.long_poll import when_changed
-from paxos.engine.rpc import Answered, Ask, Declined, NotLeader, Overloaded, Unchanged
+from paxos._engine.calls import long_poll
+from paxos._engine.calls.long_poll import when_changed
+from paxos._engine.events import Called
+from paxos._wire.rpc import Answered, Ask, Declined, NotLeader, Overloaded, Unchanged
 from paxos.state_machine import command, query
 from support.ledger import Ledger, Node
 

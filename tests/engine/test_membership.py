@@ -4,9 +4,14 @@ import pytest
 
 from engine.cluster import members
 from paxos import Timing
-from paxos.engine.events import Outputs
-from paxos.engine.membership import CHECK_TIMEOUTS, MemberChanges, why_no_quorum, why_not_activate
-from paxos.engine.rpc import AskForMembers, Declined, Done, Overloaded, Unclear
+from paxos._engine.cluster.membership import (
+    CHECK_TIMEOUTS,
+    MemberChanges,
+    why_no_quorum,
+    why_not_activate,
+)
+from paxos._engine.events import Outputs
+from paxos._wire.rpc import AskForMembers, Declined, Done, Overloaded, Unclear
 from paxos.heartbeat import Heartbeats
 from paxos.immutable import replace
 from paxos.log.entries import Configuration, Member

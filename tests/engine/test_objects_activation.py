@@ -4,15 +4,20 @@ import pytest
 
 from engine.cluster import COUNT, SLOTS, TIMING, Cluster, add
 from paxos import Envelope, Identity, Proposal, ProposalID
-from paxos.engine.events import PeerConnected
-from paxos.engine.rpc import Answered, AskToActivate, NotLeader, Submit
+from paxos._engine.events import PeerConnected
+from paxos._wire.rpc import Answered, AskToActivate, NotLeader, Submit
 from paxos.log.entries import Commands
 from paxos.log.messages import AcceptedIn, AcceptIn, Decisions
-from paxos.objects.combined import MARK, with_objects
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import MARK, with_objects
 from paxos.state_machine import TypedStateMachine
+from paxos.state_machine._calls.sessions import (
+    ActivateVersion,
+    ClientRequest,
+    Verdict,
+    encode_request,
+)
 from paxos.state_machine._typed.versions import parts_of, version_of
-from paxos.state_machine.sessions import ActivateVersion, ClientRequest, Verdict, encode_request
 from sqlite.solo import app
 from support.ledger import Ledger
 

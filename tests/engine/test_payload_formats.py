@@ -3,7 +3,7 @@
 import pytest
 
 from engine.test_link import BALLOT, PROPOSAL, paced, put
-from paxos.engine import link
+from paxos._engine.replication import link
 from paxos.log.messages import AcceptIn, PromiseFrom
 
 

@@ -4,14 +4,15 @@ from itertools import permutations, product
 
 import pytest
 
-from paxos.engine._peers.affiliation import Affiliation
-from paxos.engine._peers.cluster_guard import (
+from paxos._engine.cluster.bootstrap import Voter
+from paxos._engine.peers.affiliation import Affiliation
+from paxos._engine.peers.cluster_guard import (
     STATUS_LIFETIME,
     SURVEY_TIMEOUT,
     Survey,
     without_foreign,
 )
-from paxos.engine._peers.rules import (
+from paxos._engine.peers.rules import (
     PEER_RULES,
     Facts,
     Pair,
@@ -20,9 +21,8 @@ from paxos.engine._peers.rules import (
     relation_of,
     rule_for,
 )
-from paxos.engine.bootstrap import Voter
-from paxos.engine.handshakes import LogPeerHandshake, SharedSettings
-from paxos.state_machine.sessions import DEFAULT_LIMITS
+from paxos._wire.handshakes import LogPeerHandshake, SharedSettings
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
 
 SETTINGS = SharedSettings.of("Ledger", 64, DEFAULT_LIMITS)
 LETTERS = {

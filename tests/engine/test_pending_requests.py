@@ -5,21 +5,21 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 
-from paxos.codec.decision import MAX_NUMBER
-from paxos.engine.budget import SLICE
-from paxos.engine.events import Outputs
-from paxos.engine.fair_queue import MAX_QUEUE_DELAY, STANDING_QUEUE_DELAY
-from paxos.engine.long_poll import Query, when_changed
-from paxos.engine.poll_timeouts import MAX_POLL_TIMEOUT
-from paxos.engine.read_rounds import ReadRounds
-from paxos.engine.requests import REQUEST_BYTES, PendingRequests, read_numbers
-from paxos.engine.rpc import Declined, Overloaded, Unclear
+from paxos._engine.calls.fair_queue import MAX_QUEUE_DELAY, STANDING_QUEUE_DELAY
+from paxos._engine.calls.long_poll import Query, when_changed
+from paxos._engine.calls.poll_timeouts import MAX_POLL_TIMEOUT
+from paxos._engine.calls.read_rounds import ReadRounds
+from paxos._engine.calls.requests import REQUEST_BYTES, PendingRequests, read_numbers
+from paxos._engine.events import Outputs
+from paxos._engine.pacing.budget import SLICE
+from paxos._wire.rpc import Declined, Overloaded, Unclear
+from paxos.codec._decision import MAX_NUMBER
 from paxos.heartbeat import NEVER
 from paxos.log.entries import NO_OP, Commands
 from paxos.state_machine import command, query
-from paxos.state_machine.executor import SLOW
-from paxos.state_machine.replica import Replica, SlowCommandError
-from paxos.state_machine.sessions import ClientRequest, encode_request
+from paxos.state_machine._calls.sessions import ClientRequest, encode_request
+from paxos.state_machine._replica.executor import SLOW
+from paxos.state_machine._replica.replica import Replica, SlowCommandError
 from support.ledger import Ledger
 
 TEA = Ledger.count.call("tea")

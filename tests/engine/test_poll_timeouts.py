@@ -6,11 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from engine.test_client import caller, members_are, sent_by
-from paxos.engine import long_poll, poll_timeouts
-from paxos.engine._client.caller import PendingOperation
-from paxos.engine.budget import SLICE
-from paxos.engine.events import Outputs
-from paxos.engine.long_poll import (
+from paxos._engine.calls import long_poll, poll_timeouts
+from paxos._engine.calls.long_poll import (
     MAX_EXTENDED_PER_CLIENT,
     MAX_REPLIES,
     LongPolls,
@@ -18,10 +15,13 @@ from paxos.engine.long_poll import (
     Topics,
     when_changed,
 )
-from paxos.engine.poll_timeouts import MAX_POLL_TIMEOUT, PollTimeoutOffers
-from paxos.engine.rpc import Answered, Ask, Unchanged
+from paxos._engine.calls.poll_timeouts import MAX_POLL_TIMEOUT, PollTimeoutOffers
+from paxos._engine.client.caller import PendingOperation
+from paxos._engine.events import Outputs
+from paxos._engine.pacing.budget import SLICE
+from paxos._wire.rpc import Answered, Ask, Unchanged
 from paxos.heartbeat import NEVER
-from paxos.state_machine.sessions import Outcome, Verdict
+from paxos.state_machine._calls.sessions import Outcome, Verdict
 
 WINDOW = 0.3
 SHORT = 1.5 * WINDOW

@@ -3,9 +3,8 @@
 import pytest
 
 from engine.test_poll_timeouts import SHORT, WINDOW
-from paxos.engine import long_poll
-from paxos.engine.events import Outputs
-from paxos.engine.long_poll import (
+from paxos._engine.calls import long_poll
+from paxos._engine.calls.long_poll import (
     DELAY,
     MAX_REPLIES,
     MAX_TOUCHED,
@@ -15,9 +14,10 @@ from paxos.engine.long_poll import (
     Touched,
     when_changed,
 )
-from paxos.engine.rpc import Answered, Unchanged
+from paxos._engine.events import Outputs
+from paxos._wire.rpc import Answered, Unchanged
 from paxos.heartbeat import NEVER
-from paxos.state_machine.sessions import Outcome, Verdict
+from paxos.state_machine._calls.sessions import Outcome, Verdict
 
 
 class Shelf(Topics):

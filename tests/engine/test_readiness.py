@@ -8,8 +8,8 @@ import pytest
 
 from engine.cluster import TIMING, configurations_of
 from paxos import Identity
-from paxos.engine.readiness import LeaderReports, not_ready_reason
-from paxos.engine.stats import Durations, Stats
+from paxos._engine.reports.readiness import LeaderReports, not_ready_reason
+from paxos._engine.reports.stats import Durations, Stats
 from paxos.log import Limits, LogNode, LogState
 from paxos.log.entries import Commands, NoOp
 from paxos.machine import PersistBegan

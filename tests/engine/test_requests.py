@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from paxos import Envelope, ProposalID
-from paxos.engine.events import Called, PeerConnected, PeerLost
-from paxos.engine.requests import read_numbers
-from paxos.engine.rpc import (
+from paxos._engine.calls.requests import read_numbers
+from paxos._engine.events import Called, PeerConnected, PeerLost
+from paxos._wire.rpc import (
     Answered,
     Ask,
     AskForMembers,
@@ -21,7 +21,7 @@ from paxos.engine.rpc import (
     Unclear,
 )
 from paxos.messages import Heartbeat, Identity, Nack
-from paxos.state_machine.sessions import OpenSession, encode_request
+from paxos.state_machine._calls.sessions import OpenSession, encode_request
 from support.ledger import Ledger, Node, replace_number
 
 OPEN = Submit(0, encode_request(OpenSession(7)))

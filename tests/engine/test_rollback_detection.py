@@ -7,14 +7,14 @@ from random import Random
 
 import pytest
 
-from paxos.codec.decision import MalformedError
-from paxos.codec.log import MAX_MEMBERS
-from paxos.engine.link import INITIAL_WINDOW
-from paxos.engine.rollback_detection import MAX_RUNS, PeerDisks
-from paxos.engine.wire_peers import DiskPosition, DiskReport
-from paxos.engine.wire_protocol import RefusalKind, refusal_for
-from paxos.runtime._net.log_protocol import encode_part
-from paxos.store.disk_tasks import SavePeerPositions
+from paxos._engine.cluster.rollback_detection import MAX_RUNS, PeerDisks
+from paxos._engine.replication.link import INITIAL_WINDOW
+from paxos._wire.peers import DiskPosition, DiskReport
+from paxos._wire.protocol import RefusalKind, refusal_for
+from paxos.codec._decision import MalformedError
+from paxos.codec._log import MAX_MEMBERS
+from paxos.runtime._sockets.log_protocol import encode_part
+from paxos.store._disk_tasks import SavePeerPositions
 
 
 def report_of(run: int, began: int, synced: int) -> DiskReport:

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from paxos import ProposalID, Quorums, Timing
-from paxos.engine.round_trips import HALF_LIFE, RoundTrips
+from paxos._engine.pacing.round_trips import HALF_LIFE, RoundTrips
 from paxos.heartbeat import Heartbeats, Leader, Stance
 
 WINDOW = Timing().window

@@ -7,9 +7,9 @@ import pytest
 
 from engine.cluster import Cluster
 from engine.test_rollback_detection import is_sound
-from paxos.engine.rollback_detection import PeerDisks
-from paxos.engine.wire_peers import DiskPosition
-from paxos.engine.wire_protocol import RefusalKind
+from paxos._engine.cluster.rollback_detection import PeerDisks
+from paxos._wire.peers import DiskPosition
+from paxos._wire.protocol import RefusalKind
 
 OWN = "A", "of A"
 MAX = b"\xcf\x7f\xff\xff\xff\xff\xff\xff\xff"

@@ -8,8 +8,7 @@ import pytest
 
 from engine.cluster import COUNT, TIMING, Cluster, add, members
 from paxos import Envelope, FaultError, Tick
-from paxos.engine._timeouts import stretched
-from paxos.engine.events import (
+from paxos._engine.events import (
     Called,
     PeerConnected,
     PeerLost,
@@ -19,8 +18,9 @@ from paxos.engine.events import (
     StepDown,
     Stop,
 )
-from paxos.engine.log_service import LEADER_WAIT_TIMEOUTS, REFUSAL_LASTS
-from paxos.engine.rpc import (
+from paxos._engine.log_service import LEADER_WAIT_TIMEOUTS, REFUSAL_LASTS
+from paxos._engine.pacing.timeouts import stretched
+from paxos._wire.rpc import (
     Answered,
     Ask,
     AskForMembers,
@@ -38,8 +38,8 @@ from paxos.engine.rpc import (
 )
 from paxos.log.messages import AcceptedIn, TakeOver
 from paxos.messages import NO_PROPOSAL, Heartbeat, HeartbeatAnswer
+from paxos.state_machine._calls.sessions import REQUEST_OVERHEAD, ActivateVersion, encode_request
 from paxos.state_machine._typed.versions import is_outdated, version_of
-from paxos.state_machine.sessions import REQUEST_OVERHEAD, ActivateVersion, encode_request
 from support.ledger import Ledger, replace_number
 
 WINDOW = TIMING.window

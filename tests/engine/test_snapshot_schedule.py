@@ -6,14 +6,14 @@ import pytest
 
 from engine.cluster import configurations_of
 from engine.test_snapshots_for_clients import asked
-from paxos.engine import snapshot_taking
-from paxos.engine._capacity.headroom import Free
-from paxos.engine.disk_procedures import Procedures
-from paxos.engine.events import Outputs, StoreView
-from paxos.engine.log_service import controls_of
-from paxos.engine.requests import PendingRequests
-from paxos.engine.rpc import SnapshotPart
-from paxos.engine.snapshot_taking import SnapshotTaking
+from paxos._engine.calls.requests import PendingRequests
+from paxos._engine.capacity.headroom import Free
+from paxos._engine.events import Outputs, StoreView
+from paxos._engine.log_service import controls_of
+from paxos._engine.storage import snapshot_taking
+from paxos._engine.storage.disk_procedures import Procedures
+from paxos._engine.storage.snapshot_taking import SnapshotTaking
+from paxos._wire.rpc import SnapshotPart
 from paxos.heartbeat import NEVER
 from paxos.log import Configuration, Configurations, Member
 from paxos.state_machine import Replica

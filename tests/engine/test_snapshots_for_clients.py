@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from paxos.engine.rpc import AskForSnapshot, Declined, Overloaded, SnapshotPart
-from paxos.state_machine.snapshots import decode_description
+from paxos._wire.rpc import AskForSnapshot, Declined, Overloaded, SnapshotPart
+from paxos.state_machine._replica.snapshots import decode_description
 from support.ledger import Ledger, Node
 
 

@@ -1,14 +1,14 @@
 """A node with a stale data directory replies to clients, but neither votes nor leads."""
 
-from paxos.engine.events import Called, RefusedByNode, Stop
-from paxos.engine.long_poll import when_changed
-from paxos.engine.rollback_detection import StaleDataError
-from paxos.engine.rpc import Answered, Ask, AskForMembers, AskLogStatus, NotLeader, Unclear
-from paxos.engine.wire_protocol import RefusalKind
+from paxos._engine.calls.long_poll import when_changed
+from paxos._engine.cluster.rollback_detection import StaleDataError
+from paxos._engine.events import Called, RefusedByNode, Stop
+from paxos._wire.protocol import RefusalKind
+from paxos._wire.rpc import Answered, Ask, AskForMembers, AskLogStatus, NotLeader, Unclear
 from paxos.heartbeat import NEVER
 from paxos.log.events import LogEvent
 from paxos.messages import Stopped
-from paxos.store.disk_tasks import SavePeerPositions
+from paxos.store._disk_tasks import SavePeerPositions
 from support.ledger import Ledger, Node
 
 COUNT = Ledger.count.call("tea").payload

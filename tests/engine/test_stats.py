@@ -4,7 +4,7 @@ import pytest
 
 from engine.test_round_trips import FOLLOWER_OF_B
 from paxos import ProposalID
-from paxos.engine.stats import Stats
+from paxos._engine.reports.stats import Stats
 from paxos.log.entries import NO_OP, Commands
 from paxos.log.messages import ChosenBelow
 from paxos.messages import HeartbeatAnswer

@@ -5,9 +5,7 @@ from zlib import crc32
 
 import pytest
 
-from paxos.codec import MalformedError
-from paxos.engine._packets import HEADER_BYTES, Packet, PacketKind, decode_packet, encode_packet
-from paxos.engine._streams import (
+from paxos._engine.replication.streams import (
     MAX_BEAT,
     MAX_HALF_OPEN,
     MIN_TICK,
@@ -17,6 +15,8 @@ from paxos.engine._streams import (
     HalfOpenConnections,
     Stream,
 )
+from paxos._wire.packets import HEADER_BYTES, Packet, PacketKind, decode_packet, encode_packet
+from paxos.codec import MalformedError
 
 VERSION_1 = bytes.fromhex(
     "8281d313 01 03 0000000000000001 0000000000000002 0000000000000003 0000000000000004 746561"

@@ -4,8 +4,8 @@ import pytest
 
 from log.by_hand import A1, identity, new_log, page
 from paxos import Envelope
-from paxos.engine._peers.succession import PeerStatus, Succession, conflicting_incarnation
-from paxos.engine.rpc import LogStatus
+from paxos._engine.peers.succession import PeerStatus, Succession, conflicting_incarnation
+from paxos._wire.rpc import LogStatus
 from paxos.log.entries import Configuration, Configurations, Member
 from paxos.log.messages import AcceptedIn, Confirmed, Decisions, SavedBelow
 

@@ -1,6 +1,6 @@
 """What a process remembers about its terms as the leader."""
 
-from paxos.engine._terms import MAX_TERMS, Terms
+from paxos._engine.calls.terms import MAX_TERMS, Terms
 
 
 def after_a_term(inherited_below, chosen_below, applied_below):

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from paxos import Envelope, Identity, Proposal, ProposalID
-from paxos.engine.thrifty import DELAY, Thrifty
+from paxos._engine.replication.thrifty import DELAY, Thrifty
 from paxos.heartbeat import NEVER
 from paxos.log import Commands, Configuration, Configurations, Limits, LogState, Member
 from paxos.log.log import Log

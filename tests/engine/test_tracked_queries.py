@@ -7,7 +7,7 @@ import pytest
 
 from engine.generated_machines import module_with, random_code
 from engine.watchers import Watchers
-from paxos.engine._tracked_queries import MAX_AGE, LastRuns
+from paxos._engine.calls.tracked_queries import MAX_AGE, LastRuns
 from paxos.objects import with_objects
 from paxos.state_machine._watching.reads import MAX_SEARCHED, MAX_TOPICS
 from paxos.state_machine._watching.tracking import MAX_UNTAKEN, tracker_of

@@ -4,8 +4,8 @@ from itertools import product
 
 import pytest
 
-from paxos.engine._wall_clocks import MAX_PEERS, MAX_SKEW, WallClocks
-from paxos.engine.wire_peers import ClockReport
+from paxos._engine.leadership.wall_clocks import MAX_PEERS, MAX_SKEW, WallClocks
+from paxos._wire.peers import ClockReport
 
 RIGHT = 2e9
 AHEAD = RIGHT + 3600

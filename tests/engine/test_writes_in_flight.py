@@ -3,11 +3,11 @@
 import pytest
 
 from engine.test_footprint import UNKNOWN
-from paxos.engine.events import SnapshotWanted
-from paxos.engine.log_service import controls_of
-from paxos.engine.rpc import Submit
+from paxos._engine.events import SnapshotWanted
+from paxos._engine.log_service import controls_of
+from paxos._wire.rpc import Submit
 from paxos.state_machine import TypedStateMachine, command
-from paxos.state_machine.sessions import ClientRequest, encode_request
+from paxos.state_machine._calls.sessions import ClientRequest, encode_request
 from support.ledger import Node
 
 VALUE = bytes(900)

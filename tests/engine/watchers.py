@@ -2,10 +2,10 @@
 
 from contextlib import suppress
 
-from paxos.engine.events import Outputs
-from paxos.engine.long_poll import LongPolls, Query, when_changed
-from paxos.engine.rpc import Answered
-from paxos.state_machine.sessions import Outcome, Verdict
+from paxos._engine.calls.long_poll import LongPolls, Query, when_changed
+from paxos._engine.events import Outputs
+from paxos._wire.rpc import Answered
+from paxos.state_machine._calls.sessions import Outcome, Verdict
 
 ELECTION_TIMEOUT = 1e9
 

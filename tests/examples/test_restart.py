@@ -9,7 +9,7 @@ import pytest
 
 from examples.nodes import example
 from paxos import durable
-from paxos.codec.decision import decode_state
+from paxos.codec._decision import decode_state
 
 pytestmark = pytest.mark.long
 

@@ -9,7 +9,7 @@ from itertools import combinations
 from msgspec.structs import astuple
 
 from lab.claims import CLAIMS, B, Check, Facts, N, V, commanded, hears_a_leader, names, saves
-from paxos.engine.wire_peers import Offer, Piece, Want
+from paxos._wire.peers import Offer, Piece, Want
 from paxos.log import messages as log
 from paxos.log.events import EntryChosen, MembersChanged
 from paxos.messages import LeadershipAcquired, LeadershipLost, Nack

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from codec.samples import LOG_MESSAGES as SAMPLES
-from paxos.engine.wire_peers import Offer, Piece, Want
+from paxos._wire.peers import Offer, Piece, Want
 from paxos.lab._text.log_words import say, says
 from paxos.log.messages import LOG_MESSAGES
 

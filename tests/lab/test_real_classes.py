@@ -5,7 +5,7 @@ import re
 import pytest
 
 from lab.reader import Reader
-from paxos.engine.log_service import LogService
+from paxos._engine.log_service import LogService
 from paxos.heartbeat import Heartbeats
 from paxos.lab._text.lessons import LESSONS
 from paxos.lab.state import unpack

@@ -13,7 +13,7 @@ from paxos.errors import MisuseError
 from paxos.objects import LockLostError
 from paxos.objects._leases import locks
 from paxos.objects._values.decoding import DecodeError
-from paxos.runtime.errors import UnknownOutcomeError
+from paxos.runtime._errors import UnknownOutcomeError
 
 Readable = Annotated[int, Meta(ge=0)]
 """Workers cannot decode negative items."""

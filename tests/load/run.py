@@ -11,7 +11,7 @@ from collections import Counter
 from contextlib import asynccontextmanager, contextmanager, suppress
 
 from paxos.errors import FaultError, MisuseError
-from paxos.runtime.errors import ClusterFullError
+from paxos.runtime._errors import ClusterFullError
 
 SESSION_TTL = 2.0
 RECOVERY = 6.0

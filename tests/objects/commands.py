@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from paxos.objects._machine.queue_admin import checksum_of
-from paxos.objects.records import Retry, Source, Stored
+from paxos.objects._machine.records import Retry, Source, Stored
 
 NAMES = {"a": "dict", "b": "dict", "jobs": "queue", "mail": "queue"}
 LOCKS = ["x", "y", "gpu", "config"]

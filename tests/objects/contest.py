@@ -10,8 +10,8 @@ from itertools import count
 from typing import Any
 
 from paxos.objects._leases.lease_client import MARGIN, LeaseClient, LockRequest, PendingCall
-from paxos.objects.machine import Objects
-from paxos.objects.ticking import Ticker
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.ticking import Ticker
 
 LENGTH = 3.0
 """The lease duration in seconds."""

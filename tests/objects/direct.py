@@ -18,16 +18,16 @@ from msgspec.msgpack import decode
 
 from objects.local import in_virtual_time
 from paxos import Quorums
-from paxos.engine._client.operations import Priority
-from paxos.engine.identity import NodeInfo
+from paxos._engine.client.operations import Priority
+from paxos._engine.cluster.identity import NodeInfo
 from paxos.objects import ObjectCluster, with_objects
-from paxos.objects.combined import MARK, EmptyMachine
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import MARK, EmptyMachine
 from paxos.runtime import Address, Cluster
-from paxos.runtime.errors import UnknownOutcomeError
-from paxos.runtime.log_client import DEFAULT_TIMEOUT
+from paxos.runtime._client.log_client import DEFAULT_TIMEOUT
+from paxos.runtime._errors import UnknownOutcomeError
+from paxos.state_machine._classes.application import Call
 from paxos.state_machine._typed.versions import version_of
-from paxos.state_machine.application import Call
 from runtime.event_loop import other_tasks
 from runtime.log_loopback import Ledger
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from paxos.blocking import HeldLock, MisuseError, ObjectCluster
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.testing import LocalCluster
 
 VALUE_BYTES = 3000

@@ -15,10 +15,10 @@ from objects.test_job_machine import JOBS, TWICE, elapse, ready, with_jobs
 from paxos.errors import MisuseError
 from paxos.objects import QueueStats
 from paxos.objects._machine import queues
+from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.queue_admin import checksum_of
+from paxos.objects._machine.records import Retry, Source
 from paxos.objects._machine.state import QueueMarks
-from paxos.objects.machine import Objects
-from paxos.objects.records import Retry, Source
 from paxos.testing import LocalCluster
 
 RETRIED = {"max_attempts": 3, "dead_letters": "dead"}

@@ -20,7 +20,7 @@ from paxos.objects import Changed, Dict, Queue, Set
 from paxos.objects._values.decoding import DecodeError
 from paxos.objects._values.serializers import Coder
 from paxos.objects._values.unknown_fields import UnknownFields
-from paxos.state_machine.errors import CommandError
+from paxos.state_machine._errors import CommandError
 from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 
 

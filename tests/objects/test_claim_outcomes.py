@@ -11,7 +11,7 @@ import pytest
 from objects.local import on_local_nodes
 from paxos.objects import LockLostError, ObjectCluster
 from paxos.objects._leases import locks
-from paxos.runtime.errors import OverloadedError
+from paxos.runtime._errors import OverloadedError
 from paxos.testing import AsyncLocalCluster
 
 BLOCKS = {

@@ -15,7 +15,7 @@ from objects.local import on_local_nodes
 from paxos import FaultError, MisuseError
 from paxos.durable import LockedError
 from paxos.objects import Changed, Dict, ObjectCluster, join
-from paxos.objects import client as calling
+from paxos.objects._client import client as calling
 from paxos.runtime import RefusedError, UnreachableError, serve_log, write_cluster_file
 from paxos.state_machine import CommandError
 from paxos.testing import AsyncLocalCluster

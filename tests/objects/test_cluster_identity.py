@@ -11,11 +11,11 @@ import pytest
 
 import paxos
 from paxos import Timing
-from paxos.engine.identity import cluster_id_of
+from paxos._engine.cluster.identity import cluster_id_of
 from paxos.log.entries import Commands, Member
 from paxos.objects import connect, join, with_objects
-from paxos.objects.combined import MARK
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import MARK
 from paxos.runtime import (
     ClusterMismatchError,
     RefusedError,
@@ -28,15 +28,15 @@ from paxos.runtime import (
     write_cluster_file,
 )
 from paxos.state_machine import TypedStateMachine, UnknownCommandError, command
-from paxos.state_machine._typed.versions import BOOTSTRAP, knows, requested, version_of
-from paxos.state_machine.replica import OutdatedError, Replica, adapted
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     MAX_POSITION,
     ActivateVersion,
     OpenSession,
     Origin,
     encode_request,
 )
+from paxos.state_machine._replica.replica import OutdatedError, Replica, adapted
+from paxos.state_machine._typed.versions import BOOTSTRAP, knows, requested, version_of
 from paxos.testing import LocalCluster
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, change_members, log_loopback

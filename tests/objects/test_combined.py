@@ -8,14 +8,14 @@ import pytest
 
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands
-from paxos.objects.combined import MARK, EmptyMachine, with_objects
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import MARK, EmptyMachine, with_objects
 from paxos.proof.sim.log.key_value import KeyValueMachine
 from paxos.state_machine import TypedStateMachine, UnknownCommandError, command
+from paxos.state_machine._calls.sessions import ActivateVersion, encode_request
+from paxos.state_machine._classes.key_values import KeyValues
+from paxos.state_machine._replica.replica import OutdatedError, Replica
 from paxos.state_machine._typed.versions import version_of
-from paxos.state_machine.key_values import KeyValues
-from paxos.state_machine.replica import OutdatedError, Replica
-from paxos.state_machine.sessions import ActivateVersion, encode_request
 from state_machine.machines import Inventory, apply_next, plain, restarted
 
 PUT = plain(MARK + Objects.put.call("stock", "dict[str, int]", b"bolt", b"3").payload)

@@ -14,7 +14,7 @@ import pytest
 
 from objects.local import in_virtual_time
 from paxos import MisuseError
-from paxos.objects.contexts import OpenBlocks, ReusableContext, block, timed
+from paxos.objects._client.contexts import OpenBlocks, ReusableContext, block, timed
 
 
 class Resource:

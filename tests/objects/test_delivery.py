@@ -10,8 +10,8 @@ from objects.local import logged
 from objects.shared_node import after_read, record_commands
 from objects.test_dicts import NewJob, OldJob
 from paxos.blocking import CommandError, DecodeError, MisuseError, QueueStats, UnavailableError
+from paxos.objects._machine.machine import Objects
 from paxos.objects._queues import delivery, queue_hints
-from paxos.objects.machine import Objects
 from paxos.testing import LocalCluster
 
 ONCE = {"max_attempts": 1, "dead_letters": "dead"}

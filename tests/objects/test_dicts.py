@@ -11,8 +11,8 @@ from msgspec.msgpack import encode
 
 from objects.shared_node import after_read, change, first_change, largest_size
 from paxos.blocking import DecodeError, MisuseError, UnknownOutcomeError
-from paxos.objects.base import HEADER_BYTES, first_that_fit
-from paxos.objects.machine import Objects
+from paxos.objects._containers.base import HEADER_BYTES, first_that_fit
+from paxos.objects._machine.machine import Objects
 from paxos.testing import LocalCluster
 
 OldJob = make_dataclass("Job", [("by", Literal["mail"])], frozen=True)

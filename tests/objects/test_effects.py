@@ -11,11 +11,11 @@ from msgspec import Struct, msgpack
 
 from objects.rentals import Rentals
 from paxos import MisuseError
-from paxos.engine._preface import Preface
+from paxos._engine.leadership.preface import Preface
 from paxos.log import Commands
 from paxos.objects import with_objects
-from paxos.objects.combined import MARK
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import MARK
 from paxos.state_machine import (
     ActivateVersion,
     ClientRequest,

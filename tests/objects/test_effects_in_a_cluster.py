@@ -98,7 +98,7 @@ def test_a_watch_sees_the_time_move(cluster):
 
 
 def test_many_timers_lengthen_the_interval_between_snapshots(cluster, monkeypatch):
-    monkeypatch.setattr("paxos.engine.snapshot_taking.SLOT_TIMERS", 1 / 15_000)
+    monkeypatch.setattr("paxos._engine.storage.snapshot_taking.SLOT_TIMERS", 1 / 15_000)
     taking = server_of(cluster)._service._snapshot
     intervals = []
     for bike in "abc":

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from objects.local import on_local_nodes
-from paxos.runtime.errors import UnknownOutcomeError, UnreachableError
+from paxos.runtime._errors import UnknownOutcomeError, UnreachableError
 from paxos.testing import AsyncLocalCluster
-from paxos.testing.virtual_network import LATENCY
+from paxos.testing._virtual_network import LATENCY
 
 pytestmark = pytest.mark.long
 

@@ -10,7 +10,7 @@ from objects.test_timers import elapse
 from paxos.objects._leases import ephemeral_keys
 from paxos.objects._leases.ephemeral_keys import EphemeralKeys, KeyWrite
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 
 ALIVE = "alive", "dict"
 KEY = b"web"

@@ -5,10 +5,10 @@ import re
 import pytest
 from msgspec.msgpack import encode
 
-from paxos.engine._incident_log import NAMED_TIMERS
+from paxos._engine.reports.incident_log import NAMED_TIMERS
 from paxos.objects._machine.failed_calls import MAX_FAILED
-from paxos.objects.combined import MARK
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import MARK
 from paxos.state_machine import (
     CommandError,
     MalformedCommandError,

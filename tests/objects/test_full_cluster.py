@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
+from paxos._engine.client.caller import Caller
+from paxos._wire.rpc import Unclear
 from paxos.cli.periods import Period
-from paxos.engine._client.caller import Caller
-from paxos.engine.rpc import Unclear
-from paxos.objects import _memory
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node import memory as _memory
 from paxos.runtime._capacity.memory_report import describe_memory
-from paxos.runtime._inquiries import ask_metrics
-from paxos.runtime.errors import ClusterFullError
+from paxos.runtime._client.inquiries import ask_metrics
+from paxos.runtime._errors import ClusterFullError
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop
 from variants import first_quick

@@ -13,9 +13,9 @@ from objects.local import on_local_nodes, programs, until
 from paxos.errors import MisuseError
 from paxos.objects import HeldLock, LockLostError, QueueStats, UnavailableError
 from paxos.objects._leases import locks
-from paxos.objects.machine import Objects
-from paxos.runtime.errors import OverloadedError
-from paxos.state_machine.errors import CommandError
+from paxos.objects._machine.machine import Objects
+from paxos.runtime._errors import OverloadedError
+from paxos.state_machine._errors import CommandError
 from paxos.testing import AsyncLocalCluster
 
 RETRIED = {"max_attempts": 2, "retry_delay": 5, "dead_letters": "failed"}

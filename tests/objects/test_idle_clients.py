@@ -6,10 +6,11 @@ from contextlib import AsyncExitStack, aclosing
 import pytest
 
 from objects.local import programs
-from paxos.engine import poll_timeouts, thrifty
-from paxos.engine.long_poll import LongPolls
-from paxos.engine.poll_timeouts import MAX_POLL_TIMEOUT
-from paxos.objects.machine import Objects
+from paxos._engine.calls import poll_timeouts
+from paxos._engine.calls.long_poll import LongPolls
+from paxos._engine.calls.poll_timeouts import MAX_POLL_TIMEOUT
+from paxos._engine.replication import thrifty
+from paxos.objects._machine.machine import Objects
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 
 

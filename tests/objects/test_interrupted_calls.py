@@ -18,7 +18,7 @@ from objects.test_cancellation import MOMENTS, Run
 from paxos.objects import Queue
 from paxos.objects._queues.queue_hints import MIN_READY_STREAK
 from paxos.objects._values.decoding import DecodeError
-from paxos.runtime.errors import UnreachableError
+from paxos.runtime._errors import UnreachableError
 
 KIND = "queue[int]"
 RETRIED = {"max_attempts": 2, "dead_letters": "dead"}

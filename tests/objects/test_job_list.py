@@ -10,8 +10,8 @@ import pytest
 from objects.shared_node import after_read
 from objects.test_dicts import NewJob, OldJob
 from paxos.blocking import DecodeError, MisuseError
-from paxos.objects import job_list
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._queues import job_list
 from paxos.testing import LocalCluster
 
 

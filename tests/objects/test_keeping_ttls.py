@@ -9,7 +9,7 @@ import pytest
 from msgspec import Meta
 
 from paxos.blocking import CommandError, DecodeError, MisuseError
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.state_machine import UnknownCommandError
 from paxos.testing import LocalCluster
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 
 KEY = "up", "dict", b"a"
 OLD, NEW, OTHER = 1, 2, 3

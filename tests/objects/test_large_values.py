@@ -15,12 +15,12 @@ import pytest
 from objects.local import on_local_nodes, programs
 from objects.test_cluster import joined
 from paxos import MisuseError
-from paxos.engine import requests
-from paxos.engine.rpc import Answered, Unclear
+from paxos._engine.calls import requests
+from paxos._wire.rpc import Answered, Unclear
 from paxos.log.entries import Commands
 from paxos.objects import connect, with_objects
-from paxos.objects.combined import MARK
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import MARK
 from paxos.runtime import (
     Cluster,
     UnreachableError,
@@ -28,14 +28,14 @@ from paxos.runtime import (
     write_cluster_file,
 )
 from paxos.state_machine import Replica
-from paxos.state_machine._typed.versions import version_of
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     WINDOW_BYTES,
     ClientRequest,
     OpenSession,
     Verdict,
     encode_request,
 )
+from paxos.state_machine._typed.versions import version_of
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import LogLoopback

@@ -10,7 +10,7 @@ import pytest
 from msgspec.msgpack import decode
 
 from objects.contest import LENGTH, Contest
-from paxos.engine._client.operations import Priority
+from paxos._engine.client.operations import Priority
 from paxos.heartbeat import NEVER
 from paxos.objects._leases.ephemeral_keys import KeyWrite
 from paxos.objects._leases.lease_client import (
@@ -24,7 +24,7 @@ from paxos.objects._leases.lease_client import (
 )
 from paxos.objects._leases.lease_requests import BatchRequest, ClaimState
 from paxos.objects._leases.pending_call import RETRY_DELAY, Refusal
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.state_machine import CommandError
 
 

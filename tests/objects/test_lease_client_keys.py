@@ -8,7 +8,7 @@ import pytest
 
 from paxos.objects._leases.ephemeral_keys import KeyWrite
 from paxos.objects._leases.lease_client import LeaseClient
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 
 
 def holder_of_a_key() -> LeaseClient:

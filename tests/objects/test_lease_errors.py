@@ -12,8 +12,8 @@ from objects.local import logged
 from paxos.errors import MisuseError
 from paxos.objects import UnavailableError
 from paxos.runtime import RefusedError
-from paxos.runtime.errors import OverloadedError, UnknownOutcomeError, UnreachableError
-from paxos.state_machine.errors import CommandError
+from paxos.runtime._errors import OverloadedError, UnknownOutcomeError, UnreachableError
+from paxos.state_machine._errors import CommandError
 from runtime.event_loop import other_tasks
 
 # Ephemeral keys.

@@ -13,10 +13,10 @@ import pytest
 
 from objects.local import on_local_nodes
 from paxos.objects import LockLostError, ObjectCluster
-from paxos.objects.machine import Objects
-from paxos.runtime.errors import OverloadedError, UnknownOutcomeError, UnreachableError
+from paxos.objects._machine.machine import Objects
+from paxos.runtime._errors import OverloadedError, UnknownOutcomeError, UnreachableError
 from paxos.testing import AsyncLocalCluster
-from paxos.testing.virtual_network import LATENCY
+from paxos.testing._virtual_network import LATENCY
 
 pytestmark = pytest.mark.long
 

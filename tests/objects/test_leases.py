@@ -6,9 +6,9 @@ import random
 
 import pytest
 
+from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.timers import LONGEST_TICK
-from paxos.objects.machine import Objects
-from paxos.objects.ticking import TICK, Ticker
+from paxos.objects._node.ticking import TICK, Ticker
 from paxos.state_machine import CommandError
 
 LOCK = "invoices"

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from paxos import MisuseError
-from paxos.objects.lifetimes import Lifetime, lifetime_of
+from paxos.objects._containers.lifetimes import Lifetime, lifetime_of
 
 
 @pytest.mark.parametrize(

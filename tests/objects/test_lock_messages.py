@@ -12,7 +12,7 @@ from objects.direct import DirectCluster, without_nodes
 from objects.local import logged
 from paxos.errors import MisuseError
 from paxos.objects import LockLostError
-from paxos.runtime.errors import UnreachableError
+from paxos.runtime._errors import UnreachableError
 from paxos.testing import LocalCluster
 
 BLOCKS = {

@@ -10,7 +10,7 @@ from objects.direct import DirectCluster, without_nodes
 from objects.local import until
 from paxos.objects import LockLostError, UnavailableError
 from paxos.objects._leases import locks
-from paxos.runtime.errors import OverloadedError
+from paxos.runtime._errors import OverloadedError
 
 
 @without_nodes

@@ -6,10 +6,10 @@ import random
 
 import pytest
 
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.records import RawChange, Watched
 from paxos.objects._machine.state import ITEM_BYTES, LARGEST, ObjectState
-from paxos.objects.machine import Objects
-from paxos.objects.reader import applied
-from paxos.objects.records import RawChange, Watched
+from paxos.objects._waiting.reader import applied
 from paxos.state_machine import CommandError
 from paxos.state_machine._typed.heaps import uses_heapq
 from support.scale import newest

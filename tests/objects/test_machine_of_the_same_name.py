@@ -7,8 +7,9 @@ import pytest
 from paxos import MisuseError, Quorums, Timing
 from paxos.objects import join, with_objects
 from paxos.runtime import Cluster, create_backup_from_dir
-from paxos.state_machine import TypedStateMachine, command, key_values, query
-from paxos.state_machine.errors import CommandError
+from paxos.state_machine import TypedStateMachine, command, query
+from paxos.state_machine._classes import key_values
+from paxos.state_machine._errors import CommandError
 from runtime.event_loop import in_event_loop
 from runtime.loopback import free_addresses
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 
 JOBS = "jobs", "queue[str]"
 HOSTS = "hosts", "dict[str, str]"

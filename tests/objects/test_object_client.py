@@ -12,19 +12,19 @@ from msgspec.msgpack import encode
 from objects.direct import LATENCY, SETTINGS, TIMEOUT, DirectCluster, Request, without_nodes
 from objects.local import logged
 from objects.test_timers import elapse
-from paxos.engine._client.operations import Priority
+from paxos._engine.client.operations import Priority
 from paxos.errors import MisuseError
 from paxos.objects import ObjectCluster, join
-from paxos.objects import cluster as cluster_module
-from paxos.objects.client import RETRY_DELAY, WARN_AFTER
-from paxos.objects.combined import MARK
-from paxos.objects.machine import Objects
-from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES
-from paxos.runtime.errors import RefusedError, UnknownOutcomeError, UnreachableError
-from paxos.runtime.log_client import DEFAULT_TIMEOUT
+from paxos.objects._client import cluster as cluster_module
+from paxos.objects._client.client import RETRY_DELAY, WARN_AFTER
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import MARK
+from paxos.runtime._client.log_client import DEFAULT_TIMEOUT
+from paxos.runtime._config.cluster_file import LARGEST_COMMAND_BYTES
+from paxos.runtime._errors import RefusedError, UnknownOutcomeError, UnreachableError
 from paxos.state_machine import Call
+from paxos.state_machine._errors import UnknownCommandError
 from paxos.state_machine._typed.versions import parts_of
-from paxos.state_machine.errors import UnknownCommandError
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, LogLoopback
 

@@ -16,8 +16,8 @@ from objects.local import on_local_nodes
 from paxos import blocking, objects
 from paxos.errors import FaultError
 from paxos.objects import LockLostError, UnavailableError
-from paxos.objects.records import Claim
-from paxos.runtime.errors import UnknownOutcomeError, UnreachableError
+from paxos.objects._machine.records import Claim
+from paxos.runtime._errors import UnknownOutcomeError, UnreachableError
 from paxos.state_machine import TypedStateMachine, command, query
 from paxos.testing import AsyncLocalCluster, LocalCluster
 from variants import first_quick

@@ -11,7 +11,7 @@ from msgspec.msgpack import decode, encode
 from objects.direct import TIMEOUT, DirectCluster, without_nodes
 from paxos.objects import Queue
 from paxos.objects._values.decoding import DecodeError
-from paxos.runtime.errors import UnknownOutcomeError
+from paxos.runtime._errors import UnknownOutcomeError
 
 JOBS = "jobs", "queue[int]"
 

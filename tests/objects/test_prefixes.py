@@ -18,9 +18,9 @@ from objects.local import on_local_nodes
 from objects.test_reader import Direct
 from paxos import MisuseError, Quorums, blocking
 from paxos.objects import Changed, UnavailableError
+from paxos.objects._client.contexts import timed
 from paxos.objects._machine.history import has_prefix
-from paxos.objects.contexts import timed
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.runtime import Cluster, UnreachableError
 from paxos.state_machine import TypedStateMachine, query
 from paxos.testing import AsyncLocalCluster, LocalCluster

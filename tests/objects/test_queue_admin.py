@@ -13,9 +13,9 @@ import pytest
 from objects.test_job_machine import FOREVER, JOBS, elapse, ready, with_jobs
 from paxos.blocking import CommandError, MisuseError, UnavailableError
 from paxos.objects._machine import locks, queue_admin
+from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.queue_admin import WaitingItem, checksum_of
-from paxos.objects.machine import Objects
-from paxos.objects.records import Retry
+from paxos.objects._machine.records import Retry
 from paxos.testing import LocalCluster
 from support.scale import counting
 

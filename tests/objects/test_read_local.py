@@ -3,8 +3,8 @@
 import pytest
 
 from paxos.errors import MisuseError
-from paxos.runtime.errors import UnreachableError
-from paxos.state_machine.key_values import KeyValues
+from paxos.runtime._errors import UnreachableError
+from paxos.state_machine._classes.key_values import KeyValues
 from paxos.testing import LocalCluster
 from runtime.log_loopback import Ledger
 

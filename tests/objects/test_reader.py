@@ -11,9 +11,10 @@ from typing import Any, ClassVar
 import pytest
 
 from paxos import FaultError, MisuseError
-from paxos.objects import Changed, ObjectCluster, reader
+from paxos.objects import Changed, ObjectCluster
 from paxos.objects._machine import history, state, views
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._waiting import reader
 from paxos.state_machine import Call
 from runtime.event_loop import in_event_loop, turns
 

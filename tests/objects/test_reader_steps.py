@@ -9,10 +9,11 @@ from typing import Any
 import pytest
 from msgspec.msgpack import encode
 
-from paxos.objects import reader
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.records import Watched
 from paxos.objects._machine.state import size_of
-from paxos.objects.machine import Objects
-from paxos.objects.reader import (
+from paxos.objects._waiting import reader
+from paxos.objects._waiting.reader import (
     MAX_TRIES,
     RETRY_DELAY,
     MissedError,
@@ -20,7 +21,6 @@ from paxos.objects.reader import (
     Steps,
     batches,
 )
-from paxos.objects.records import Watched
 from paxos.state_machine import Call
 from support.scale import newest
 

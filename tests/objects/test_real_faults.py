@@ -21,7 +21,7 @@ from msgspec import msgpack
 
 from objects import fault_worker
 from paxos import blocking
-from paxos.runtime.protocol import FRAME
+from paxos.runtime._sockets.protocol import FRAME
 from runtime.loopback import free_addresses
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]

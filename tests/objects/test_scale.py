@@ -12,10 +12,11 @@ import pytest
 
 from objects.commands import LEASES, LOCKS, NAMES, random_calls
 from objects.local import on_local_nodes
-from paxos.engine._divergence.observer import Observer
-from paxos.objects import ObjectCluster, reader
-from paxos.objects.machine import Objects
-from paxos.objects.records import Watched
+from paxos._engine.divergence.observer import Observer
+from paxos.objects import ObjectCluster
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.records import Watched
+from paxos.objects._waiting import reader
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from support.scale import counting, newest
 

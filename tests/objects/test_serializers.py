@@ -21,7 +21,7 @@ from paxos.objects._values.serializers import (
     check_text,
     milliseconds,
 )
-from paxos.state_machine._durations import LONGEST_DELAY
+from paxos.state_machine._classes.durations import LONGEST_DELAY
 
 
 class Job(Struct):

@@ -20,8 +20,8 @@ from objects.local import on_local_nodes, programs
 from paxos import blocking
 from paxos.errors import MisuseError
 from paxos.objects import LockLostError, connect, join
-from paxos.objects.machine import Objects
-from paxos.state_machine.errors import CommandError
+from paxos.objects._machine.machine import Objects
+from paxos.state_machine._errors import CommandError
 from paxos.testing import AsyncLocalCluster, LocalCluster
 from runtime.log_loopback import LogLoopback
 from variants import first_quick

@@ -23,10 +23,11 @@ from paxos.cli import main
 from paxos.durable.disk import Directory, PosixDisk, Reservation
 from paxos.objects import connect, join
 from paxos.runtime import Cluster, write_cluster_file
-from paxos.runtime._embedded import node_ids, shared_node
-from paxos.runtime._embedded.shared_node import FIRST_RETRY_DELAY, MAX_RETRY_DELAY
+from paxos.runtime._data_dir import node_ids
+from paxos.runtime._server import shared_node
+from paxos.runtime._server.shared_node import FIRST_RETRY_DELAY, MAX_RETRY_DELAY
 from paxos.state_machine import TypedStateMachine, command
-from paxos.state_machine._command_code import code_id_of, fingerprints_of
+from paxos.state_machine._fingerprints.command_code import code_id_of, fingerprints_of
 from runtime.event_loop import in_event_loop, on_real_sockets, until
 from runtime.loopback import free_addresses
 from runtime.test_certificates import files_in

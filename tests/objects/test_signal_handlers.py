@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from objects.local import in_virtual_time, logged
-from paxos.objects.signals import cancel_on_sigterm, observe_shutdown
+from paxos.objects._client.signals import cancel_on_sigterm, observe_shutdown
 from paxos.testing import run_in_virtual_time
 
 EXIT_CODE = 143

@@ -7,7 +7,7 @@ from itertools import islice
 import pytest
 
 from objects.commands import random_calls
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.state_machine import CommandError
 
 

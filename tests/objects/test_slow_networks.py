@@ -9,7 +9,7 @@ import pytest
 
 from paxos import FaultError
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
-from paxos.testing.virtual_network import Pipe
+from paxos.testing._virtual_network import Pipe
 
 MBIT = 125_000
 LARGEST = bytes(256 << 10)

@@ -15,14 +15,14 @@ import pytest
 
 from objects.test_job_machine import elapse, ready
 from paxos import durable
-from paxos.engine.identity import cluster_id_of
+from paxos._engine.cluster.identity import cluster_id_of
 from paxos.log.entries import Commands, is_joiner
 from paxos.objects import ObjectCluster, join, with_objects
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.runtime import Address, read_membership, restore, serve_log
 from paxos.state_machine import CommandError, UnknownCommandError
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.snapshots import decode_description, encode_description
+from paxos.state_machine._replica.replica import Replica
+from paxos.state_machine._replica.snapshots import decode_description, encode_description
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import LogLoopback
 from support.archives import unpack

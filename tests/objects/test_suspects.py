@@ -6,9 +6,9 @@ import pytest
 
 from objects.test_job_machine import FOREVER, JOBS, TWICE, elapse, ready, with_jobs
 from paxos.objects._machine import suspects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.records import Retry
 from paxos.objects._machine.suspects import HASHED_BYTES
-from paxos.objects.machine import Objects
-from paxos.objects.records import Retry
 
 THRICE = Retry(0, 3, "dead")
 

@@ -9,9 +9,9 @@ from itertools import count, islice, pairwise, product
 import pytest
 
 from objects.commands import random_calls
+from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.timers import LONGEST_TICK
-from paxos.objects.machine import Objects
-from paxos.objects.ticking import RARE_TICK, TICK, Ticker
+from paxos.objects._node.ticking import RARE_TICK, TICK, Ticker
 from support.scale import counting, newest
 
 SEEN = "seen", "dict[str, int]"

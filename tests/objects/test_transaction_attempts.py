@@ -11,9 +11,9 @@ import pytest
 from objects.shared_node import record_commands
 from objects.test_dicts import NewAccount, OldAccount
 from paxos.blocking import CommandError, MisuseError, UnreachableError
+from paxos.objects._machine.machine import Objects
 from paxos.objects._transactions import buffer as buffer_module
 from paxos.objects._transactions.buffer import MAX_OPERATIONS, TransactionBuffer
-from paxos.objects.machine import Objects
 from paxos.testing import LocalCluster
 
 NOT_IN_A_TRANSACTION = """

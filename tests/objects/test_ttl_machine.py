@@ -8,9 +8,9 @@ from msgspec.msgpack import decode
 from objects.test_timers import DAY, SEEN, WITH_TIMER, elapse, with_key
 from paxos.objects._machine.keys import TRANSIENT
 from paxos.objects._machine.local_clock import LocalClock
+from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import LARGEST, ONLY, fingerprint
 from paxos.objects._machine.timers import LONGEST_TICK
-from paxos.objects.machine import Objects
 from paxos.state_machine import CommandError
 from support.scale import newest
 

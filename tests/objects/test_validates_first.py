@@ -16,12 +16,12 @@ from msgspec.structs import astuple
 from objects.commands import random_calls
 from paxos._history.objects import KEEPS_REWRITTEN
 from paxos.objects._machine import locks, suspects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.records import Retry, Source, Watched
 from paxos.objects._machine.state import LARGEST, digest_of
-from paxos.objects.machine import Objects
-from paxos.objects.records import Retry, Source, Watched
 from paxos.state_machine import CommandError, MachineError
+from paxos.state_machine._classes.application import MachineMethod, command, validates_first
 from paxos.state_machine._typed.containers import SPARE_KEYS
-from paxos.state_machine.application import MachineMethod, command, validates_first
 
 LONG_SEEDS = range(1, int(os.environ.get("PAXOS_SEEDS", "3")))
 

@@ -25,8 +25,8 @@ from objects.local import on_local_nodes
 from objects.test_cluster import joined
 from paxos import MisuseError
 from paxos.objects import Changed, Dict, Queue, Set, connect
+from paxos.objects._machine.machine import Objects
 from paxos.objects._values.serializers import Coder
-from paxos.objects.machine import Objects
 from paxos.runtime import RefusedError
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from runtime.event_loop import in_event_loop

@@ -7,9 +7,9 @@ from msgspec.msgpack import encode
 
 from objects.test_cluster import joined
 from objects.upgrades import NEW_CALLS, Use, upgrade_without_c, version_in
-from paxos.objects.machine import Objects
-from paxos.objects.records import Watched
-from paxos.objects.ticking import Ticker
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.records import Watched
+from paxos.objects._node.ticking import Ticker
 from paxos.runtime import LogClient
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import LogLoopback

@@ -8,16 +8,17 @@ from unittest.mock import patch
 import pytest
 
 from objects.local import in_virtual_time
-from paxos.engine import long_poll
+from paxos._engine.calls import long_poll
 from paxos.errors import FaultError, MisuseError
-from paxos.objects import LockLostError, UnavailableError, connect, watch
+from paxos.objects import LockLostError, UnavailableError, connect
+from paxos.objects._machine.records import Watched
 from paxos.objects._waiting import query_polls as query_polls_module
 from paxos.objects._waiting import waits as waits_module
+from paxos.objects._waiting import watch
 from paxos.objects._waiting.semaphore import FifoSemaphore
-from paxos.objects.records import Watched
 from paxos.runtime._net import connection
 from paxos.state_machine import TypedStateMachine, command, query
-from paxos.state_machine.errors import CommandError
+from paxos.state_machine._errors import CommandError
 from paxos.testing import AsyncLocalCluster
 from variants import first_quick
 

@@ -14,7 +14,7 @@ from objects.test_cluster import joined
 from paxos.log.entries import Member
 from paxos.objects import ObjectCluster
 from paxos.objects._machine.keys import TRANSIENT
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from runtime.event_loop import until
 from runtime.log_loopback import LogLoopback, change_members
 from runtime.loopback import free_addresses

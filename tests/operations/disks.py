@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from types import SimpleNamespace
 
 from paxos.proof.sim.disk_state import file_of, settled
-from paxos.testing.virtual_threads import SYNC_SECONDS, VirtualDiskThread
+from paxos.testing._virtual_threads import SYNC_SECONDS, VirtualDiskThread
 
 DISKS = ContextVar("DISKS")
 

@@ -16,13 +16,13 @@ from unittest.mock import patch
 
 from operations.disks import DISKS, Disks, QuickDiskThread, slow_disk_thread
 from paxos import Quorums, Timing
+from paxos._engine.cluster.bootstrap import Bootstrapper
+from paxos._engine.cluster.identity import new_origin
+from paxos._engine.pacing.budget import stopped_clock
+from paxos._engine.peers.cluster_guard import ClusterGuard
+from paxos._engine.peers.gate import PeerGate
 from paxos.durable.errors import StorageError
 from paxos.durable.store import STATE_FILE
-from paxos.engine._peers.cluster_guard import ClusterGuard
-from paxos.engine._peers.gate import PeerGate
-from paxos.engine.bootstrap import Bootstrapper
-from paxos.engine.budget import stopped_clock
-from paxos.engine.identity import new_origin
 from paxos.errors import MisuseError
 from paxos.log.entries import Change
 from paxos.log.events import EntryChosen
@@ -30,23 +30,25 @@ from paxos.log.messages import Decisions, Learn
 from paxos.messages import Envelope
 from paxos.proof.rules.mutants import log_node_without
 from paxos.proof.sim import disk_state
-from paxos.runtime import Address, Cluster, LogServer, log_server, serve_log
+from paxos.runtime import Address, Cluster, LogServer, serve_log
 from paxos.runtime._backup import scratch
 from paxos.runtime._bootstrap import first_start, from_backup
 from paxos.runtime._capacity import process_memory
-from paxos.runtime._data_dir import create, recover
+from paxos.runtime._config.address import NodeName
+from paxos.runtime._data_dir import create
 from paxos.runtime._data_dir.binding import BindingFile
 from paxos.runtime._data_dir.inspect import inspect_log
-from paxos.runtime._net import message_network
-from paxos.runtime._net.settings import on_network
-from paxos.runtime.address import NodeName
+from paxos.runtime._message_network import network as message_network
+from paxos.runtime._message_network.settings import on_network
+from paxos.runtime._recovery import recover
+from paxos.runtime._server import log_server
 from paxos.sqlite import _files as sqlite_files
-from paxos.state_machine.key_values import KeyValues
-from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, SessionLimits
+from paxos.state_machine._classes.key_values import KeyValues
 from paxos.store import create_log_store
-from paxos.store.archive import Archive
-from paxos.testing.virtual_network import HOST, Host, current_host, on
-from paxos.testing.virtual_threads import VirtualDiskThread
+from paxos.store._archive import Archive
+from paxos.testing._virtual_network import HOST, Host, current_host, on
+from paxos.testing._virtual_threads import VirtualDiskThread
 from runtime.faulty_network import FaultyBroker
 
 TIMEOUT = 20.0

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from paxos.testing.virtual_loop import Pace, VirtualLoop
+from paxos.testing._virtual_loop import Pace, VirtualLoop
 
 
 class SiteLoop(VirtualLoop):

@@ -35,8 +35,8 @@ from paxos.cli.client import change_members
 from paxos.errors import FaultError, MisuseError
 from paxos.proof.rules.breakage import UNBROKEN
 from paxos.runtime import LogClient, create_backup_from_dir, create_store, restore
-from paxos.state_machine.key_values import KeyValues
-from paxos.testing.virtual_network import LATENCY
+from paxos.state_machine._classes.key_values import KeyValues
+from paxos.testing._virtual_network import LATENCY
 
 ACTIONS_PER_SEQUENCE = 7
 CLUSTER_NAME = "site"

@@ -58,14 +58,14 @@ from operations.promises import (
     keys_in,
     values_of,
 )
+from paxos._engine.cluster.identity import SLOTS_A_SECOND
+from paxos._engine.divergence.monitor import CHECK_DELAY
+from paxos._engine.peers.standing import Condition
 from paxos.cli.client import change_members
-from paxos.engine._divergence.monitor import CHECK_DELAY
-from paxos.engine._peers.standing import Condition
-from paxos.engine.identity import SLOTS_A_SECOND
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import Member
-from paxos.objects.combined import MARK, with_objects
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import MARK, with_objects
 from paxos.proof.rules.breakage import UNBROKEN
 from paxos.proof.sim.campaign import local_workers
 from paxos.runtime import (
@@ -81,10 +81,10 @@ from paxos.runtime import (
 from paxos.runtime._backup.create import rescue
 from paxos.runtime._backup.format import BackupError
 from paxos.runtime._bootstrap.first_start import inspect_bootstrap
-from paxos.runtime.errors import ClusterFullError
-from paxos.state_machine.key_values import KeyValues
-from paxos.state_machine.sessions import SessionLimits
-from paxos.testing.virtual_network import on
+from paxos.runtime._errors import ClusterFullError
+from paxos.state_machine._calls.sessions import SessionLimits
+from paxos.state_machine._classes.key_values import KeyValues
+from paxos.testing._virtual_network import on
 
 ACTIONS_PER_SEQUENCE = 16
 NAMES = "ABCDEF"

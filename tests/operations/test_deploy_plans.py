@@ -12,15 +12,15 @@ from operations.deploys.plans import ROWS, Space, plan_named
 from operations.deploys.reader import Choices
 from operations.deploys.run import run_plan
 from operations.deploys.site import DeployError
+from paxos._engine.divergence import sources
+from paxos._engine.divergence.findings import Advice
+from paxos._engine.divergence.markers import Markers
+from paxos._engine.divergence.observer import Observer
+from paxos._engine.divergence.replay import ReplayCheck
+from paxos._engine.divergence.rewrites import Rewrites
+from paxos._engine.divergence.unsaved import UnsavedRecord
 from paxos.cli._status import command as status_command
-from paxos.engine._divergence import sources
-from paxos.engine._divergence.findings import Advice
-from paxos.engine._divergence.markers import Markers
-from paxos.engine._divergence.observer import Observer
-from paxos.engine._divergence.replay import ReplayCheck
-from paxos.engine._divergence.rewrites import Rewrites
-from paxos.engine._divergence.unsaved import UnsavedRecord
-from paxos.testing.virtual_network import current_host
+from paxos.testing._virtual_network import current_host
 
 
 def combinations_of(plans, strength):

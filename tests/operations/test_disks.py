@@ -14,8 +14,8 @@ from paxos.runtime import Address, Cluster, read_backup, restore
 from paxos.runtime._backup.format import LogBackup, sync_directory, write_backup
 from paxos.runtime._bootstrap.first_start import BOOTSTRAP_DIR, inspect_bootstrap
 from paxos.runtime._bootstrap.from_backup import BACKUP
-from paxos.state_machine.key_values import KeyValues
-from paxos.state_machine.sessions import DEFAULT_LIMITS
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
+from paxos.state_machine._classes.key_values import KeyValues
 
 
 @pytest.fixture

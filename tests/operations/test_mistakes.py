@@ -9,18 +9,18 @@ import pytest
 
 from operations import sequences
 from operations.mistakes import AMBIGUOUS, WEIGHTS, CarelessOperator, run_sequence
+from paxos._engine.cluster.bootstrap import Voter
+from paxos._engine.peers.cluster_guard import ClusterGuard, Survey
+from paxos._engine.peers.gate import PeerGate
+from paxos._engine.peers.rules import PEER_RULES, RELATION_RULES, Passes, Relation
+from paxos._engine.peers.standing import Condition
 from paxos.cli.client import change_members
-from paxos.engine._peers.cluster_guard import ClusterGuard, Survey
-from paxos.engine._peers.gate import PeerGate
-from paxos.engine._peers.rules import PEER_RULES, RELATION_RULES, Passes, Relation
-from paxos.engine._peers.standing import Condition
-from paxos.engine.bootstrap import Voter
 from paxos.errors import FaultError
 from paxos.proof.rules.breakage import Breakage
 from paxos.proof.rules.connections import peer_rules_without
 from paxos.runtime import RefusedError
 from paxos.runtime._bootstrap.first_start import _ask_for_chosen_ids, discover_members
-from paxos.state_machine.key_values import KeyValues
+from paxos.state_machine._classes.key_values import KeyValues
 from sim.test_log_mutants import SIMULATED
 
 MUTANT_SEEDS = range(300)

@@ -9,12 +9,12 @@ import pytest
 
 from operations.sequences import run_procedure
 from paxos import Quorums, durable
+from paxos._engine.peers.succession import is_predecessor
 from paxos.durable.errors import ForeignError
-from paxos.engine._peers.succession import is_predecessor
 from paxos.runtime import LogClient, RefusedError, create_store, read_membership, restore
 from paxos.runtime._bootstrap import first_start
-from paxos.runtime.discovery import cluster_expecting
-from paxos.state_machine.key_values import KeyValues
+from paxos.runtime._client.discovery import cluster_expecting
+from paxos.state_machine._classes.key_values import KeyValues
 
 
 async def found(operator, names):

@@ -5,8 +5,8 @@ import pytest
 from operations.hosts import simulated
 from operations.sequences import run_procedure
 from operations.test_procedures import found
-from paxos.engine._capacity.quota import Quota
-from paxos.objects.combined import with_objects
+from paxos._engine.capacity.quota import Quota
+from paxos.objects._node.combined import with_objects
 from paxos.runtime import (
     LogClient,
     LogServer,
@@ -17,8 +17,8 @@ from paxos.runtime import (
 )
 from paxos.runtime._backup import format as backup_format
 from paxos.runtime._backup import merge
-from paxos.runtime._peers.member_wait import MemberWait
-from paxos.state_machine.key_values import KeyValues
+from paxos.runtime._client.member_wait import MemberWait
+from paxos.state_machine._classes.key_values import KeyValues
 
 pytestmark = pytest.mark.long
 

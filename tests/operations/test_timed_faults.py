@@ -10,15 +10,15 @@ from operations.deployments import KEY
 from operations.hosts import TIMEOUT
 from operations.sequences import FILLER_BYTES, run_procedure
 from operations.test_procedures import found
-from paxos.engine._streams import SILENCE_TIMEOUT
+from paxos._engine.replication.streams import SILENCE_TIMEOUT
 from paxos.errors import FaultError
 from paxos.log.entries import Commands
 from paxos.log.events import EntryChosen
-from paxos.objects.combined import MARK, with_objects
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import MARK, with_objects
 from paxos.runtime import LogClient, RefusedError
-from paxos.runtime.errors import ClusterFullError
-from paxos.state_machine.key_values import KeyValues
+from paxos.runtime._errors import ClusterFullError
+from paxos.state_machine._classes.key_values import KeyValues
 
 
 async def remove_during_outage(operator):

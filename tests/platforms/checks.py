@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]

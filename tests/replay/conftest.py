@@ -9,7 +9,7 @@ from subprocess import PIPE, Popen
 
 import pytest
 
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 from releases import ROOT, source_of
 
 

@@ -8,10 +8,10 @@ from msgspec.msgpack import encode
 from objects.commands import LEASES, random_calls
 from objects.test_validates_first import crashing_workers, distorted
 from paxos.log import Commands
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.records import Retry
 from paxos.objects._machine.state import digest_of
-from paxos.objects.combined import MARK
-from paxos.objects.machine import Objects
-from paxos.objects.records import Retry
+from paxos.objects._node.combined import MARK
 from paxos.state_machine import ActivateVersion, ClientRequest, OpenSession, Replica, encode_request
 from paxos.state_machine._typed.versions import version_of
 from replay.machines import ENDINGS, HEAPS, MACHINES, VALUES, WRITES

@@ -8,7 +8,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from paxos.objects import with_objects
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.state_machine import CommandError, Since, TypedStateMachine, command, query
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from paxos import durable
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._sockets.listen import free_addresses
 from releases import ROOT, source_of
 from support.hosts import poll
 

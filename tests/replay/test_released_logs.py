@@ -12,11 +12,11 @@ import pytest
 from msgspec.msgpack import decode
 
 from paxos.log import Commands
+from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.queues import DELAYED
 from paxos.objects._machine.timers import LEASE
-from paxos.objects.machine import Objects
 from paxos.state_machine import ClientRequest, MachineMethod, Replica
-from paxos.state_machine.sessions import decode_request
+from paxos.state_machine._calls.sessions import decode_request
 from releases import RELEASES
 from replay.logs import random_log, sloppy_call
 from replay.machines import HEAPS, MACHINES

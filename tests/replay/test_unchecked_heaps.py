@@ -8,8 +8,8 @@ from paxos._history.heap_checks import AmbiguousCommandError
 from paxos.log import Commands
 from paxos.objects import with_objects
 from paxos.state_machine import ActivateVersion, ClientRequest, Replica, encode_request
+from paxos.state_machine._calls.sessions import MAX_POSITION
 from paxos.state_machine._typed.versions import BOOTSTRAP, version_of
-from paxos.state_machine.sessions import MAX_POSITION
 from paxos.store import open_log_store
 from replay.machines import WRITES, Sloppy
 from replay.player import serve
@@ -51,7 +51,7 @@ def test_other_failures_are_not_disputed():
 
 
 def test_later_mistakes_do_not_push_out_the_report(monkeypatch):
-    monkeypatch.setattr("paxos.state_machine.executor.MAX_MISTAKES", 2)
+    monkeypatch.setattr("paxos.state_machine._replica.executor.MAX_MISTAKES", 2)
     others = [Sloppy.write.call([(place, "none")], "fail") for place in WRITES]
     assert is_reported(Sloppy, 1, INVALID_PUSH, *others)
 

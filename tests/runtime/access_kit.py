@@ -11,12 +11,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from paxos._wire import rpc
 from paxos.cli import main
-from paxos.engine import rpc
 from paxos.runtime import Cluster, LogClient, LogServer, TLSFiles, find_cluster, write_cluster_file
-from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.dial import close, open_streams
-from paxos.runtime.tokens import Access
+from paxos.runtime._config.tokens import Access
+from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets.dial import close, open_streams
 from runtime.event_loop import until
 from runtime.log_loopback import LogLoopback, Speaker
 

@@ -10,7 +10,7 @@ import pytest
 
 from paxos import Quorums
 from paxos.runtime._driver import disk_thread, loop, watchdog
-from paxos.runtime._net import listen
+from paxos.runtime._sockets import listen
 from runtime.event_loop import EARLIER_THREADS, TOO_LONG
 from runtime.log_loopback import LogLoopback, log_loopback
 from runtime.loopback import Loopback, loopback

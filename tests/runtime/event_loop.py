@@ -22,9 +22,9 @@ from typing import Any, ParamSpec
 
 import pytest
 
-from paxos.testing import virtual_network
-from paxos.testing.transport_bench import no_files_left_open, open_files, turns
-from paxos.testing.virtual_loop import Pace, VirtualLoop
+from paxos.testing import _virtual_network as virtual_network
+from paxos.testing._transport_bench import no_files_left_open, open_files, turns
+from paxos.testing._virtual_loop import Pace, VirtualLoop
 from runtime.virtual_disk import virtual_disks
 
 __all__ = ["no_files_left_open", "open_files", "turns"]  # tests take them from here

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from functools import partial
 
 from paxos.runtime import MessageNetwork
-from paxos.runtime._net.settings import on_network
+from paxos.runtime._message_network.settings import on_network
 from paxos.testing import AsyncLocalCluster
-from paxos.testing.virtual_network import LATENCY, current_host
+from paxos.testing._virtual_network import LATENCY, current_host
 
 HISTORY = 2000
 """How many messages to each name are kept for replays: the first half, and the latest."""

@@ -13,13 +13,13 @@ from typing import Any, cast
 import pytest
 
 from paxos import Quorums, Timing
-from paxos.engine import rpc
+from paxos._wire import rpc
 from paxos.log.entries import Member
 from paxos.runtime import Cluster, LogClient, LogServer, RefusedError, create_store, serve_log
-from paxos.runtime._data_dir import recover
-from paxos.runtime._net import log_protocol as wire
-from paxos.runtime.protocol import FRAME
-from paxos.store.log_store import LogStore
+from paxos.runtime._recovery import recover
+from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets.protocol import FRAME
+from paxos.store._log_store import LogStore
 from runtime.event_loop import until
 from runtime.loopback import free_addresses
 from runtime.virtual_disk import WouldHangError

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from paxos.engine import rpc
-from paxos.engine import wire_peers as peers
-from paxos.engine.access import Grant, Role
-from paxos.engine.bootstrap import BootstrapPlan, BootstrapRecord
-from paxos.engine.wire_protocol import RefusalKind, Refused
-from paxos.engine.wire_reports import ClassReport, Load, MemoryReport, NodeInfo, NodeMetrics, Trust
+from paxos._engine.access.policy import Role
+from paxos._engine.cluster.bootstrap import BootstrapPlan, BootstrapRecord
+from paxos._wire import peers, rpc
+from paxos._wire.grants import Grant
+from paxos._wire.protocol import RefusalKind, Refused
+from paxos._wire.reports import ClassReport, Load, MemoryReport, NodeInfo, NodeMetrics, Trust
 from paxos.log.entries import Configuration, Member
 from paxos.runtime._bootstrap.protocol import AskForRecord
-from paxos.runtime._net import log_protocol as wire
-from paxos.runtime.protocol import FRAME
-from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, SessionID, Verdict
+from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets.protocol import FRAME
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, Outcome, SessionID, Verdict
 
 RAISE_PROTOCOL = (
     "the wire format has changed: raise `PROTOCOL`, and write the fixtures of that number"

@@ -13,7 +13,7 @@ import pytest
 from paxos import durable
 from paxos.durable.errors import DiskError
 from paxos.runtime._data_dir import create
-from paxos.runtime.decision import server
+from paxos.runtime._decision import server
 
 DISK_FAILED = DiskError(Path("/disk/A/state"), "sync failed (Input/output error)")
 

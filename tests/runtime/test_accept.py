@@ -6,7 +6,7 @@ import socket
 import pytest
 import uvloop
 
-from paxos.runtime._net.accept import AcceptLoop
+from paxos.runtime._sockets.accept import AcceptLoop
 
 
 class Recorder(asyncio.Protocol):

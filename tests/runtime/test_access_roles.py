@@ -12,11 +12,12 @@ from typing import get_args
 import pytest
 import uvloop
 
+from paxos._engine.access.policy import Role
+from paxos._wire import rpc
+from paxos._wire.grants import Grant
+from paxos._wire.protocol import Refused
 from paxos.cli.client import change_members
-from paxos.codec.decision import MalformedError
-from paxos.engine import rpc
-from paxos.engine.access import Grant, Role
-from paxos.engine.wire_protocol import Refused
+from paxos.codec._decision import MalformedError
 from paxos.errors import FaultError
 from paxos.log import Member
 from paxos.objects import connect
@@ -28,9 +29,9 @@ from paxos.runtime import (
     UnreachableError,
     serve_log,
 )
-from paxos.runtime._net import log_protocol as wire
+from paxos.runtime._sockets import log_protocol as wire
+from paxos.state_machine._calls.sessions import ActivateVersion, ClientRequest, encode_request
 from paxos.state_machine._typed.versions import version_of
-from paxos.state_machine.sessions import ActivateVersion, ClientRequest, encode_request
 from runtime.access_kit import Issued, Secured, accepts_tokens, has_revoked, make_leader
 from runtime.event_loop import connection, on_real_sockets, until
 from runtime.log_loopback import Ledger, LogLoopback, Speaker

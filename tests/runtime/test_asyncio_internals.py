@@ -10,12 +10,12 @@ from functools import partial
 
 import pytest
 
-from paxos.runtime._asyncio_internals import interrupt_count
-from paxos.runtime._net.dial import READ_BYTES
+from paxos.runtime._process.asyncio_internals import interrupt_count
+from paxos.runtime._sockets.dial import READ_BYTES
 
 COMPARE_LOOP_DESCRIPTORS = """
 import asyncio, os
-from paxos.runtime._asyncio_internals import descriptors_of
+from paxos.runtime._process.asyncio_internals import descriptors_of
 
 def open_descriptors():
     return {number for number in range(128) if os.path.lexists(f"/proc/self/fd/{number}")}

@@ -9,8 +9,9 @@ from contextlib import suppress
 import pytest
 
 from paxos import blocking
-from paxos.runtime import _background_output, write_cluster_file
-from paxos.runtime._background_output import BackgroundWriter
+from paxos.runtime import write_cluster_file
+from paxos.runtime._process import background_output as _background_output
+from paxos.runtime._process.background_output import BackgroundWriter
 from runtime.event_loop import TOO_LONG
 
 

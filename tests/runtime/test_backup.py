@@ -10,7 +10,7 @@ import pytest
 from paxos.runtime import UnreachableError
 from paxos.runtime._backup.create import create_backup, create_backup_from_dir
 from paxos.runtime._backup.format import BackupChunks, read_backup
-from paxos.state_machine.snapshots import CHUNK_BYTES, PartKind, machine_parts, parts_in
+from paxos.state_machine._replica.snapshots import CHUNK_BYTES, PartKind, machine_parts, parts_in
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback, leader_of
 

@@ -13,8 +13,8 @@ import pytest
 
 from engine.cluster import Cluster, add
 from paxos import MisuseError
+from paxos._wire.rpc import AskForSnapshot, AskToActivate, Overloaded, SnapshotPart
 from paxos.durable.store import STATE_FILE
-from paxos.engine.rpc import AskForSnapshot, AskToActivate, Overloaded, SnapshotPart
 from paxos.runtime import (
     TLS,
     BackupError,
@@ -25,8 +25,8 @@ from paxos.runtime import (
     serve_log,
 )
 from paxos.runtime._backup import create
-from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
-from paxos.state_machine.snapshots import decode_description, encode_description
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, SessionLimits
+from paxos.state_machine._replica.snapshots import decode_description, encode_description
 from paxos.testing import run_in_virtual_time
 from runtime.event_loop import on_real_sockets
 from runtime.log_loopback import Ledger

@@ -24,8 +24,8 @@ from paxos.runtime._backup.format import (
     write_backup,
     write_stream,
 )
-from paxos.state_machine.sessions import DEFAULT_LIMITS
-from paxos.state_machine.snapshots import (
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
+from paxos.state_machine._replica.snapshots import (
     CHUNK_BYTES,
     PartKind,
     chunks_of,

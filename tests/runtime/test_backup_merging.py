@@ -5,20 +5,20 @@ import pytest
 from durable.stores import SECRET
 from engine.cluster import SLOTS, Cluster, add, configurations_of
 from paxos import MisuseError, Proposal, ProposalID
+from paxos._engine.cluster.rollback_detection import PeerDisks
+from paxos._engine.divergence.findings import Span
+from paxos._engine.divergence.verdict import NodeHistory, QuorumVerdict
+from paxos._engine.events import SnapshotWanted
 from paxos.durable import Owner
 from paxos.durable.note_file import NOTE_FILE, encode_note
 from paxos.durable.store import STATE_FILE
-from paxos.engine._divergence.findings import Span
-from paxos.engine._divergence.verdict import NodeHistory, QuorumVerdict
-from paxos.engine.events import SnapshotWanted
-from paxos.engine.rollback_detection import PeerDisks
 from paxos.log import Configuration, Configurations, Member
 from paxos.log.entries import JOINED_SUFFIX, NO_OP, Change
 from paxos.log.slots import LogState
 from paxos.runtime import BackupError
 from paxos.runtime._backup.survivor import Survivor
 from paxos.runtime._data_dir.verdict import VerdictFile
-from paxos.state_machine.sessions import Origin
+from paxos.state_machine._calls.sessions import Origin
 from paxos.store import create_log_store, open_log_store
 from runtime.test_rescue import damage, entry, flip, prefix, rescued, run_log, stop, write_votes
 

@@ -10,7 +10,7 @@ from paxos import MisuseError, Quorums
 from paxos.runtime import read_backup, rename_restored, restore, serve_log
 from paxos.runtime._backup.format import write_backup
 from paxos.runtime._bootstrap.first_start import inspect_bootstrap, prepare
-from paxos.state_machine.sessions import SessionLimits
+from paxos.state_machine._calls.sessions import SessionLimits
 from runtime.event_loop import in_event_loop
 from runtime.test_backup_creation import Ledger2
 from runtime.test_backup_file import ABOUT

@@ -8,11 +8,11 @@ import pytest
 
 from engine.cluster import Cluster, add
 from paxos import MisuseError
+from paxos._engine.divergence.findings import Span
+from paxos._engine.divergence.verdict import RESULTS, NodeHistory, QuorumVerdict
+from paxos._engine.events import SnapshotWanted
 from paxos._history.heap_checks import CHECKS_HEAPS, without_heap_checks
-from paxos.engine._divergence.findings import Span
-from paxos.engine._divergence.verdict import RESULTS, NodeHistory, QuorumVerdict
-from paxos.engine.events import SnapshotWanted
-from paxos.engine.rpc import Submit
+from paxos._wire.rpc import Submit
 from paxos.log import Commands
 from paxos.objects import with_objects
 from paxos.runtime import BackupError, create_backup_from_dir
@@ -21,9 +21,9 @@ from paxos.runtime._backup.create import MAX_DAMAGE_SHOWN, Rescue, rescue
 from paxos.runtime._backup.format import BackupChunks
 from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.state_machine import ActivateVersion, ClientRequest, command, encode_request
+from paxos.state_machine._calls.sessions import MAX_POSITION
+from paxos.state_machine._replica.snapshots import machine_parts
 from paxos.state_machine._typed.versions import BOOTSTRAP
-from paxos.state_machine.sessions import MAX_POSITION
-from paxos.state_machine.snapshots import machine_parts
 from replay.machines import Schedule
 from runtime.event_loop import in_event_loop
 from runtime.test_backup_file import ABOUT

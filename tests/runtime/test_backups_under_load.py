@@ -12,8 +12,8 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from paxos._engine.cluster.bootstrap import BootstrapPlan
 from paxos.durable import Owner
-from paxos.engine.bootstrap import BootstrapPlan
 from paxos.log.entries import Configuration, Member
 from paxos.runtime import BackupError, create_backup_from_dir, read_backup
 from paxos.runtime._bootstrap.first_start import BOOTSTRAP_DIR

@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
+from paxos._engine.peers.affiliation import Affiliation
 from paxos.durable import Owner
-from paxos.engine._peers.affiliation import Affiliation
 from paxos.proof.sim.disk_state import Drawn, old
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.runtime._data_dir.binding import BindingFile

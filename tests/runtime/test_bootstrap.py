@@ -15,9 +15,9 @@ import msgspec
 import pytest
 
 from paxos import durable
+from paxos._engine.cluster.bootstrap import BootstrapPlan, BootstrapRecord
 from paxos.durable import LockedError
 from paxos.durable.store import STATE_FILE
-from paxos.engine.bootstrap import BootstrapPlan, BootstrapRecord
 from paxos.errors import MisuseError
 from paxos.log.entries import Member
 from paxos.proof.sim.disk_state import old

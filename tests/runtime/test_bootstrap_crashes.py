@@ -10,7 +10,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from paxos.engine.bootstrap import BootstrapPlan
+from paxos._engine.cluster.bootstrap import BootstrapPlan
 from paxos.log.entries import Member
 from paxos.proof.sim.disk_state import Drawn, old
 from paxos.proof.sim.simulated_disk import SimulatedDisk

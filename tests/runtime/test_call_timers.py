@@ -7,8 +7,8 @@ from itertools import product
 import pytest
 
 from paxos.runtime import UnreachableError
-from paxos.runtime._net import call_timers
-from paxos.runtime._net.call_timers import CallTimers
+from paxos.runtime._client import call_timers
+from paxos.runtime._client.call_timers import CallTimers
 from runtime.event_loop import in_event_loop
 
 

@@ -31,14 +31,14 @@ from paxos.runtime import (
     UnreachableError,
     log_status,
     read_cluster_file,
-    tls,
     write_cluster_file,
 )
+from paxos.runtime._config import tls
+from paxos.runtime._config.tls import expiry_warning, problem_of
+from paxos.runtime._decision import client
 from paxos.runtime._driver import loop as world
-from paxos.runtime._net import dial
 from paxos.runtime._net.outbound import Peers
-from paxos.runtime.decision import client
-from paxos.runtime.tls import expiry_warning, problem_of
+from paxos.runtime._sockets import dial
 from runtime.event_loop import on_real_sockets, turns, until
 from runtime.log_loopback import Ledger, LogLoopback, leader_of, log_loopback
 from runtime.loopback import HOST, Loopback, loopback

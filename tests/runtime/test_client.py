@@ -13,12 +13,13 @@ from dataclasses import replace
 import pytest
 
 from paxos import FaultError, MisuseError, PaxosError, Quorums
+from paxos._wire.protocol import Refused
 from paxos.codec import MalformedError
-from paxos.engine.wire_protocol import Refused
-from paxos.runtime import Address, Cluster, RefusedError, UnreachableError, protocol
-from paxos.runtime.cluster_file import LARGEST_VALUE_BYTES
-from paxos.runtime.decision import client
-from paxos.runtime.protocol import ChosenOutcome, ConnectionClosedError, Happened, Status
+from paxos.runtime import Address, Cluster, RefusedError, UnreachableError
+from paxos.runtime._config.cluster_file import LARGEST_VALUE_BYTES
+from paxos.runtime._decision import client
+from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets.protocol import ChosenOutcome, ConnectionClosedError, Happened, Status
 from runtime.event_loop import TOO_LONG, in_event_loop, in_real_time, on_real_sockets
 from runtime.loopback import HOST
 
@@ -149,4 +150,4 @@ async def decide_within(seconds: float, cluster: Cluster, value: bytes) -> None:
 def test_the_log_client_does_not_import_the_single_decision_code() -> None:
     program = "import sys; from paxos.runtime import LogClient; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    assert "paxos.runtime.decision" not in loaded
+    assert "paxos.runtime._decision" not in loaded

@@ -12,11 +12,12 @@ from dataclasses import replace
 import pytest
 import uvloop
 
-from paxos.engine import rpc
+from paxos._wire import rpc
 from paxos.runtime import WorkBudget
-from paxos.runtime._net import accept, inbound, turns
-from paxos.runtime._net import log_protocol as wire
-from paxos.runtime.decision import client
+from paxos.runtime._decision import client
+from paxos.runtime._net import inbound, turns
+from paxos.runtime._sockets import accept
+from paxos.runtime._sockets import log_protocol as wire
 from runtime.event_loop import TOO_LONG, on_real_sockets, until
 from runtime.test_tls import ours, tls  # noqa: F401 - pytest finds the fixtures here
 from runtime.test_work_budget import Iterations

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from engine.cluster import Cluster
-from paxos.engine._wall_clocks import MAX_SKEW, WallClocks
+from paxos._engine.leadership.wall_clocks import MAX_SKEW, WallClocks
 from paxos.objects import with_objects
 from paxos.runtime._monitors.clock_exchange import REPORT_INTERVAL, ClockExchange
 from paxos.state_machine import Timers

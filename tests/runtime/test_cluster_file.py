@@ -11,10 +11,11 @@ import pytest
 
 from paxos import MisuseError, Quorums, Timing
 from paxos.codec import STATE_OVERHEAD
-from paxos.codec.log import MAX_ENTRY_BYTES
+from paxos.codec._log import MAX_ENTRY_BYTES
 from paxos.durable.state_file import BLOCK_BYTES, MAX_SLOT_BYTES, capacity
 from paxos.log.reads import Lease
-from paxos.runtime import Address, Cluster, cluster_file, read_cluster_file, write_cluster_file
+from paxos.runtime import Address, Cluster, read_cluster_file, write_cluster_file
+from paxos.runtime._config import cluster_file
 
 SMALLEST = """
 cluster = "shop"

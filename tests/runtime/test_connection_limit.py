@@ -5,14 +5,13 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
-from paxos.engine import rpc
-from paxos.engine._client.caller import Priority
-from paxos.engine.connection_limit import TOO_MANY
-from paxos.engine.rpc import Identify
+from paxos._engine.access.connection_limit import TOO_MANY
+from paxos._engine.client.caller import Priority
+from paxos._wire import rpc
+from paxos._wire.rpc import Identify
 from paxos.errors import FaultError
-from paxos.runtime import protocol
-from paxos.runtime._net import listen
-from paxos.runtime._net import log_protocol as wire
+from paxos.runtime._sockets import listen, protocol
+from paxos.runtime._sockets import log_protocol as wire
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from runtime.event_loop import TOO_LONG, in_event_loop
 from runtime.log_loopback import Ledger

@@ -15,8 +15,8 @@ from paxos.runtime._data_dir import running
 from paxos.runtime._data_dir.inspect import LAST_ENTRIES
 from paxos.runtime._data_dir.running import RUNNING_FILE, CrashWatch, unfinished_call
 from paxos.state_machine import CommandError, MachineError, Replica, TypedStateMachine, command
-from paxos.state_machine._tracing import RunningCall
-from paxos.state_machine.sessions import ClientRequest, encode_request
+from paxos.state_machine._calls.sessions import ClientRequest, encode_request
+from paxos.state_machine._replica.tracing import RunningCall
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import log_loopback
 from support.command_line import told

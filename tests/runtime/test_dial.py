@@ -14,8 +14,8 @@ import pytest
 import uvloop
 
 from paxos.runtime import Address
-from paxos.runtime._net import dial
-from paxos.runtime._net.dial import (
+from paxos.runtime._sockets import dial
+from paxos.runtime._sockets.dial import (
     READ_BYTES,
     AddressRotation,
     close,
@@ -24,7 +24,7 @@ from paxos.runtime._net.dial import (
     look_up,
     open_streams,
 )
-from paxos.runtime._net.listen import listen
+from paxos.runtime._sockets.listen import listen
 from runtime.event_loop import (
     TOO_LONG,
     no_files_left_open,

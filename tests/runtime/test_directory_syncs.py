@@ -11,8 +11,8 @@ from paxos.durable.errors import DiskError
 from paxos.durable.store import STATE_FILE
 from paxos.runtime import Address, Cluster, restore, serve_log
 from paxos.runtime._backup.format import BackupError, LogBackup, sync_directory, write_backup
-from paxos.state_machine.key_values import KeyValues
-from paxos.state_machine.sessions import DEFAULT_LIMITS
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
+from paxos.state_machine._classes.key_values import KeyValues
 from runtime.event_loop import in_event_loop
 
 METADATA = LogBackup("shop", "A", "KeyValues", 1_800_000_000, 30, 0, 1, DEFAULT_LIMITS)

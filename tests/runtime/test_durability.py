@@ -7,18 +7,18 @@ from pathlib import Path
 import pytest
 
 from paxos import Timing, durable
+from paxos._engine.cluster.rollback_detection import PeerDisks
+from paxos._wire.peers import DiskPosition, DiskReport
+from paxos._wire.protocol import RefusalKind
 from paxos.codec import MalformedError
 from paxos.durable.errors import DiskError, NoHandleError
 from paxos.durable.write_ahead_log import WriteAheadLog, inspect
-from paxos.engine.rollback_detection import PeerDisks
-from paxos.engine.wire_peers import DiskPosition, DiskReport
-from paxos.engine.wire_protocol import RefusalKind
 from paxos.log.events import Append
 from paxos.log.reads import Lease
 from paxos.runtime._driver import disk_thread
 from paxos.runtime._driver.disk_thread import DiskThread
-from paxos.runtime._net.log_protocol import LogPeerHandshake
-from paxos.store.disk_tasks import SavePeerPositions
+from paxos.runtime._sockets.log_protocol import LogPeerHandshake
+from paxos.store._disk_tasks import SavePeerPositions
 from runtime.event_loop import (
     TIMEOUT,
     TOO_LONG,

@@ -10,14 +10,14 @@ import pytest
 
 from engine.cluster import Cluster, add
 from paxos import Tick
+from paxos._engine.events import SnapshotWanted, StepDown
 from paxos.durable.errors import DiskError
-from paxos.engine.events import SnapshotWanted, StepDown
 from paxos.runtime._monitors import file_watch
 from paxos.runtime._monitors.file_watch import CHECK_INTERVAL, POLL_INTERVAL, FileWatch
-from paxos.store.archive import Archive
-from paxos.store.disk_tasks import FinishSnapshot
-from paxos.store.log_store import files_of
-from paxos.store.task_results import TaskRefusedError
+from paxos.store._archive import Archive
+from paxos.store._disk_tasks import FinishSnapshot
+from paxos.store._log_store import files_of
+from paxos.store._task_results import TaskRefusedError
 from runtime.event_loop import in_event_loop
 
 OLD_SEGMENT = "segment-00000001"

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from paxos._engine.events import SnapshotWanted
 from paxos.durable.write_ahead_log import SEGMENT_BYTES
-from paxos.engine.events import SnapshotWanted
 from paxos.log.entries import NO_OP
 from paxos.objects import with_objects
 from paxos.runtime import (
@@ -21,8 +21,8 @@ from paxos.runtime import (
     create_backup,
     create_backup_from_dir,
 )
-from paxos.runtime._backup.repair import repair
 from paxos.runtime._monitors.file_watch import CHECK_INTERVAL, LAST_CHECK_TIMEOUT, FileWatch
+from paxos.runtime._recovery.repair import repair
 from paxos.sqlite import export_backup
 from paxos.state_machine import query
 from paxos.testing import AsyncLocalCluster

@@ -10,8 +10,8 @@ import pytest
 from paxos.durable.store import STATE_FILE
 from paxos.runtime._capacity import process_memory
 from paxos.runtime._capacity.free_memory import free_pages
-from paxos.runtime._capacity.headroom_driver import free_space_of
 from paxos.runtime._capacity.process_memory import cgroup_limits
+from paxos.runtime._monitors.headroom_driver import free_space_of
 
 MIB = 1 << 20
 UNLIMITED = 9223372036854771712

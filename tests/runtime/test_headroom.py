@@ -7,15 +7,15 @@ from itertools import combinations
 
 import pytest
 
-from paxos.engine._capacity import footprint, headroom, idle_sessions, quota, snapshot_schedule
-from paxos.engine.events import SnapshotWanted
-from paxos.engine.log_service import LogService
-from paxos.engine.snapshot_taking import SnapshotTaking
+from paxos._engine.capacity import footprint, headroom, idle_sessions, quota, snapshot_schedule
+from paxos._engine.events import SnapshotWanted
+from paxos._engine.log_service import LogService
+from paxos._engine.storage.snapshot_taking import SnapshotTaking
 from paxos.log.messages import AcceptedIn
-from paxos.runtime._capacity import headroom_driver
 from paxos.runtime._capacity.memory_report import describe_memory
-from paxos.runtime._inquiries import ask_metrics
-from paxos.runtime.errors import ClusterFullError
+from paxos.runtime._client.inquiries import ask_metrics
+from paxos.runtime._errors import ClusterFullError
+from paxos.runtime._monitors import headroom_driver
 from paxos.state_machine import TypedStateMachine, command
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop, until

@@ -20,9 +20,9 @@ from docs.pages import code_in, tables
 from paxos.durable.errors import DiskError
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime import AddressTakenError, LogServer, create_store, serve_log
-from paxos.runtime._http import health
-from paxos.runtime._http.metrics import Metrics
-from paxos.runtime.cluster_file import HTTP
+from paxos.runtime._config.cluster_file import HTTP
+from paxos.runtime._metrics import health
+from paxos.runtime._metrics.prometheus import Metrics
 from runtime.event_loop import connection, in_event_loop, on_real_sockets, until
 from runtime.log_loopback import Ledger, LogLoopback, leader_of, log_loopback, put_on_slow_disks
 
@@ -379,7 +379,7 @@ async def test_a_ready_node_passes_the_default_check_of_haproxy(one: LogLoopback
 async def test_without_the_library_the_error_says_what_to_install(
     one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(sys.modules, "paxos.runtime._http.metrics", None)
+    monkeypatch.setitem(sys.modules, "paxos.runtime._metrics.prometheus", None)
     with pytest.raises(MisuseError, match=r"install plain-paxos\[http\], or remove the section"):
         async with one.serve("A"):
             pass

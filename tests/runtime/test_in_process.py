@@ -6,8 +6,9 @@ import pytest
 
 from paxos.errors import PaxosError
 from paxos.runtime import StoppedError, UnreachableError
+from paxos.runtime._client import client_driver
 from paxos.runtime._embedded.in_process import Pipe
-from paxos.runtime._net import client_driver, connection
+from paxos.runtime._net import connection
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger
 

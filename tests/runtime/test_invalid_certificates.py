@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 
 from paxos import FaultError
 from paxos.cli.certs import make_certificate
-from paxos.runtime import tls
-from paxos.runtime.decision import client
+from paxos.runtime._config import tls
+from paxos.runtime._decision import client
 from runtime.event_loop import on_real_sockets, turns, until
 from runtime.log_loopback import LogLoopback, leader_of, log_loopback
 from runtime.loopback import HOST, loopback

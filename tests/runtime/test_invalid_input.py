@@ -29,14 +29,19 @@ from paxos import (
     Proposal,
     ProposalID,
 )
+from paxos._wire.protocol import PROTOCOL, RefusalKind, Refused
 from paxos.codec import encode_envelope
-from paxos.engine.wire_protocol import PROTOCOL, RefusalKind, Refused
 from paxos.messages import MAX_NUMBER
-from paxos.runtime import NodeServer, RefusedError, protocol
+from paxos.runtime import NodeServer, RefusedError
 from paxos.runtime._data_dir.create import inspect_store
-from paxos.runtime._net import listen, log_protocol
-from paxos.runtime.decision import client
-from paxos.runtime.protocol import ClientHandshake, ConnectionClosedError, Decide, PeerHandshake
+from paxos.runtime._decision import client
+from paxos.runtime._sockets import listen, log_protocol, protocol
+from paxos.runtime._sockets.protocol import (
+    ClientHandshake,
+    ConnectionClosedError,
+    Decide,
+    PeerHandshake,
+)
 from runtime.event_loop import TOO_LONG, connection, in_event_loop, on_real_sockets, until
 from runtime.loopback import Loopback
 from variants import first_quick

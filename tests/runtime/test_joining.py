@@ -9,7 +9,7 @@ from paxos import Quorums
 from paxos.cli.client import change_members
 from paxos.runtime import Cluster, create_store, serve_log
 from paxos.runtime._peers.standing_driver import StandingDriver
-from paxos.state_machine.key_values import KeyValues
+from paxos.state_machine._classes.key_values import KeyValues
 from runtime.event_loop import in_event_loop, until
 from runtime.loopback import free_addresses
 

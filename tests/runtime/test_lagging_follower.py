@@ -9,7 +9,7 @@ from paxos import Envelope
 from paxos.log.messages import AcceptIn, Decisions
 from paxos.log.reads import TIMEOUTS_TO_READ
 from paxos.runtime import LogClient, UnreachableError
-from paxos.runtime._inquiries import ask_applied_below
+from paxos.runtime._client.inquiries import ask_applied_below
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 
 pytestmark = pytest.mark.long

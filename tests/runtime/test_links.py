@@ -13,13 +13,14 @@ import pytest
 import uvloop
 
 from paxos import Timing
-from paxos.engine.link import ACKNOWLEDGMENT, INITIAL_WINDOW, PROBE, SendQueue
-from paxos.engine.wire_protocol import PROTOCOL, Refused
+from paxos._engine.replication.link import ACKNOWLEDGMENT, INITIAL_WINDOW, PROBE, SendQueue
+from paxos._wire.protocol import PROTOCOL, Refused
 from paxos.log.messages import Decisions
-from paxos.runtime import Address, protocol
+from paxos.runtime import Address
 from paxos.runtime._net import outbound
 from paxos.runtime._net.outbound import Link
-from paxos.runtime.protocol import PeerHandshake
+from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets.protocol import PeerHandshake
 from runtime.event_loop import TOO_LONG, on_real_sockets, turns, until
 
 HANDSHAKE = protocol.encode(PeerHandshake("shop", "A", "first"))

@@ -12,8 +12,8 @@ import pytest
 from msgspec import structs
 
 from paxos import Quorums, Timing
-from paxos.engine import rpc as calls
-from paxos.engine.wire_reports import NodeInfo
+from paxos._wire import rpc as calls
+from paxos._wire.reports import NodeInfo
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import Member
 from paxos.runtime import (
@@ -23,10 +23,10 @@ from paxos.runtime import (
     RefusedError,
     UnknownOutcomeError,
     UnreachableError,
-    protocol,
 )
-from paxos.runtime._net import log_protocol as wire
-from paxos.state_machine.sessions import (
+from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets import protocol
+from paxos.state_machine._calls.sessions import (
     ClientRequest,
     CloseSession,
     OpenSession,

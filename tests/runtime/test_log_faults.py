@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from paxos._engine.calls.requests import Query
+from paxos._engine.events import Called, PartReceived
+from paxos._engine.log_service import LogService
+from paxos._wire import rpc
+from paxos._wire.peers import Want
 from paxos.durable.errors import FullError, LostError
-from paxos.engine import rpc
-from paxos.engine.events import Called, PartReceived
-from paxos.engine.log_service import LogService
-from paxos.engine.requests import Query
-from paxos.engine.wire_peers import Want
 from paxos.errors import FaultError, MisuseError
 from paxos.log.events import LeadershipLost
 from paxos.runtime import (
@@ -27,10 +27,10 @@ from paxos.runtime import (
 )
 from paxos.runtime._data_dir import create
 from paxos.state_machine import CommandError, MachineError, TypedStateMachine, command, query
-from paxos.state_machine.sessions import OpenSession, encode_request
-from paxos.store.archive import Archive
-from paxos.store.disk_tasks import BeginSnapshot
-from paxos.store.log_store import LogStore
+from paxos.state_machine._calls.sessions import OpenSession, encode_request
+from paxos.store._archive import Archive
+from paxos.store._disk_tasks import BeginSnapshot
+from paxos.store._log_store import LogStore
 from runtime.event_loop import in_event_loop, on_real_sockets, until
 from runtime.log_loopback import (
     Asker,

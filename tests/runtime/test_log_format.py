@@ -15,12 +15,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from paxos._wire import rpc
+from paxos._wire.peers import Part, PeerReport
+from paxos._wire.protocol import PROTOCOL, Refused
 from paxos.codec import MalformedError
-from paxos.engine import rpc
-from paxos.engine.wire_peers import Part, PeerReport
-from paxos.engine.wire_protocol import PROTOCOL, Refused
-from paxos.objects.machine import Objects
-from paxos.runtime._net import log_protocol as wire
+from paxos.objects._machine.machine import Objects
+from paxos.runtime._sockets import log_protocol as wire
 from runtime.log_samples import CALLS, HANDSHAKES, PARTS, RAISE_PROTOCOL, REPLIES, body, written
 
 FROZEN: dict[str, str] = json.loads(

@@ -7,19 +7,19 @@ from dataclasses import replace
 
 import pytest
 
+from paxos._wire import rpc
+from paxos._wire.protocol import PROTOCOL
 from paxos.codec import MalformedError
-from paxos.codec.log import Encoder
-from paxos.engine import rpc
-from paxos.engine.wire_protocol import PROTOCOL
+from paxos.codec._log import Encoder
 from paxos.log.messages import Learn
 from paxos.messages import Envelope, Identity
-from paxos.runtime import RefusedError, protocol, serve_log
+from paxos.runtime import RefusedError, serve_log
+from paxos.runtime._decision import client
 from paxos.runtime._net import connection as connections
-from paxos.runtime._net import listen
-from paxos.runtime._net import log_protocol as wire
-from paxos.runtime.decision import client
+from paxos.runtime._sockets import listen, protocol
+from paxos.runtime._sockets import log_protocol as wire
 from paxos.state_machine import TypedStateMachine, query
-from paxos.state_machine.sessions import DEFAULT_LIMITS
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
 from runtime.event_loop import in_event_loop, on_real_sockets, until
 from runtime.log_loopback import Ledger, LogLoopback
 from variants import first_quick

@@ -8,9 +8,9 @@ import pytest
 
 from paxos import MisuseError
 from paxos.runtime import LogClient, serve_log
-from paxos.runtime._data_dir.recover import OtherMachineError
+from paxos.runtime._recovery.recover import OtherMachineError
 from paxos.state_machine import StateMachine, TypedStateMachine
-from paxos.state_machine.application import name_of
+from paxos.state_machine._classes.application import name_of
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback
 

@@ -11,25 +11,19 @@ from shutil import rmtree
 
 import pytest
 
-from paxos.engine import rpc
-from paxos.engine.events import Outputs
-from paxos.engine.membership import MemberChanges
+from paxos._engine.cluster.membership import MemberChanges
+from paxos._engine.events import Outputs
+from paxos._wire import rpc
 from paxos.heartbeat import Heartbeats, Timing
 from paxos.log.entries import Configuration, Member
 from paxos.log.events import ChangeMembers
-from paxos.runtime import (
-    Address,
-    LogServer,
-    RefusedError,
-    create_store,
-    log_server,
-    protocol,
-    serve_log,
-)
-from paxos.runtime._net import log_protocol as wire
+from paxos.runtime import Address, LogServer, RefusedError, create_store, serve_log
 from paxos.runtime._net import outbound
 from paxos.runtime._net.outbound import Link
-from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
+from paxos.runtime._server import log_server
+from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets import protocol
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, SessionLimits
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import (
     Ledger,

@@ -10,9 +10,10 @@ import pytest
 import uvloop
 
 from paxos import FaultError, MisuseError
-from paxos.engine import log_service, rpc
-from paxos.engine.events import Called, Stop
-from paxos.engine.requests import read_numbers
+from paxos._engine import log_service
+from paxos._engine.calls.requests import read_numbers
+from paxos._engine.events import Called, Stop
+from paxos._wire import rpc
 from paxos.log.entries import Commands
 from paxos.log.events import EntryChosen
 from paxos.machine import MAX_QUEUED
@@ -23,12 +24,12 @@ from paxos.runtime import (
     UnknownOutcomeError,
     UnreachableError,
     log_status,
-    protocol,
     serve_log,
 )
-from paxos.runtime._net import log_protocol as wire
+from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets import protocol
 from paxos.state_machine import CommandError
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     ActivateVersion,
     ClientRequest,
     OpenSession,

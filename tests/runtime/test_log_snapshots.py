@@ -7,7 +7,7 @@ import pytest
 from paxos.durable.write_ahead_log import WriteAheadLog
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.service import Save
-from paxos.store.disk_tasks import DropSnapshot
+from paxos.store._disk_tasks import DropSnapshot
 from runtime.event_loop import in_event_loop, in_real_time, until
 from runtime.log_loopback import Ledger, LogLoopback
 

@@ -13,9 +13,9 @@ import pytest
 import uvloop
 
 from paxos.runtime import TLS, Address, LogClient, UnreachableError, log_status, serve_log, status
-from paxos.runtime._net.client_driver import NodeConnection
-from paxos.runtime._net.dial import connect
-from paxos.runtime.protocol import Status
+from paxos.runtime._client.client_driver import NodeConnection
+from paxos.runtime._sockets.dial import connect
+from paxos.runtime._sockets.protocol import Status
 from runtime.event_loop import on_real_sockets, until
 from runtime.log_loopback import Ledger, LogLoopback
 from runtime.loopback import HOST, Loopback

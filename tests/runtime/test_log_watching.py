@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from paxos import MisuseError
-from paxos.runtime import create_store, log_client, serve_log
+from paxos.runtime import create_store, serve_log
+from paxos.runtime._client import log_client
 from paxos.state_machine import StateMachine
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, LogLoopback, leader_of

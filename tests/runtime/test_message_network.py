@@ -14,8 +14,8 @@ from random import Random
 import pytest
 
 from paxos import MisuseError, blocking, cli
+from paxos._engine.replication.streams import SILENCE_TIMEOUT, WINDOW_BYTES, Stall
 from paxos.cli.client import change_members
-from paxos.engine._streams import SILENCE_TIMEOUT, WINDOW_BYTES, Stall
 from paxos.objects import ObjectCluster, connect, join
 from paxos.runtime import (
     AddressTakenError,
@@ -30,11 +30,11 @@ from paxos.runtime import (
     serve_log,
     write_cluster_file,
 )
-from paxos.runtime._net.message_network import endpoint_of
-from paxos.runtime._net.message_transport import MAX_QUEUED_PACKETS, Mailbox
-from paxos.runtime._net.network import SENDER
-from paxos.runtime._net.send_failures import SMALL_PACKETS_PERIOD, SendFailures
-from paxos.runtime.tokens import Access
+from paxos.runtime._config.network import SENDER
+from paxos.runtime._config.tokens import Access
+from paxos.runtime._message_network.network import endpoint_of
+from paxos.runtime._message_network.send_failures import SMALL_PACKETS_PERIOD, SendFailures
+from paxos.runtime._message_network.transport import MAX_QUEUED_PACKETS, Mailbox
 from paxos.store import open_log_store
 from runtime.event_loop import connection, in_event_loop, until
 from runtime.faulty_network import Faults, FaultyBroker, FaultyCluster

@@ -9,13 +9,13 @@ from itertools import combinations, product
 import msgspec
 import pytest
 
+from paxos._engine.cluster.membership import MemberChanges
+from paxos._engine.events import Outputs
+from paxos._wire import rpc
 from paxos.cli.client import change_members
 from paxos.cli.output import InconclusiveError
 from paxos.cli.transfer import transfer_and_wait
 from paxos.durable import Owner
-from paxos.engine import rpc
-from paxos.engine.events import Outputs
-from paxos.engine.membership import MemberChanges
 from paxos.heartbeat import Heartbeats, Timing
 from paxos.log.entries import Configuration, Configurations, Member
 from paxos.proof.sim.simulated_disk import SimulatedDisk

@@ -7,7 +7,7 @@ import pytest
 from paxos.cli.client import change_members
 from paxos.cli.status import survey
 from paxos.runtime import LogClient, UnreachableError, create_backup, find_cluster, log_status
-from paxos.runtime.decision import client
+from paxos.runtime._decision import client
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, log_loopback
 from runtime.loopback import loopback

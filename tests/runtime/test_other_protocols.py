@@ -8,8 +8,9 @@ from contextlib import suppress
 
 import pytest
 
-from paxos.runtime import TLS, protocol, serve_log
-from paxos.runtime.cluster_file import HTTP
+from paxos.runtime import TLS, serve_log
+from paxos.runtime._config.cluster_file import HTTP
+from paxos.runtime._sockets import protocol
 from runtime.event_loop import connection, on_real_sockets
 from runtime.log_loopback import Ledger, LogLoopback
 from runtime.loopback import Loopback, free_addresses

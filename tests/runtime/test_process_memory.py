@@ -9,14 +9,14 @@ import weakref
 import pytest
 
 from paxos import Quorums
-from paxos.engine._capacity.quota import quota_for
+from paxos._engine.capacity.quota import quota_for
 from paxos.objects import join
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.runtime import Address, Cluster, read_membership, serve_log
 from paxos.runtime._capacity.memory_monitor import advising_on_memory
 from paxos.runtime._capacity.process_memory import cgroup_limits
-from paxos.state_machine.key_values import KeyValues
-from paxos.state_machine.snapshots import SnapshotError
+from paxos.state_machine._classes.key_values import KeyValues
+from paxos.state_machine._replica.snapshots import SnapshotError
 from runtime.event_loop import in_event_loop
 
 MIB = 1 << 20

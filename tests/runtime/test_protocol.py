@@ -14,12 +14,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from paxos._wire.protocol import PROTOCOL, ProtocolMismatchError, Refused
 from paxos.codec import MalformedError
-from paxos.codec.decision import MAX_VALUE_BYTES
-from paxos.engine.wire_protocol import PROTOCOL, ProtocolMismatchError, Refused
+from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.messages import MAX_NAME_LENGTH, MAX_NUMBER
-from paxos.runtime import protocol
-from paxos.runtime.protocol import (
+from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets.protocol import (
     AskStatus,
     ChosenOutcome,
     ClientHandshake,

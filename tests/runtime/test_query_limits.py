@@ -6,15 +6,15 @@ from unittest.mock import Mock
 
 import pytest
 
-from paxos.engine import rpc
-from paxos.engine.long_poll import Query
-from paxos.runtime import protocol
+from paxos._engine.calls.long_poll import Query
+from paxos._wire import rpc
+from paxos.runtime._config.network import SENDER, WRITE_FROM_THREAD
 from paxos.runtime._embedded.in_process import Pipe
 from paxos.runtime._monitors import slow_queries
 from paxos.runtime._monitors.slow_queries import SlowQueries
 from paxos.runtime._net.connection import SIGN_OF_LIFE, Connection
-from paxos.runtime._net.log_protocol import decode_reply
-from paxos.runtime._net.network import SENDER, WRITE_FROM_THREAD
+from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets.log_protocol import decode_reply
 from paxos.state_machine import MachineError
 from runtime.event_loop import in_event_loop
 

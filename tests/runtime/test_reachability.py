@@ -5,15 +5,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from paxos.engine.events import ReportedUnreachable
-from paxos.engine.wire_peers import Unreachable
+from paxos._engine.events import ReportedUnreachable
+from paxos._wire.peers import Unreachable
 from paxos.heartbeat import NEVER
-from paxos.runtime._net.log_protocol import part_body
 from paxos.runtime._peers.reachability import (
     MAX_REDIRECT_GAP,
     MIN_REDIRECT_GAP,
     Reachability,
 )
+from paxos.runtime._sockets.log_protocol import part_body
 from paxos.timing import Timing
 
 WITH_CLIENT = Unreachable(has_new_client=True)

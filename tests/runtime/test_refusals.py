@@ -12,7 +12,7 @@ from paxos.cli.transfer import transfer_and_wait
 from paxos.log.entries import Member
 from paxos.runtime import LogClient, RefusedError, find_cluster
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
-from paxos.testing.virtual_network import Host, on
+from paxos.testing._virtual_network import Host, on
 
 TIMEOUT = 10.0
 

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from paxos.runtime import Address, LogClient, LogServer
+from paxos.runtime._client import client_driver
 from paxos.runtime._embedded.in_process import Pipe
-from paxos.runtime._net import client_driver
-from paxos.runtime._net.dial import connect
+from paxos.runtime._sockets.dial import connect
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback
 

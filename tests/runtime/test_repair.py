@@ -6,12 +6,12 @@ from contextlib import asynccontextmanager
 import pytest
 
 from paxos import FaultError, MisuseError
-from paxos.engine._divergence.findings import EARLIER_STATE, Span
-from paxos.engine._divergence.verdict import NodeHistory, QuorumVerdict
+from paxos._engine.divergence.findings import EARLIER_STATE, Span
+from paxos._engine.divergence.verdict import NodeHistory, QuorumVerdict
 from paxos.runtime import create_backup, create_backup_from_dir, create_store
-from paxos.runtime._backup.repair import repair
 from paxos.runtime._data_dir.results import RESULTS_FILE
 from paxos.runtime._data_dir.verdict import VerdictFile
+from paxos.runtime._recovery.repair import repair
 from paxos.store import open_log_store
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, until_all_are_listed

@@ -12,17 +12,17 @@ import pytest
 
 from engine.cluster import Cluster, add, configurations_of, new_archive
 from paxos import MisuseError, Proposal, ProposalID
+from paxos._wire.rpc import Answered
 from paxos.durable import CorruptError
 from paxos.durable.disk import PosixDisk
 from paxos.durable.store import STATE_FILE
-from paxos.engine.rpc import Answered
 from paxos.log.entries import NO_OP, Change, Commands
 from paxos.log.slots import LogState
 from paxos.runtime import BackupError, create_backup_from_dir
 from paxos.runtime._backup.create import rescue
 from paxos.runtime._backup.format import BackupChunks
-from paxos.state_machine.sessions import Origin
-from paxos.state_machine.snapshots import machine_parts
+from paxos.state_machine._calls.sessions import Origin
+from paxos.state_machine._replica.snapshots import machine_parts
 from paxos.store import open_log_store
 from support.ledger import Ledger
 

@@ -6,7 +6,7 @@ import os
 import pytest
 
 from paxos.errors import FaultError
-from paxos.runtime._resources import lacks_descriptors, shortage_in
+from paxos.runtime._process.resources import lacks_descriptors, shortage_in
 
 SHORTAGES = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 

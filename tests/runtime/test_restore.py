@@ -18,8 +18,8 @@ from paxos.durable import LockedError
 from paxos.durable.disk import Directory, real_disk
 from paxos.errors import FaultError, MisuseError
 from paxos.objects import connect
-from paxos.objects.combined import EmptyMachine, MachineWithObjects, with_objects
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import EmptyMachine, MachineWithObjects, with_objects
 from paxos.runtime import (
     LogServer,
     UnreachableError,
@@ -29,7 +29,7 @@ from paxos.runtime import (
 )
 from paxos.runtime._bootstrap.restore import SLOTS_A_SECOND, restore
 from paxos.state_machine import StateMachine
-from paxos.state_machine.replica import Make
+from paxos.state_machine._replica.replica import Make
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback
 from runtime.test_backup import counts_in

@@ -7,8 +7,9 @@ from weakref import WeakSet
 
 import pytest
 
-from paxos.state_machine import StateMachine, replica
-from paxos.store import log_store
+from paxos.state_machine import StateMachine
+from paxos.state_machine._replica import replica
+from paxos.store import _log_store as log_store
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from support.hosts import Hosts
 

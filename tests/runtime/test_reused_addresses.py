@@ -10,9 +10,9 @@ from unittest.mock import Mock
 import pytest
 
 from paxos.runtime import UnreachableError, log_status
-from paxos.runtime._net import dial
-from paxos.runtime._net.dial import RECENT_ANSWER, look_up
-from paxos.runtime.log_client import ProbeClient
+from paxos.runtime._client.log_client import ProbeClient
+from paxos.runtime._sockets import dial
+from paxos.runtime._sockets.dial import RECENT_ANSWER, look_up
 from runtime.event_loop import TOO_LONG, until, with_threads
 from runtime.log_loopback import Ledger
 from runtime.loopback import HOST

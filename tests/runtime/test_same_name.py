@@ -14,7 +14,7 @@ from paxos.runtime import (
     create_store,
     serve_log,
 )
-from paxos.state_machine.key_values import KeyValues
+from paxos.state_machine._classes.key_values import KeyValues
 from runtime.event_loop import in_event_loop, until
 from runtime.loopback import free_addresses
 

@@ -16,9 +16,9 @@ from paxos import (
     Timing,
     ValueChosen,
 )
-from paxos.runtime import protocol
 from paxos.runtime._data_dir.create import inspect_store
-from paxos.runtime.decision import client, server
+from paxos.runtime._decision import client, server
+from paxos.runtime._sockets import protocol
 from runtime.event_loop import in_event_loop, with_threads
 from runtime.loopback import Loopback
 

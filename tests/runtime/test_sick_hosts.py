@@ -11,9 +11,10 @@ import pytest
 
 from paxos.errors import PaxosError
 from paxos.log.entries import Limits
-from paxos.runtime import _resources
-from paxos.testing import AsyncLocalCluster, virtual_network
-from paxos.testing.virtual_network import Host, NetworkInterface, current_host, on
+from paxos.runtime._process import resources as _resources
+from paxos.testing import AsyncLocalCluster
+from paxos.testing import _virtual_network as virtual_network
+from paxos.testing._virtual_network import Host, NetworkInterface, current_host, on
 from runtime.event_loop import in_event_loop, on_real_sockets, skip_time, until
 from runtime.log_loopback import Ledger, leader_of
 from variants import first_quick

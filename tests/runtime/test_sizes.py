@@ -3,7 +3,7 @@
 import pytest
 
 from paxos import MisuseError
-from paxos.engine._capacity.quota import mebibytes
+from paxos._engine.capacity.quota import mebibytes
 from paxos.runtime import read_cluster_file
 
 

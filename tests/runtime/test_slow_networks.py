@@ -18,6 +18,7 @@ import pytest
 from msgspec import msgpack
 
 from paxos import FaultError, cli
+from paxos._engine.pacing.timeouts import stretched
 from paxos.cli import client as client_commands
 from paxos.cli import locks
 from paxos.cli import objects as object_commands
@@ -26,12 +27,11 @@ from paxos.cli.arguments import program
 from paxos.cli.key_values import KeyValues
 from paxos.cli.periods import AlreadyClaimedError, Period
 from paxos.cli.supervisor import Supervisor
-from paxos.engine._timeouts import stretched
 from paxos.objects import connect, join
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.runtime import LogClient, create_store, log_status, read_cluster_file, serve
-from paxos.testing import virtual_network
-from paxos.testing.virtual_network import Host, VirtualNetwork, on
+from paxos.testing import _virtual_network as virtual_network
+from paxos.testing._virtual_network import Host, VirtualNetwork, on
 from paxos.timing import Timing
 from runtime.event_loop import VirtualWatchingLoop, until
 from runtime.faulty_network import Faults, FaultyBroker

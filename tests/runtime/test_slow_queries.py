@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from paxos.engine.long_poll import Query
+from paxos._engine.calls.long_poll import Query
 from paxos.errors import MisuseError
 from paxos.objects import with_objects
 from paxos.runtime import (
@@ -23,10 +23,10 @@ from paxos.runtime import (
     serve_log,
     write_cluster_file,
 )
+from paxos.runtime._config.network import SENDER, WRITE_FROM_THREAD
 from paxos.runtime._driver.interrupts import _is_in_query, interrupt_query
 from paxos.runtime._monitors.slow_queries import LIMIT_IN_WINDOWS, SlowQueries
 from paxos.runtime._net.connection import Connection
-from paxos.runtime._net.network import SENDER, WRITE_FROM_THREAD
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import MachineError, Replica, StateMachine, TypedStateMachine, query
 from paxos.timing import Timing

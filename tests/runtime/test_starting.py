@@ -13,7 +13,7 @@ import pytest
 from paxos import FaultError, MisuseError, Quorums, durable
 from paxos.runtime import Address, AddressTakenError, serve
 from paxos.runtime._data_dir import create
-from paxos.runtime.decision import server
+from paxos.runtime._decision import server
 from runtime.event_loop import (
     TOO_LONG,
     in_event_loop,

@@ -5,9 +5,9 @@ from unittest.mock import Mock
 import pytest
 
 from paxos.errors import FaultError
-from paxos.runtime._data_dir import recover
-from paxos.state_machine.key_values import KeyValues
-from paxos.state_machine.sessions import DEFAULT_LIMITS
+from paxos.runtime._recovery import recover
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
+from paxos.state_machine._classes.key_values import KeyValues
 from runtime.log_loopback import log_loopback
 
 

@@ -14,8 +14,8 @@ import pytest
 
 from paxos import FaultError
 from paxos.runtime import NodeServer, StoppedError, serve
-from paxos.runtime.decision.server import StoppedStatus
-from paxos.runtime.log_server import StoppedLogStatus
+from paxos.runtime._decision.server import StoppedStatus
+from paxos.runtime._server.log_server import StoppedLogStatus
 from paxos.service import NO_EFFECTS
 from runtime.event_loop import (
     LONGEST_TURN,

@@ -17,10 +17,11 @@ from paxos import ConflictError, Envelope, Identity, Proposal, ProposalID, Stopp
 from paxos.codec import encode_envelope
 from paxos.durable.errors import DiskError
 from paxos.messages import Chosen
-from paxos.runtime import SyncHungError, protocol
+from paxos.runtime import SyncHungError
+from paxos.runtime._decision import client, server
 from paxos.runtime._driver import loop as world
-from paxos.runtime.decision import client, server
-from paxos.runtime.protocol import ClientHandshake, PeerHandshake
+from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets.protocol import ClientHandshake, PeerHandshake
 from runtime.event_loop import (
     TOO_LONG,
     connection,

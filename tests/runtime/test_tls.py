@@ -16,10 +16,11 @@ import pytest
 from cryptography import x509
 
 from paxos.cli.certs import make_certificate
-from paxos.runtime import TLS, UnreachableError, protocol
-from paxos.runtime._net import listen as listening
-from paxos.runtime.decision import client
-from paxos.runtime.protocol import ClientHandshake, ConnectionClosedError
+from paxos.runtime import TLS, UnreachableError
+from paxos.runtime._decision import client
+from paxos.runtime._sockets import listen as listening
+from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets.protocol import ClientHandshake, ConnectionClosedError
 from runtime.event_loop import (
     TOO_LONG,
     connection,

@@ -15,7 +15,7 @@ import pytest
 
 from paxos.objects import connect
 from paxos.runtime import AccessDeniedError
-from paxos.runtime.tokens import encode_token
+from paxos.runtime._config.tokens import encode_token
 from runtime.access_kit import Issued, Secured
 from runtime.event_loop import on_real_sockets
 from runtime.log_loopback import Ledger, LogLoopback

@@ -6,9 +6,9 @@ import ssl
 import pytest
 
 from paxos.runtime import Address
-from paxos.runtime._net.dial import open_streams
-from paxos.testing.virtual_loop import run_in_virtual_time
-from paxos.testing.virtual_network import HOST, LOST_TIMEOUT, Host, VirtualNetwork, on
+from paxos.runtime._sockets.dial import open_streams
+from paxos.testing._virtual_loop import run_in_virtual_time
+from paxos.testing._virtual_network import HOST, LOST_TIMEOUT, Host, VirtualNetwork, on
 
 
 def test_a_client_with_tls_reaches_a_virtual_port():

@@ -10,15 +10,15 @@ from contextlib import asynccontextmanager
 import pytest
 
 from paxos import Timing
-from paxos.engine import rpc
+from paxos._wire import rpc
 from paxos.errors import FaultError
 from paxos.log.entries import Limits
 from paxos.runtime import serve_log
-from paxos.runtime._net import listen
-from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.connection import Connection
-from paxos.store.archive import Archive
-from paxos.store.log_store import LogStore
+from paxos.runtime._sockets import listen
+from paxos.runtime._sockets import log_protocol as wire
+from paxos.store._archive import Archive
+from paxos.store._log_store import LogStore
 from runtime.event_loop import in_event_loop, in_real_time, until
 from runtime.log_loopback import Ledger, leader_of
 from runtime.test_log_invalid_input import CLIENT, Library

@@ -8,7 +8,7 @@ import pytest
 
 from paxos.errors import MisuseError
 from paxos.runtime import WorkBudget
-from paxos.testing.virtual_loop import VirtualLoop, run_in_virtual_time
+from paxos.testing._virtual_loop import VirtualLoop, run_in_virtual_time
 
 
 class BusyLoop(VirtualLoop):

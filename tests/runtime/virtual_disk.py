@@ -9,11 +9,11 @@ import pytest
 
 from paxos.cli import node
 from paxos.runtime import serve_log
+from paxos.runtime._decision import server
 from paxos.runtime._driver import disk_thread
 from paxos.runtime._driver.cleanup import run_to_completion
-from paxos.runtime._http import metrics
-from paxos.runtime.decision import server
-from paxos.testing.virtual_threads import SYNC_SECONDS, VirtualDiskThread
+from paxos.runtime._metrics import prometheus as metrics
+from paxos.testing._virtual_threads import SYNC_SECONDS, VirtualDiskThread
 
 RETRY_DELAY = 0.01
 """Seconds after which a task that hangs is tried again."""

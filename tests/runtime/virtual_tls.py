@@ -4,10 +4,10 @@ import asyncio
 from asyncio.sslproto import SSLProtocol
 from functools import partial
 
-from paxos.engine._timeouts import stretched
-from paxos.runtime._net.accept import AcceptLoop
-from paxos.runtime._net.listen import HANDSHAKE_TIMEOUT
-from paxos.testing.virtual_network import Pipe
+from paxos._engine.pacing.timeouts import stretched
+from paxos.runtime._sockets.accept import AcceptLoop
+from paxos.runtime._sockets.listen import HANDSHAKE_TIMEOUT
+from paxos.testing._virtual_network import Pipe
 
 
 class Encrypted(asyncio.Protocol):

@@ -21,18 +21,18 @@ from typing import Any, ClassVar
 
 import pytest
 
+from paxos._engine.access.authentication import Authenticator
+from paxos._engine.access.client_gate import ClientGate
+from paxos._engine.access.connection_limit import ConnectionLimit
+from paxos._engine.access.policy import AccessPolicy
+from paxos._engine.client.caller import Caller
+from paxos._engine.cluster.bootstrap import Bootstrapper
+from paxos._engine.cluster.identity import ClusterPin
+from paxos._engine.cluster.rollback_detection import PeerDisks
+from paxos._engine.log_service import LogService
+from paxos._engine.peers.gate import PeerGate
+from paxos._engine.replication.thrifty import Thrifty
 from paxos.durable.disk import Directory
-from paxos.engine._client.caller import Caller
-from paxos.engine._peers.gate import PeerGate
-from paxos.engine.access import AccessPolicy
-from paxos.engine.authentication import Authenticator
-from paxos.engine.bootstrap import Bootstrapper
-from paxos.engine.client_gate import ClientGate
-from paxos.engine.connection_limit import ConnectionLimit
-from paxos.engine.identity import ClusterPin
-from paxos.engine.log_service import LogService
-from paxos.engine.rollback_detection import PeerDisks
-from paxos.engine.thrifty import Thrifty
 from paxos.heartbeat import HeartbeatNode, Heartbeats, Timing
 from paxos.immutable import Immutable
 from paxos.log.log import Log
@@ -41,18 +41,18 @@ from paxos.log.proposer import LogProposer
 from paxos.log.reads import ReadLeases, Reads
 from paxos.machine import Machine
 from paxos.node import Acceptor, Learner, Node, Proposer
-from paxos.objects._effect_host import EffectHost
 from paxos.objects._leases.lease_client import LeaseClient
-from paxos.objects.machine import Objects
-from paxos.objects.ticking import Ticker
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.effect_host import EffectHost
+from paxos.objects._node.ticking import Ticker
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.rules.mutants import LOG_MUTANTS, MUTANTS
 from paxos.proof.rules.rule import Rule
 from paxos.proof.rules.table import RULES, rule_of
 from paxos.proof.sim.log.key_value import KeyValueMachine
 from paxos.quorum import Quorums
+from paxos.state_machine._replica.replica import Replica
 from paxos.state_machine._typed.undo import Changes
-from paxos.state_machine.replica import Replica
 
 REAL: tuple[type[Any], ...] = (
     Acceptor, Proposer, Learner, Node, HeartbeatNode, Heartbeats, Timing, Machine, Quorums,

@@ -4,7 +4,7 @@ import pytest
 
 from paxos._history.scenario_behavior import BEHAVIORS, CURRENT_BEHAVIOR, OVERRIDES
 from paxos.errors import MisuseError
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.proof.scenario.header import parse_opening
 
 

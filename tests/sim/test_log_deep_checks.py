@@ -4,8 +4,8 @@ from itertools import islice
 
 import pytest
 
-from paxos.engine._client.caller import PendingOperation, Priority, Problem
-from paxos.engine.rpc import Answered, Overloaded, Submit, Unclear
+from paxos._engine.client.caller import PendingOperation, Priority, Problem
+from paxos._wire.rpc import Answered, Overloaded, Submit, Unclear
 from paxos.log.events import LogStep
 from paxos.log.log import Log
 from paxos.proof.rules.breakage import Breakage
@@ -17,7 +17,7 @@ from paxos.proof.sim.log.plan import LogSimOptions
 from paxos.proof.sim.log.short_plan import plan_of_seed
 from paxos.proof.sim.outcome import simulate
 from paxos.proof.sim.player import play
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     ClientRequest,
     Outcome,
     SessionID,

@@ -5,8 +5,8 @@ from itertools import count
 
 import pytest
 
-from paxos.engine.rpc import Answered
-from paxos.objects.machine import Objects
+from paxos._wire.rpc import Answered
+from paxos.objects._machine.machine import Objects
 from paxos.proof.sim.log.clients import TASKS, operation_of
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
 from paxos.proof.sim.log.workload import LogWorkload

@@ -9,14 +9,14 @@ import pytest
 from msgspec import msgpack
 
 from paxos.objects._leases.ephemeral_keys import KeyWrite
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.ephemeral_swaps import SEAT, SEATS, EphemeralSwaps
 from paxos.proof.sim.log.rate_limits import HITS, LIMIT, TTL, USERS, RateLimits, Reading
-from paxos.state_machine.application import Call
-from paxos.state_machine.sessions import Outcome, Verdict
+from paxos.state_machine._calls.sessions import Outcome, Verdict
+from paxos.state_machine._classes.application import Call
 
 
 class Checked:

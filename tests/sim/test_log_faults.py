@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from paxos.engine.rpc import AskForMembers
+from paxos._wire.rpc import AskForMembers
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.scenario.commands import Fail, Finish
 from paxos.proof.sim.faults import Fault

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from paxos.engine.identity import cluster_id_of
-from paxos.engine.rollback_detection import PeerDisks
-from paxos.engine.wire_peers import DiskPosition, Lineage
+from paxos._engine.cluster.identity import cluster_id_of
+from paxos._engine.cluster.rollback_detection import PeerDisks
+from paxos._wire.peers import DiskPosition, Lineage
 from paxos.proof.rules.breakage import Breakage
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.player import Player
-from paxos.state_machine.replica import Replica, Restored
+from paxos.state_machine._replica.replica import Replica, Restored
 
 
 def played(lines: str, **options: Any) -> Player:

@@ -8,10 +8,10 @@ from itertools import count
 
 import pytest
 
-from paxos.engine.rpc import Answered
+from paxos._wire.rpc import Answered
 from paxos.heartbeat import NEVER
 from paxos.objects._leases.pending_call import PendingCall
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.proof.scenario.commands import SetClock
 from paxos.proof.scenario.trace import Commanded
 from paxos.proof.sim.claims import Verdicts
@@ -22,8 +22,8 @@ from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan, with_default_
 from paxos.proof.sim.log.workload import WINDOWS_TO_REPLY, LogWorkload
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.timeline import Timeline
-from paxos.state_machine.application import Call
-from paxos.state_machine.sessions import Outcome, Verdict
+from paxos.state_machine._calls.sessions import Outcome, Verdict
+from paxos.state_machine._classes.application import Call
 
 PUT = Objects.put.call("stock", "dict[str, int]", b"bolt", b"3").payload
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from paxos.engine.rpc import AskForMembers
+from paxos._wire.rpc import AskForMembers
 from paxos.proof.scenario.commands import Restart
 from paxos.proof.scenario.trace import Lost
 from paxos.proof.sim.faults import Fault

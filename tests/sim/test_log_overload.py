@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from paxos._history.scenario_behavior import BEHAVIORS, CURRENT_BEHAVIOR
-from paxos.engine.rpc import Overloaded
+from paxos._wire.rpc import Overloaded
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.trace import Replied, TraceEvent
 from paxos.proof.scenario.transcript import write

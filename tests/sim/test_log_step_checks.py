@@ -6,9 +6,9 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 
-from paxos.engine._client.caller import PendingOperation
-from paxos.engine.log_service import LogService
-from paxos.engine.rpc import AskForMembers, Done, Submit
+from paxos._engine.client.caller import PendingOperation
+from paxos._engine.log_service import LogService
+from paxos._wire.rpc import AskForMembers, Done, Submit
 from paxos.log.events import MembersChanged, Removed
 from paxos.log.log import Log
 from paxos.proof.histories.history import Event
@@ -16,7 +16,7 @@ from paxos.proof.rules.breakage import Breakage
 from paxos.proof.rules.reads import IgnoresClockDrift
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.histories import Histories
-from paxos.state_machine.replica import Replica
+from paxos.state_machine._replica.replica import Replica
 from sim.test_log_identity import played
 
 

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 from msgspec import msgpack
 
-from paxos.objects.machine import Objects
-from paxos.objects.records import Retry
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.records import Retry
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.tasks import DEAD, RETRY, TASKS, Tasks
-from paxos.state_machine.sessions import Outcome, Verdict
+from paxos.state_machine._calls.sessions import Outcome, Verdict
 
 TEA = msgpack.encode("tea")
 

@@ -3,7 +3,7 @@
 import pytest
 
 from objects.test_validates_first import declared
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.proof.sim.log.other_writes import OtherWrites
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
 from paxos.proof.sim.log.sharing import has_extra_activities

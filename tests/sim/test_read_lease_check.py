@@ -1,6 +1,6 @@
 """A read lease must hold at some moment after the query has arrived."""
 
-from paxos.engine.log_service import LogService
+from paxos._engine.log_service import LogService
 from paxos.proof.sim.player import play
 
 LEASE_IS_GRANTED = """

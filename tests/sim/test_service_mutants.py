@@ -23,10 +23,10 @@ from typing import Any
 
 import pytest
 
-from paxos.engine.events import Client
-from paxos.engine.log_service import LogService
-from paxos.engine.long_poll import Query
-from paxos.engine.rpc import Done, Submit
+from paxos._engine.calls.long_poll import Query
+from paxos._engine.events import Client
+from paxos._engine.log_service import LogService
+from paxos._wire.rpc import Done, Submit
 from paxos.log.events import LogEvent, Transfer
 from paxos.messages import LeadershipLost
 from paxos.proof.rules.breakage import Breakage

@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos.engine._capacity.snapshot_schedule import SetTight
+from paxos._engine.capacity.snapshot_schedule import SetTight
 from paxos.proof.scenario import trace
 from paxos.proof.scenario.transcript import LineError
 from paxos.proof.sim.log.plan import LogSimOptions

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from paxos.engine.rpc import Ask, AskForMembers, LogCall, Submit
+from paxos._wire.rpc import Ask, AskForMembers, LogCall, Submit
 from paxos.proof.sim.decision.application import Application
 from paxos.proof.sim.log import workload
 from paxos.proof.sim.log.checker import LogChecker
@@ -18,7 +18,7 @@ from paxos.proof.sim.outcome import simulate
 from paxos.proof.sim.plan import CALM, SimOptions
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run
-from paxos.state_machine.sessions import ClientRequest, encode_request
+from paxos.state_machine._calls.sessions import ClientRequest, encode_request
 from sim.test_log_overload import SLOW_DISKS, SLOW_LINKS, idle_cluster
 
 PAIRS = [["A", "B"], ["A", "C"], ["B", "C"]]

@@ -22,8 +22,8 @@ from pathlib import Path
 from paxos import PaxosError, Quorums
 from paxos.objects import join
 from paxos.runtime import Cluster, LogClient, write_cluster_file
-from paxos.runtime._data_dir import recover
-from paxos.runtime._net.listen import free_addresses
+from paxos.runtime._recovery import recover
+from paxos.runtime._sockets.listen import free_addresses
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import command, query
 from paxos.store import create_log_store

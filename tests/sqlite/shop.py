@@ -6,8 +6,8 @@ from collections import Counter
 from contextlib import asynccontextmanager, closing
 
 from paxos import Timing
-from paxos.blocking.task_block import TaskBlock
-from paxos.objects.cluster import running_node
+from paxos.blocking._task_block import TaskBlock
+from paxos.objects._client.cluster import running_node
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import CommandError, Outbox, Timers, command, query
 from runtime.event_loop import until

@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 
 from paxos import FaultError
-from paxos.engine import rpc
+from paxos._wire import rpc
 from paxos.runtime import RefusedError
 from paxos.sqlite._storage import _checksum
 from paxos.state_machine._disk.migrations import scripted_storage_of

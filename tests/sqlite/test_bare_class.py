@@ -11,7 +11,7 @@ from paxos.objects import with_objects
 from paxos.runtime import LogClient, find_cluster, serve_log
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import command, query
-from paxos.state_machine.replica import Replica, is_at_rest
+from paxos.state_machine._replica.replica import Replica, is_at_rest
 from runtime.event_loop import in_event_loop, until
 from state_machine.replicas import replica_of, run
 

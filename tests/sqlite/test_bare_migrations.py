@@ -8,8 +8,8 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 import pytest
 
 from cli.test_members import log_of
-from paxos.engine import rpc
-from paxos.engine._database_checks import _Requester
+from paxos._engine.storage.database_checks import _Requester
+from paxos._wire import rpc
 from paxos.runtime import LogClient, RefusedError, UnknownOutcomeError, find_cluster, serve_log
 from paxos.sqlite._scripts import may_fail_on_rows
 from paxos.sqlite._storage import SQLiteStorage

@@ -13,13 +13,13 @@ from random import Random
 import pytest
 
 from paxos import FaultError, MisuseError
-from paxos.engine import _storage_upkeep
-from paxos.engine._divergence import scanner
-from paxos.engine._storage_upkeep import is_partial
-from paxos.engine.snapshot_taking import SnapshotTaking
+from paxos._engine.divergence import scanner
+from paxos._engine.storage import storage_upkeep as _storage_upkeep
+from paxos._engine.storage.snapshot_taking import SnapshotTaking
+from paxos._engine.storage.storage_upkeep import is_partial
 from paxos.log.entries import Member
 from paxos.objects import with_objects
-from paxos.objects.combined import EmptyMachine
+from paxos.objects._node.combined import EmptyMachine
 from paxos.runtime import (
     LogClient,
     OverloadedError,
@@ -30,15 +30,16 @@ from paxos.runtime import (
     restore,
     serve_log,
 )
-from paxos.runtime._backup.repair import repair
 from paxos.runtime._capacity.process_memory import MemoryLimit
-from paxos.runtime._data_dir import recover
 from paxos.runtime._driver.loop import AsyncioWorld
+from paxos.runtime._recovery import recover
+from paxos.runtime._recovery.repair import repair
 from paxos.runtime._try_deploy.trial import try_deploy
 from paxos.sqlite import SQLiteStateMachine, export_backup
 from paxos.state_machine import CommandError, command
-from paxos.store import archive, create_log_store
-from paxos.store.disk_tasks import AddPiece
+from paxos.store import _archive as archive
+from paxos.store import create_log_store
+from paxos.store._disk_tasks import AddPiece
 from paxos.testing import LocalCluster
 from runtime.event_loop import in_event_loop, until, with_threads
 from runtime.faulty_network import Faults, FaultyBroker

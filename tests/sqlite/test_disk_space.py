@@ -5,9 +5,9 @@ from contextlib import suppress
 
 import pytest
 
-from paxos.engine._capacity import headroom, quota, snapshot_schedule
-from paxos.runtime._capacity import headroom_driver
-from paxos.runtime.errors import ClusterFullError
+from paxos._engine.capacity import headroom, quota, snapshot_schedule
+from paxos.runtime._errors import ClusterFullError
+from paxos.runtime._monitors import headroom_driver
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import command
 from runtime.event_loop import in_event_loop, until

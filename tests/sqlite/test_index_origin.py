@@ -6,13 +6,13 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from paxos.engine.wire_reports import ClassReport
-from paxos.runtime._backup.repair import repair
+from paxos._wire.reports import ClassReport
 from paxos.runtime._monitors.class_report import describe_mixed_sqlite
+from paxos.runtime._recovery.repair import repair
 from paxos.sqlite import _index_origin, export_backup, import_database
 from paxos.sqlite._files import current_in
 from paxos.state_machine import MachineError
-from paxos.state_machine._checksums import checksums_of
+from paxos.state_machine._fingerprints.checksums import checksums_of
 from runtime.event_loop import in_real_time
 from sqlite.node import Node, replica_at
 from sqlite.shop import open_shop

@@ -6,14 +6,14 @@ from unittest.mock import patch
 
 import pytest
 
-from paxos.engine._database_checks import MAX_CHECKS, REPORT_INTERVAL, DatabaseChecks
-from paxos.engine._migration_trials import MAX_REASON_LENGTH
-from paxos.engine.events import Outputs
-from paxos.engine.rpc import Answered, AskToActivate, MigrationFailed, Overloaded
-from paxos.engine.wire_peers import CheckScripts
+from paxos._engine.events import Outputs
+from paxos._engine.storage.database_checks import MAX_CHECKS, REPORT_INTERVAL, DatabaseChecks
+from paxos._engine.storage.migration_trials import MAX_REASON_LENGTH
+from paxos._wire.peers import CheckScripts
+from paxos._wire.rpc import Answered, AskToActivate, MigrationFailed, Overloaded
 from paxos.state_machine import ActivateVersion
+from paxos.state_machine._calls.sessions import Migrate, Verdict, decode_request
 from paxos.state_machine._typed.versions import version_of
-from paxos.state_machine.sessions import Migrate, Verdict, decode_request
 from sqlite.solo import Solo
 
 TABLE = "create table t(x); insert into t values (1), (1)"

@@ -7,14 +7,14 @@ import pytest
 from paxos.sqlite import _fork_delay, _trials
 from paxos.sqlite._storage import _checksum
 from paxos.state_machine import ActivateVersion, CommandError, MachineError, Replica
+from paxos.state_machine._calls.sessions import NO_REQUEST, Migrate, decode_request
 from paxos.state_machine._disk.migrations import (
     basis_of_trial,
     scripted_storage_of,
     try_activation,
     try_migrations,
 )
-from paxos.state_machine.replica import OutdatedError
-from paxos.state_machine.sessions import NO_REQUEST, Migrate, decode_request
+from paxos.state_machine._replica.replica import OutdatedError
 from sqlite.solo import App, Solo, app
 from state_machine.replicas import run, submit
 

@@ -13,7 +13,7 @@ from random import Random
 import pytest
 
 from paxos import PaxosError, blocking
-from paxos.runtime._backup.repair import repair
+from paxos.runtime._recovery.repair import repair
 from paxos.sqlite import _file_check
 from paxos.state_machine import CommandError, MachineError, command
 from paxos.state_machine._disk.migrations import scripted_storage_of

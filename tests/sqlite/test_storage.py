@@ -12,10 +12,10 @@ from unittest.mock import patch
 
 import pytest
 
-from paxos.engine._divergence.scanner import Scanner
+from paxos._engine.divergence.scanner import Scanner
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
-from paxos.runtime import _large_files
+from paxos.runtime._process import large_files as _large_files
 from paxos.sqlite import _guard, _storage, export_backup
 from paxos.state_machine import (
     ActivateVersion,

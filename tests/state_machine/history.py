@@ -9,8 +9,7 @@ import json
 import sys
 
 from paxos.log.entries import NO_OP, Change, Commands, Configuration, Configurations, Entry, Member
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     ActivateVersion,
     ClientRequest,
     CloseSession,
@@ -19,7 +18,8 @@ from paxos.state_machine.sessions import (
     SessionID,
     encode_request,
 )
-from paxos.state_machine.snapshots import encode_description
+from paxos.state_machine._replica.replica import Replica
+from paxos.state_machine._replica.snapshots import encode_description
 from state_machine.machines import Inventory, asking, opening, plain
 
 PUT = Inventory.put.call("bolt", 3).payload

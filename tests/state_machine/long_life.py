@@ -10,8 +10,7 @@ import random
 import sys
 
 from paxos.log.entries import NO_OP, Change, Commands, Configuration, Entry, Member
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     ActivateVersion,
     ClientRequest,
     CloseSession,
@@ -19,6 +18,7 @@ from paxos.state_machine.sessions import (
     SessionLimits,
     encode_request,
 )
+from paxos.state_machine._replica.replica import Replica
 from state_machine.machines import Inventory, opening, restarted
 
 SLOTS = 300

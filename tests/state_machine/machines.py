@@ -15,14 +15,14 @@ from paxos.state_machine import (
     command,
     query,
 )
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     ClientRequest,
     OpenSession,
     Outcome,
     SessionID,
     encode_request,
 )
+from paxos.state_machine._replica.replica import Replica
 
 M = TypeVar("M", bound=StateMachine)
 

@@ -2,10 +2,10 @@
 
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
-from paxos.state_machine._journals import incidents_of
+from paxos.state_machine._calls.journals import incidents_of
+from paxos.state_machine._calls.sessions import ActivateVersion, ClientRequest, encode_request
+from paxos.state_machine._replica.replica import Replica
 from paxos.state_machine._typed.versions import version_of
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ActivateVersion, ClientRequest, encode_request
 
 
 def submit(replica, request):

@@ -15,7 +15,7 @@ from msgspec.msgpack import encode
 from paxos.codec import MalformedError
 from paxos.errors import MisuseError
 from paxos.state_machine import Since, TypedStateMachine, command, query
-from paxos.state_machine.errors import MalformedCommandError
+from paxos.state_machine._errors import MalformedCommandError
 
 T = TypeVar("T")
 

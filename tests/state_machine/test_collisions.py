@@ -7,11 +7,11 @@ import pytest
 
 from paxos.errors import MisuseError
 from paxos.objects import join
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.runtime import serve_log
 from paxos.state_machine import StateMachine, TypedStateMachine, command, query
-from paxos.state_machine._collisions import check_identity, collisions_of
-from paxos.state_machine.key_values import KeyValues
+from paxos.state_machine._classes.collisions import check_identity, collisions_of
+from paxos.state_machine._classes.key_values import KeyValues
 from paxos.testing import LocalCluster
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import log_loopback

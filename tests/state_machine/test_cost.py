@@ -16,8 +16,9 @@ import pytest
 from msgspec import Struct
 
 from paxos.errors import MisuseError
-from paxos.state_machine import Replica, TypedStateMachine, snapshots
-from paxos.state_machine._typed import chunking
+from paxos.state_machine import Replica, TypedStateMachine
+from paxos.state_machine._encoding import chunking
+from paxos.state_machine._replica import snapshots
 
 
 class Job(Struct):

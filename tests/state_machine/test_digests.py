@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from paxos.log.entries import NO_OP, Change, Configuration, Configurations, Entry, Member
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import SessionLimits
+from paxos.state_machine._calls.sessions import SessionLimits
+from paxos.state_machine._replica.replica import Replica
 from state_machine.machines import Journal, plain
 
 MEMBERS = Configuration.of([Member("A", "1"), Member("B", "1")])

@@ -8,8 +8,8 @@ from msgspec import Struct, field
 
 from paxos import MisuseError
 from paxos.state_machine import CommandError, Outbox, Since, Timers, TypedStateMachine, command
-from paxos.state_machine._journals import incidents_of
-from paxos.state_machine.sessions import ActivateVersion
+from paxos.state_machine._calls.journals import incidents_of
+from paxos.state_machine._calls.sessions import ActivateVersion
 from paxos.testing import LocalCluster
 from state_machine.replicas import logged, replica_of, restarted, run, submit
 

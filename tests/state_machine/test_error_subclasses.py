@@ -9,20 +9,25 @@ from uuid import UUID
 
 import pytest
 
-from paxos.engine.rpc import Answered
+from paxos._wire.rpc import Answered
 from paxos.log.entries import Commands
-from paxos.runtime import protocol, serve_log
-from paxos.runtime._net.log_protocol import decode_reply
+from paxos.runtime import serve_log
+from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets.log_protocol import decode_reply
 from paxos.state_machine import CommandError, Replica, TypedStateMachine, command, query
-from paxos.state_machine._error_details import MAX_DETAILS_BYTES, describe_error, rebuild_error
-from paxos.state_machine.errors import UnknownCommandError
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.error_details import (
+    MAX_DETAILS_BYTES,
+    describe_error,
+    rebuild_error,
+)
+from paxos.state_machine._calls.sessions import (
     ClientRequest,
     CloseSession,
     OpenSession,
     SessionID,
     encode_request,
 )
+from paxos.state_machine._errors import UnknownCommandError
 from paxos.testing import LocalCluster
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import log_loopback

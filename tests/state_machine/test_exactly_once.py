@@ -7,8 +7,14 @@ from dataclasses import dataclass, field
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ANSWER_OVERHEAD, Outcome, SessionID, SessionLimits, Verdict
+from paxos.state_machine._calls.sessions import (
+    ANSWER_OVERHEAD,
+    Outcome,
+    SessionID,
+    SessionLimits,
+    Verdict,
+)
+from paxos.state_machine._replica.replica import Replica
 from state_machine.machines import Journal, apply_next, asking, opening
 
 WINDOW, SESSIONS = 3, 2

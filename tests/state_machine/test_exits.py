@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from paxos.objects.combined import MARK
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import MARK
 from paxos.state_machine import CommandError, Outbox, Timers, TypedStateMachine, command
 from state_machine.replicas import replica_of, restarted, run
 

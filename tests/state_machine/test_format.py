@@ -12,9 +12,9 @@ from typing import get_args
 
 import pytest
 
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import Request, decode_request
-from paxos.state_machine.snapshots import decode_description
+from paxos.state_machine._calls.sessions import Request, decode_request
+from paxos.state_machine._replica.replica import Replica
+from paxos.state_machine._replica.snapshots import decode_description
 from sqlite.test_migrations import STORED_REQUEST
 from state_machine.history import ENTRIES, REQUESTS, written
 from state_machine.machines import Inventory

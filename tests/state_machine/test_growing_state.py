@@ -8,9 +8,9 @@ from msgspec import Struct
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands
 from paxos.state_machine import Since, TypedStateMachine, command
-from paxos.state_machine._journals import incidents_of
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ActivateVersion, Verdict, encode_request
+from paxos.state_machine._calls.journals import incidents_of
+from paxos.state_machine._calls.sessions import ActivateVersion, Verdict, encode_request
+from paxos.state_machine._replica.replica import Replica
 from state_machine.machines import apply_next, plain, restarted
 
 

@@ -2,8 +2,9 @@
 
 import pytest
 
-from paxos.state_machine import CommandError, key_values
-from paxos.state_machine.key_values import KeyValues
+from paxos.state_machine import CommandError
+from paxos.state_machine._classes import key_values
+from paxos.state_machine._classes.key_values import KeyValues
 
 
 def holding(*keys):

@@ -9,9 +9,9 @@ import pytest
 
 from paxos.errors import MisuseError
 from paxos.state_machine import Since, TypedStateMachine, command, query
-from paxos.state_machine._typed.lint import warnings_of
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import Verdict
+from paxos.state_machine._calls.sessions import Verdict
+from paxos.state_machine._replica.replica import Replica
+from paxos.state_machine._source.lint import warnings_of
 from state_machine.machines import apply_next, plain
 
 

@@ -12,10 +12,10 @@ import pytest
 from msgspec import Struct
 
 from paxos.state_machine import CommandError, MachineError, TypedStateMachine, command
-from paxos.state_machine.errors import causes_of, shown, with_deeper_stack
-from paxos.state_machine.executor import MAX_MISTAKES
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, Verdict
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, Outcome, Verdict
+from paxos.state_machine._errors import causes_of, shown, with_deeper_stack
+from paxos.state_machine._replica.executor import MAX_MISTAKES
+from paxos.state_machine._replica.replica import Replica
 from state_machine.machines import Journal, apply_next, asking, opening, plain, restarted
 
 

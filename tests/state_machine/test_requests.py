@@ -9,11 +9,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from paxos.codec import MalformedError
-from paxos.codec.decision import MAX_VALUE_BYTES
+from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     FROM_CLIENTS,
     REQUEST_OVERHEAD,
     ActivateVersion,
@@ -26,6 +25,7 @@ from paxos.state_machine.sessions import (
     decode_request,
     encode_request,
 )
+from paxos.state_machine._replica.replica import Replica
 from state_machine.machines import Journal
 
 LARGEST = (1 << 63) - 1

@@ -17,8 +17,8 @@ from msgspec import Meta, Struct
 from paxos.errors import MisuseError
 from paxos.proof.sim.log.key_value import KeyValueAsk, KeyValueMachine, encode_ask
 from paxos.state_machine import TypedStateMachine, command
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import Verdict
+from paxos.state_machine._calls.sessions import Verdict
+from paxos.state_machine._replica.replica import Replica
 from state_machine.machines import apply_next, plain, restarted
 
 BERLIN = datetime(2024, 5, 1, 12, tzinfo=ZoneInfo("Europe/Berlin"))

@@ -7,17 +7,17 @@ from paxos.log.entries import Commands
 from paxos.objects import with_objects
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import StateMachine, TypedStateMachine, command
-from paxos.state_machine._effects import effects_of
-from paxos.state_machine._journals import journal_of
-from paxos.state_machine._typed.versions import BOOTSTRAP, version_of
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.journals import journal_of
+from paxos.state_machine._calls.sessions import (
     MAX_POSITION,
     ActivateVersion,
     ClientRequest,
     OpenSession,
     encode_request,
 )
+from paxos.state_machine._replica.replica import Replica
+from paxos.state_machine._typed.effects import effects_of
+from paxos.state_machine._typed.versions import BOOTSTRAP, version_of
 from paxos.testing import LocalCluster
 
 

@@ -6,8 +6,7 @@ import pytest
 
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     ClientRequest,
     Outcome,
     SessionClient,
@@ -15,6 +14,7 @@ from paxos.state_machine.sessions import (
     Verdict,
     decode_request,
 )
+from paxos.state_machine._replica.replica import Replica
 from state_machine.machines import Journal, apply_next, opening
 
 ID = SessionID(3, 1)

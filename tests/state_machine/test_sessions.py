@@ -5,12 +5,11 @@ from __future__ import annotations
 import pytest
 
 from paxos.codec import MalformedError
-from paxos.codec.decision import MAX_VALUE_BYTES
+from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands
 from paxos.state_machine import CommandError, MalformedCommandError
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     ANSWER_OVERHEAD,
     CloseSession,
     OpenSession,
@@ -23,6 +22,7 @@ from paxos.state_machine.sessions import (
     Verdict,
     encode_request,
 )
+from paxos.state_machine._replica.replica import Replica
 from state_machine.machines import Inventory, Journal, apply_next, asking, opening, plain, restarted
 
 SMALL = SessionLimits(

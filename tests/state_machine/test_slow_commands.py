@@ -5,10 +5,7 @@ from itertools import count
 import pytest
 
 from paxos.log.entries import Commands
-from paxos.state_machine.executor import SLOW
-from paxos.state_machine.key_values import KeyValues
-from paxos.state_machine.replica import Replica, SlowCommandError
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     ActivateVersion,
     ClientRequest,
     CloseSession,
@@ -16,6 +13,9 @@ from paxos.state_machine.sessions import (
     SessionID,
     encode_request,
 )
+from paxos.state_machine._classes.key_values import KeyValues
+from paxos.state_machine._replica.executor import SLOW
+from paxos.state_machine._replica.replica import Replica, SlowCommandError
 from state_machine.machines import Journal, plain
 
 COMMANDS = {

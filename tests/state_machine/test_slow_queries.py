@@ -1,10 +1,10 @@
 """A query that blocks the event loop is named in the log."""
 
-from paxos.engine.events import Outputs
-from paxos.engine.long_poll import Query
-from paxos.engine.requests import PendingRequests
+from paxos._engine.calls.long_poll import Query
+from paxos._engine.calls.requests import PendingRequests
+from paxos._engine.events import Outputs
 from paxos.state_machine import TypedStateMachine, query
-from paxos.state_machine.replica import Replica
+from paxos.state_machine._replica.replica import Replica
 
 
 def test_a_slow_query_is_logged_although_no_command_follows():

@@ -15,9 +15,7 @@ from hypothesis import strategies as st
 from paxos.codec import MalformedError
 from paxos.errors import MisuseError
 from paxos.log.entries import NO_OP, Change, Commands, Configuration, Configurations, Entry, Member
-from paxos.state_machine._typed.versions import BOOTSTRAP
-from paxos.state_machine.replica import RESTORED_FROM, Replica
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     ANSWER_OVERHEAD,
     ActivateVersion,
     ClientRequest,
@@ -25,7 +23,8 @@ from paxos.state_machine.sessions import (
     SessionLimits,
     encode_request,
 )
-from paxos.state_machine.snapshots import (
+from paxos.state_machine._replica.replica import RESTORED_FROM, Replica
+from paxos.state_machine._replica.snapshots import (
     CHUNK_BYTES,
     DIGEST_BYTES,
     Description,
@@ -36,6 +35,7 @@ from paxos.state_machine.snapshots import (
     encode_description,
     parts_in,
 )
+from paxos.state_machine._typed.versions import BOOTSTRAP
 from state_machine.machines import Inventory, Journal, apply_next, asking, opening, plain, restarted
 
 MEMBERS = Configuration.of([Member("A", "1"), Member("B", "1"), Member("C", "1")])

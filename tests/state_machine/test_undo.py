@@ -21,8 +21,8 @@ from paxos.state_machine import (
     command,
     query,
 )
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ActivateVersion, Verdict, encode_request
+from paxos.state_machine._calls.sessions import ActivateVersion, Verdict, encode_request
+from paxos.state_machine._replica.replica import Replica
 from state_machine.machines import Inventory, apply_next, plain, restarted
 
 

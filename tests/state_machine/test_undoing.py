@@ -8,11 +8,11 @@ import msgspec
 import pytest
 
 from paxos.log.entries import Commands
-from paxos.objects.combined import MARK
+from paxos.objects._node.combined import MARK
 from paxos.state_machine import CommandError, MachineError, StateMachine, TypedStateMachine, command
-from paxos.state_machine import replica as replica_module
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ActivateVersion, Verdict, encode_request
+from paxos.state_machine._calls.sessions import ActivateVersion, Verdict, encode_request
+from paxos.state_machine._replica import replica as replica_module
+from paxos.state_machine._replica.replica import Replica
 from state_machine.machines import apply_next, plain, restarted
 
 

@@ -9,6 +9,8 @@ import pytest
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands
 from paxos.state_machine import TypedStateMachine, command
+from paxos.state_machine._calls.sessions import ActivateVersion, Outcome, Verdict, encode_request
+from paxos.state_machine._replica.replica import Replica
 from paxos.state_machine._typed.versions import (
     MAX_ADDED,
     added_as,
@@ -19,8 +21,6 @@ from paxos.state_machine._typed.versions import (
     version_of,
     version_text,
 )
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ActivateVersion, Outcome, Verdict, encode_request
 from state_machine.machines import Inventory, apply_next, plain, restarted
 
 NOTE_PAYLOAD = Inventory.note.call("bolt", "rusty").payload

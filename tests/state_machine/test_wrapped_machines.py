@@ -6,17 +6,17 @@ from heapq import heappush
 
 import pytest
 
+from paxos._engine.calls.tracked_queries import TrackedQueries
 from paxos._history.heap_checks import AmbiguousCommandError, without_heap_checks
-from paxos.engine._tracked_queries import TrackedQueries
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
 from paxos.runtime import serve_log
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import CommandError, StateMachine, TypedStateMachine, command, query
-from paxos.state_machine._checksums import Checksummer
-from paxos.state_machine._composite import OWN
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ClientRequest, OpenSession, encode_request
+from paxos.state_machine._calls.composite import OWN
+from paxos.state_machine._calls.sessions import ClientRequest, OpenSession, encode_request
+from paxos.state_machine._fingerprints.checksums import Checksummer
+from paxos.state_machine._replica.replica import Replica
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import log_loopback
 

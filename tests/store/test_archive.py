@@ -4,8 +4,8 @@ from contextlib import closing
 
 import pytest
 
-from paxos.store.archive import MAX_LENT, TIMEOUT, Archive
-from paxos.store.disk_tasks import (
+from paxos.store._archive import MAX_LENT, TIMEOUT, Archive
+from paxos.store._disk_tasks import (
     AddPiece,
     BeginFetch,
     DropFetched,
@@ -13,8 +13,8 @@ from paxos.store.disk_tasks import (
     ReadPiece,
     ReadSnapshot,
 )
-from paxos.store.log_store import files_of
-from paxos.store.task_results import Entries
+from paxos.store._log_store import files_of
+from paxos.store._task_results import Entries
 from store.stores import INITIAL, append, made, opened
 
 

@@ -17,8 +17,8 @@ from paxos.log.entries import Change, Commands, Configurations, Entry
 from paxos.log.slots import LogState, records_since
 from paxos.proof.sim.disk_state import DiskState, Drawn
 from paxos.proof.sim.simulated_disk import SimulatedDisk, nth_call_fails
-from paxos.store.anchor import SnapshotInfo
-from paxos.store.log_store import LogStore
+from paxos.store._anchor import SnapshotInfo
+from paxos.store._log_store import LogStore
 from store.stores import Account, at, made, members, opened, proposal
 
 pytestmark = pytest.mark.long

@@ -9,9 +9,8 @@ import pytest
 from durable.stores import SECRET
 from paxos.durable.errors import CorruptError, LostError
 from paxos.store import create_log_store, open_log_store
-from paxos.store._memory_snapshot import MemorySnapshot
-from paxos.store.archive import TIMEOUT, Archive
-from paxos.store.disk_tasks import (
+from paxos.store._archive import TIMEOUT, Archive
+from paxos.store._disk_tasks import (
     AddChunk,
     BeginFetch,
     BeginSnapshot,
@@ -20,8 +19,9 @@ from paxos.store.disk_tasks import (
     ReadEntries,
     ReadSnapshot,
 )
-from paxos.store.snapshot_info import SnapshotInfo
-from paxos.store.task_results import TaskRefusedError
+from paxos.store._memory_snapshot import MemorySnapshot
+from paxos.store._snapshot_info import SnapshotInfo
+from paxos.store._task_results import TaskRefusedError
 from store.stores import INITIAL, OWNER, SEGMENT_BYTES, WINDOW, append
 
 STREAM = b"snapshot"

@@ -9,8 +9,8 @@ from paxos.durable import FullError, write_ahead_log
 from paxos.durable.segment_files import is_of_a_log
 from paxos.durable.store import inspect
 from paxos.errors import FaultError, MisuseError
-from paxos.store.archive import Archive
-from paxos.store.disk_tasks import (
+from paxos.store._archive import Archive
+from paxos.store._disk_tasks import (
     AddChunk,
     AddPiece,
     BeginFetch,
@@ -24,7 +24,7 @@ from paxos.store.disk_tasks import (
     SavePeerPositions,
     SnapshotInfo,
 )
-from paxos.store.task_results import TaskRefusedError
+from paxos.store._task_results import TaskRefusedError
 from store.stores import DIRECTORY, INITIAL, made, opened, state_of
 
 STREAM = b"snapshot"

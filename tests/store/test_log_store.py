@@ -10,7 +10,7 @@ import pytest
 
 from durable.stores import SECRET
 from paxos import NOTHING_ACCEPTED
-from paxos.codec.log import MAX_PAGE, Encoder
+from paxos.codec._log import MAX_PAGE, Encoder
 from paxos.durable import Answer, CorruptError, FullError, LostError, write_ahead_log
 from paxos.durable.errors import DiskError, ForeignError
 from paxos.durable.store import StoreExistsError
@@ -18,8 +18,9 @@ from paxos.errors import MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations
 from paxos.log.slots import LogState, records_since
 from paxos.proof.sim.simulated_disk import SimulatedDisk
-from paxos.store import SnapshotRefusedError, create_log_store, open_log_store, snapshot_info
-from paxos.store.anchor import Anchor, SnapshotInfo, encode_anchor
+from paxos.store import SnapshotRefusedError, create_log_store, open_log_store
+from paxos.store import _snapshot_info as snapshot_info
+from paxos.store._anchor import Anchor, SnapshotInfo, encode_anchor
 from store.stores import (
     DIRECTORY,
     INITIAL,

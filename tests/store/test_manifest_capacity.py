@@ -11,11 +11,11 @@ from contextlib import suppress
 import pytest
 
 from durable.stores import SECRET
-from paxos.codec.log import MAX_ADDRESS_LENGTH, MAX_MEMBERS
+from paxos.codec._log import MAX_ADDRESS_LENGTH, MAX_MEMBERS
 from paxos.log.entries import Configuration, Configurations, Member
 from paxos.proof.sim.simulated_disk import SimulatedDisk
-from paxos.state_machine.sessions import DEFAULT_LIMITS
-from paxos.state_machine.snapshots import Description, digest_of, encode_description
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
+from paxos.state_machine._replica.snapshots import Description, digest_of, encode_description
 from paxos.store import LogStore, SnapshotRefusedError, create_log_store
 from store.stores import DIRECTORY, INITIAL, OWNER, append, filled, opened
 

@@ -3,7 +3,7 @@
 import pytest
 
 from paxos.durable.segments import segment_name
-from paxos.store.log_store import files_of
+from paxos.store._log_store import files_of
 from store.stores import DIRECTORY, INITIAL, append, made, opened, word
 
 

@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 
 from paxos import NO_PROPOSAL
-from paxos.codec.log import Encoder
+from paxos.codec._log import Encoder
 from paxos.durable.errors import CorruptError
 from paxos.log.entries import NO_OP, Change, Configurations, Entry
 from paxos.log.slots import ChosenRecord, PromiseRecord, Record, VoteRecord
-from paxos.store.anchor import Anchor, SnapshotInfo
-from paxos.store.log_store import Found
-from paxos.store.recovery import MAX_SLOTS, Records, recovered
+from paxos.store._anchor import Anchor, SnapshotInfo
+from paxos.store._log_store import Found
+from paxos.store._recovery import MAX_SLOTS, Records, recovered
 from store.stores import INITIAL, WINDOW, Account, at, commands, members, proposal
 
 SLOTS = 3

@@ -5,7 +5,8 @@ import tracemalloc
 from durable.stores import SECRET
 from paxos.log.entries import Commands
 from paxos.log.slots import LogState
-from paxos.store import create_log_store, log_store, open_log_store
+from paxos.store import _log_store as log_store
+from paxos.store import create_log_store, open_log_store
 from store.stores import INITIAL, OWNER, WINDOW, at, proposal
 
 VOTE_BYTES = 10_000

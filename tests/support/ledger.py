@@ -5,18 +5,18 @@ from typing import ClassVar
 
 from durable.stores import SECRET
 from paxos import Identity, Tick, Timing
+from paxos._engine.events import Called, JobDone
+from paxos._engine.log_service import LogService
+from paxos._wire.rpc import Submit
 from paxos.durable import Owner
-from paxos.engine.events import Called, JobDone
-from paxos.engine.log_service import LogService
-from paxos.engine.rpc import Submit
 from paxos.log import Configuration, Configurations, Limits, LogMachine, LogNode, Member
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.state_machine import CommandError, TypedStateMachine, command, query
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ClientRequest, encode_request
+from paxos.state_machine._calls.sessions import ClientRequest, encode_request
+from paxos.state_machine._replica.replica import Replica
 from paxos.store import create_log_store, open_log_store
-from paxos.store.archive import Archive
-from paxos.store.task_results import TaskRefusedError
+from paxos.store._archive import Archive
+from paxos.store._task_results import TaskRefusedError
 
 DIRECTORY = Path("/node")
 ALONE = Configurations.fixed(Configuration.of([Member("A", "of A")]))

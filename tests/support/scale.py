@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 
 SIMULATED_DISK = {"paxos.proof.sim.disk_state", "paxos.proof.sim.simulated_disk"}
 """It models hardware sector by sector, so preallocating a file takes it thousands of lines."""

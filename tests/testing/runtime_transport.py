@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from paxos import Envelope, HeartbeatNode, Identity, Quorums, Timing
-from paxos.engine.decision_service import DecisionService
+from paxos._engine.decision_service import DecisionService
 from paxos.machine import Machine, Ready
 from paxos.runtime import TLS, Address, Cluster, NodeServer
 from paxos.runtime._driver.disk_thread import DiskThread

@@ -17,7 +17,8 @@ from docs.pages import ROOT
 from paxos import MisuseError
 from paxos.errors import FaultError
 from paxos.objects import LockLostError
-from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time, virtual_threads
+from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
+from paxos.testing import _virtual_threads as virtual_threads
 from runtime.event_loop import other_tasks
 from runtime.log_loopback import Ledger
 

@@ -4,7 +4,7 @@ import asyncio
 from itertools import count
 from types import SimpleNamespace
 
-from paxos.testing import virtual_loop
+from paxos.testing import _virtual_loop as virtual_loop
 from runtime.event_loop import with_threads
 
 

@@ -12,7 +12,7 @@ from paxos import Identity
 from paxos.proof.sim.disk_state import old
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.testing import ContractError, StoreSuite, TransportSuite
-from paxos.testing.store_bench import what_was_lost
+from paxos.testing._store_bench import what_was_lost
 from testing.test_store_suite import OfDurable
 
 A_SUITE = """

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from paxos.engine.bootstrap import Bootstrapper
+from paxos._engine.cluster.bootstrap import Bootstrapper
 from paxos.errors import MisuseError
 from paxos.immutable import replace
 from paxos.proof.rules.bootstrap import VotesBeforeAllJoin

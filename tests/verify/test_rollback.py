@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos.engine.rollback_detection import PeerDisks
+from paxos._engine.cluster.rollback_detection import PeerDisks
 from paxos.proof.rules import members
 from paxos.proof.verify.rollback import RollbackBounds, explore_rollback
 

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from etcd_cluster import b64
-from paxos.testing.virtual_network import HOST
+from paxos.testing._virtual_network import HOST
 from paxos_etcd import errors
 from paxos_etcd.commands import Registration, Stage
 from paxos_etcd.roster import MAX_REMOVED, Roster, numeric_id

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from etcd_cluster import b64
-from paxos.testing import virtual_network
+from paxos.testing import _virtual_network as virtual_network
 from paxos_etcd import replies
 from paxos_etcd.commands import Put, Txn
 from paxos_etcd.limits import Limits

@@ -11,8 +11,8 @@ from paxos import Quorums, Timing
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.runtime import Address, Cluster, serve_log
 from paxos.testing import VirtualLoop
-from paxos.testing.virtual_network import HOST, Host, on
-from paxos.testing.virtual_threads import VirtualDiskThread
+from paxos.testing._virtual_network import HOST, Host, on
+from paxos.testing._virtual_threads import VirtualDiskThread
 from paxos_etcd.admission import follow_membership
 from paxos_etcd.api import Api
 from paxos_etcd.exchange import Exchange

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from paxos._history.rules import objects_version_of
+from paxos.state_machine._calls.sessions import Origin
+from paxos.state_machine._classes.application import MachineError, StateMachine
 from paxos.state_machine._typed.undo import Changes, Journal
-from paxos.state_machine.application import MachineError, StateMachine
-from paxos.state_machine.sessions import Origin
 
 M = TypeVar("M", bound=StateMachine)
 

@@ -19,16 +19,16 @@ from paxos.runtime._driver.loading import (
     replay,
     restored,
 )
-from paxos.state_machine.application import MachineError, StateMachine
-from paxos.state_machine.replica import Make, Replica
-from paxos.state_machine.snapshots import (
+from paxos.state_machine._classes.application import MachineError, StateMachine
+from paxos.state_machine._replica.replica import Make, Replica
+from paxos.state_machine._replica.snapshots import (
     CHUNK_BYTES,
     Description,
     SnapshotError,
     encode_description,
 )
-from paxos.store.archive import Archive
-from paxos.store.log_store import LogStore
+from paxos.store._archive import Archive
+from paxos.store._log_store import LogStore
 
 M = TypeVar("M", bound=StateMachine)
 

@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from paxos.errors import MisuseError
-from paxos.state_machine.application import TypedStateMachine, command, validates_first
+from paxos.state_machine._classes.application import TypedStateMachine, command, validates_first
 
 if TYPE_CHECKING:  # the objects import this module
     from paxos.objects._machine.failed_calls import FailedCallStore
     from paxos.objects._machine.lifecycle import Lifecycle
     from paxos.objects._machine.queue_admin import QueueAdminStore
+    from paxos.objects._machine.records import Retry, Stored, Taken
     from paxos.objects._machine.state import ObjectState, Timer
     from paxos.objects._machine.transactions import TransactionStore
-    from paxos.objects.records import Retry, Stored, Taken
 
     class _Current(Lifecycle, FailedCallStore, QueueAdminStore, TransactionStore): ...
 
@@ -28,18 +28,9 @@ else:
 KEEPS_REWRITTEN: Final = 1 << 62
 """A flag in a lease ID, which every client sets. Without it, a rewritten key becomes permanent."""
 
-TRIMS_IN_BATCHES: Final = 4
-"""The version from which the change history has its current limits."""
-
 _LONGEST_TICK: Final = 2000
 _MAX_DELAY: Final = 1 << 50
 _RESOLUTION_OF_3: Final = 100
-
-
-def history_limits(objects: "ObjectState") -> tuple[int, int]:
-    """Return the most changes and bytes that the history keeps before `TRIMS_IN_BATCHES`."""
-    growth = 16 if objects.active_version >= 3 else 1
-    return objects.max_changes, objects.max_change_bytes * growth
 
 
 def check_effects_were_allowed(objects: "ObjectState") -> None:

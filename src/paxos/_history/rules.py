@@ -13,11 +13,11 @@ Version 8 revises further rules, and begins in the same way. See `Journal.has_ve
 
 from typing import Final
 
-from paxos.state_machine._composite import own_machine
+from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.sessions import Origin
+from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, changes_of
 from paxos.state_machine._typed.undo import Journal
 from paxos.state_machine._typed.versions import parts_of
-from paxos.state_machine.application import StateMachine, TypedStateMachine, changes_of
-from paxos.state_machine.sessions import Origin
 
 REVISED_RULES: Final = 7
 VERSION_8: Final = 8

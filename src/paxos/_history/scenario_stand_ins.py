@@ -5,14 +5,14 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from paxos._engine.events import Client, PeerConnected
+from paxos._engine.log_service import LogService
+from paxos._engine.peers.gate import PeerGate
+from paxos._engine.peers.rules import OTHER_DIRECTORY
 from paxos._history.scenario_behavior import Behavior
-from paxos.engine import rpc as calls
-from paxos.engine._peers.gate import PeerGate
-from paxos.engine._peers.rules import OTHER_DIRECTORY
-from paxos.engine.events import Client, PeerConnected
-from paxos.engine.handshakes import LogPeerHandshake
-from paxos.engine.log_service import LogService
-from paxos.engine.wire_peers import DiskReport
+from paxos._wire import rpc as calls
+from paxos._wire.handshakes import LogPeerHandshake
+from paxos._wire.peers import DiskReport
 from paxos.heartbeat import Heartbeats
 from paxos.log.proposer import LogProposer, ProposerStep
 from paxos.log.slots import Slots

@@ -25,8 +25,8 @@ from inspect import iscoroutine
 from pathlib import Path
 from typing import TypeVar
 
-from paxos.blocking.base import Blocking, Connected
-from paxos.blocking.containers import (
+from paxos.blocking._base import Blocking, Connected
+from paxos.blocking._containers import (
     Counter,
     Dict,
     DictMaker,
@@ -37,26 +37,21 @@ from paxos.blocking.containers import (
     SetMaker,
     unwrap_queues,
 )
-from paxos.blocking.handles import (
+from paxos.blocking._handles import (
     AcquiredLock,
     ReceivedJob,
     wait_for_job,
     wait_for_jobs,
     wait_for_lock,
 )
-from paxos.blocking.loop_thread import ClosedError
-from paxos.blocking.portal import ThreadBlock
-from paxos.objects import client, named_locks
-from paxos.objects import cluster as async_cluster
-from paxos.objects._first_start import recording_for_another_thread
-from paxos.objects._leases import locks
-from paxos.objects._mirror.mapping import Mirror
-from paxos.objects._transactions.driver import Attempt
-from paxos.objects._values.serializers import Timeout
-from paxos.objects.cached import cached_property
-from paxos.objects.combined import EmptyMachine
-from paxos.objects.containers import Changed
-from paxos.objects.errors import (
+from paxos.blocking._loop_thread import ClosedError
+from paxos.blocking._portal import ThreadBlock
+from paxos.objects._client import client
+from paxos.objects._client import cluster as async_cluster
+from paxos.objects._client.cached import cached_property
+from paxos.objects._client.first_start import recording_for_another_thread
+from paxos.objects._containers.dicts import Changed
+from paxos.objects._errors import (
     AccessDeniedError,
     AddressTakenError,
     ClusterFullError,
@@ -80,15 +75,20 @@ from paxos.objects.errors import (
     UnknownOutcomeError,
     UnreachableError,
 )
-from paxos.objects.handles import OnLost
-from paxos.objects.job_list import JobInfo
-from paxos.objects.lock_handle import HeldLock
-from paxos.objects.records import Claim, LockInfo, ObjectInfo, QueueStats
-from paxos.runtime._driver.forks import expects_unsafe_forks
-from paxos.runtime._net.message_network import MessageNetwork
-from paxos.runtime.cluster_file import Cluster
-from paxos.runtime.log_client import DEFAULT_TIMEOUT
-from paxos.state_machine.application import Call, TypedStateMachine
+from paxos.objects._leases import locks, named_locks
+from paxos.objects._leases.handles import OnLost
+from paxos.objects._leases.lock_handle import HeldLock
+from paxos.objects._machine.records import Claim, LockInfo, ObjectInfo, QueueStats
+from paxos.objects._mirror.mapping import Mirror
+from paxos.objects._node.combined import EmptyMachine
+from paxos.objects._queues.job_list import JobInfo
+from paxos.objects._transactions.driver import Attempt
+from paxos.objects._values.serializers import Timeout
+from paxos.runtime._client.log_client import DEFAULT_TIMEOUT
+from paxos.runtime._config.cluster_file import Cluster
+from paxos.runtime._message_network.network import MessageNetwork
+from paxos.runtime._process.forks import expects_unsafe_forks
+from paxos.state_machine._classes.application import Call, TypedStateMachine
 
 __all__ = [
     "AccessDeniedError",

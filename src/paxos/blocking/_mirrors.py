@@ -2,7 +2,7 @@
 
 import os
 
-from paxos.blocking.portal import Portal
+from paxos.blocking._portal import Portal
 from paxos.errors import MisuseError
 from paxos.objects._mirror.follower import Follower
 

@@ -7,8 +7,8 @@ import threading
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from typing import Any, Generic, TypeVar
 
-from paxos.blocking.loop_thread import CLOSED, ClosedError
-from paxos.blocking.portal import KeepAlive, Portal
+from paxos.blocking._loop_thread import CLOSED, ClosedError
+from paxos.blocking._portal import KeepAlive, Portal
 
 T = TypeVar("T")
 B = TypeVar("B")

@@ -17,16 +17,21 @@ from paxos.cli._machine_class import load_class
 from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
 from paxos.cli.values import parse_json, utf8
-from paxos.codec.decoders import type_info
+from paxos.codec._decoders import type_info
 from paxos.errors import MisuseError
-from paxos.objects._deadlines import now, time_for_request
-from paxos.objects.client import ObjectClient
-from paxos.objects.combined import EmptyMachine
+from paxos.objects._client.client import ObjectClient
+from paxos.objects._client.deadlines import now, time_for_request
+from paxos.objects._node.combined import EmptyMachine
 from paxos.runtime import Cluster, LogClient
-from paxos.state_machine._typed.schemas import signature_without_self
-from paxos.state_machine._typed.unknown_fields import unknown_field_check
-from paxos.state_machine.application import AnyMethod, Call, MachineMethod, TypedStateMachine
-from paxos.state_machine.errors import CommandError, notes_of
+from paxos.state_machine._classes.application import (
+    AnyMethod,
+    Call,
+    MachineMethod,
+    TypedStateMachine,
+)
+from paxos.state_machine._encoding.schemas import signature_without_self
+from paxos.state_machine._encoding.unknown_fields import unknown_field_check
+from paxos.state_machine._errors import CommandError, notes_of
 
 _SIMILARITY: Final = 0.8
 """How closely a word with hyphens must resemble a parameter to count as its name, from 0 to 1."""

@@ -7,6 +7,8 @@ from functools import partial
 
 from msgspec import to_builtins
 
+from paxos._engine.divergence.findings import EARLIER_STATE
+from paxos._wire import rpc
 from paxos.cli._release import run_in_process
 from paxos.cli._temporary import temporary_files
 from paxos.cli.client import read_log_cluster, run_request
@@ -19,15 +21,13 @@ from paxos.cli.status import (
     survey,
     with_node_ids,
 )
-from paxos.engine import rpc
-from paxos.engine._divergence.findings import EARLIER_STATE
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime._backup.create import machine_in
-from paxos.runtime._backup.repair import repair
-from paxos.runtime._data_dir.earlier_database import EARLIER_DATABASE, KEEP_FILE
+from paxos.runtime._client.log_client import LogClient
+from paxos.runtime._config.cluster_file import Cluster
+from paxos.runtime._recovery.earlier_database import EARLIER_DATABASE, KEEP_FILE
+from paxos.runtime._recovery.repair import repair
 from paxos.runtime._try_deploy.trial import try_releases
-from paxos.runtime.cluster_file import Cluster
-from paxos.runtime.log_client import LogClient
 from paxos.state_machine._disk.storage import STORAGE_DIR
 
 

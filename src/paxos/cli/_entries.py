@@ -8,12 +8,12 @@ from typing import Any, Final
 from msgspec import msgpack
 
 from paxos.cli.output import Output
-from paxos.codec.decision import UNREADABLE
+from paxos.codec._decision import UNREADABLE
 from paxos.log.entries import Change, Commands, Entry
 from paxos.runtime._data_dir.inspect import LogInspection
-from paxos.state_machine._logged_calls import typed_name_of
+from paxos.state_machine._calls.sessions import ClientRequest, Request, decode_requests
+from paxos.state_machine._fingerprints.logged_calls import typed_name_of
 from paxos.state_machine._typed.versions import OBJECTS_MARK
-from paxos.state_machine.sessions import ClientRequest, Request, decode_requests
 
 MAX_LENGTH: Final = 200
 """How many characters of a call's arguments are printed. `--json` has all."""

@@ -13,7 +13,7 @@ from msgspec import msgpack
 
 from paxos.cli._machine_class import load_for_node
 from paxos.cli.output import InconclusiveError
-from paxos.codec.decoders import msgpack_decoder
+from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import FaultError, PaxosError
 from paxos.runtime._data_dir.running import unfinished_call
 from paxos.runtime._try_deploy.trial_run import Job, JobReport, run_job

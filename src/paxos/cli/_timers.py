@@ -9,10 +9,10 @@ from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output
 from paxos.cli.values import utf8
 from paxos.errors import MisuseError
-from paxos.objects.client import ObjectClient
-from paxos.objects.machine import Objects
+from paxos.objects._client.client import ObjectClient
+from paxos.objects._machine.machine import Objects
 from paxos.runtime import Cluster, LogClient
-from paxos.state_machine.errors import UnknownCommandError
+from paxos.state_machine._errors import UnknownCommandError
 
 
 def timers(options: argparse.Namespace, out: Output) -> Answer:

@@ -24,11 +24,11 @@ from paxos.runtime._backup.format import (
 )
 from paxos.runtime._backup.keep import kept_of_other_clusters
 from paxos.runtime._bootstrap.restore import restore
-from paxos.runtime._net.settings import on_network
-from paxos.runtime.cluster_file import read_cluster_file
+from paxos.runtime._config.cluster_file import read_cluster_file
+from paxos.runtime._message_network.settings import on_network
+from paxos.state_machine._classes.application import StateMachine, name_of
+from paxos.state_machine._replica.replica import Make
 from paxos.state_machine._typed.versions import version_text
-from paxos.state_machine.application import StateMachine, name_of
-from paxos.state_machine.replica import Make
 
 
 def backup(options: argparse.Namespace, out: Output) -> Answer:
@@ -170,7 +170,7 @@ def machine_named(name: str, data_dir: Path, user_class: str | None) -> Make[Sta
     Raises `MisuseError` for a user's class that was not given with `--with`.
     """
     # Importing the objects is slow, and only this function needs them.
-    from paxos.objects.combined import EmptyMachine, with_objects  # noqa: PLC0415 - see above
+    from paxos.objects._node.combined import EmptyMachine, with_objects  # noqa: PLC0415 - see above
 
     if user_class is not None:
         return load_for_node(user_class)

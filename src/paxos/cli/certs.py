@@ -9,12 +9,12 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar, cast
 
+from paxos._wire.grants import Grant
 from paxos.cli.output import FAILED, OK, Answer, Output
 from paxos.cli.token_records import Issuer, key_id_of, record_replacement
-from paxos.engine.access import Grant
 from paxos.errors import MisuseError
 from paxos.runtime import Cluster, read_cluster_file
-from paxos.runtime.tls import (
+from paxos.runtime._config.tls import (
     CLIENT,
     TOKEN_ISSUER,
     TLSFiles,
@@ -23,7 +23,7 @@ from paxos.runtime.tls import (
     host_in_certificate,
     read_token_authority,
 )
-from paxos.runtime.tokens import Access, encode_token
+from paxos.runtime._config.tokens import Access, encode_token
 
 try:
     from cryptography import x509

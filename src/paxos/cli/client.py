@@ -10,6 +10,11 @@ from functools import partial
 from itertools import combinations
 from typing import TypeVar
 
+from paxos._engine.pacing.timeouts import IdleTimeout, stretched
+from paxos._engine.peers.affiliation import Affiliation
+from paxos._engine.peers.rules import Pair, Relation, relation_of
+from paxos._engine.peers.succession import PeerStatus
+from paxos._engine.reports.advice import NEEDS_QUORUM, TWO_MEMBERS
 from paxos.cli.key_values import KeyValues, all_keys
 from paxos.cli.output import (
     FAILED,
@@ -31,11 +36,6 @@ from paxos.cli.status import (
     with_node_ids,
 )
 from paxos.cli.values import utf8, value_of
-from paxos.engine._advice import NEEDS_QUORUM, TWO_MEMBERS
-from paxos.engine._peers.affiliation import Affiliation
-from paxos.engine._peers.rules import Pair, Relation, relation_of
-from paxos.engine._peers.succession import PeerStatus
-from paxos.engine._timeouts import IdleTimeout, stretched
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.log.entries import Member
 from paxos.messages import ProposalID
@@ -48,18 +48,18 @@ from paxos.runtime import (
     UnknownOutcomeError,
     UnreachableError,
     log_status,
-    protocol,
 )
-from paxos.runtime._net.dial import CONNECT_TIMEOUT
-from paxos.runtime._net.log_protocol import LogStatus
-from paxos.runtime._peers.member_wait import ChangePendingError
-from paxos.runtime.address import NodeName
-from paxos.runtime.cluster_file import warn_of_unreachable
-from paxos.runtime.decision import client
-from paxos.runtime.errors import OtherNodeError
-from paxos.runtime.protocol import text
-from paxos.runtime.typos import typo_in
-from paxos.state_machine.application import MalformedCommandError, UnknownCommandError
+from paxos.runtime._client.member_wait import ChangePendingError
+from paxos.runtime._config.address import NodeName
+from paxos.runtime._config.cluster_file import warn_of_unreachable
+from paxos.runtime._config.typos import typo_in
+from paxos.runtime._decision import client
+from paxos.runtime._errors import OtherNodeError
+from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets.dial import CONNECT_TIMEOUT
+from paxos.runtime._sockets.log_protocol import LogStatus
+from paxos.runtime._sockets.protocol import text
+from paxos.state_machine._classes.application import MalformedCommandError, UnknownCommandError
 
 R = TypeVar("R")
 

@@ -18,19 +18,19 @@ from msgspec import UNSET, Meta, Struct, UnsetType, json, msgpack
 from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.objects import Untyped
 from paxos.cli.output import OK, Answer, Output, name_of_file
-from paxos.codec.decision import UNREADABLE
-from paxos.codec.decoders import json_decoder, msgpack_decoder
+from paxos.codec._decision import UNREADABLE
+from paxos.codec._decoders import json_decoder, msgpack_decoder
 from paxos.errors import MisuseError, PaxosError
 from paxos.objects import ObjectCluster, connect
+from paxos.objects._containers.base import first_that_fit
 from paxos.objects._machine.keys import THERE, TRANSIENT
+from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import LARGEST, ONLY
+from paxos.objects._queues.job_list import read_jobs
 from paxos.objects._values.serializers import check_integer, milliseconds
-from paxos.objects.base import first_that_fit
-from paxos.objects.job_list import read_jobs
-from paxos.objects.machine import Objects
 from paxos.runtime._backup.format import sync_directory
-from paxos.runtime._private_files import for_owner_only
-from paxos.state_machine.application import Call
+from paxos.runtime._process.private_files import for_owner_only
+from paxos.state_machine._classes.application import Call
 
 WRITES_PER_COMMAND: Final = 200
 

@@ -3,8 +3,8 @@
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from paxos.state_machine.application import Call
-from paxos.state_machine.key_values import PAGE_BYTES, PAGE_KEYS, KeyValues
+from paxos.state_machine._classes.application import Call
+from paxos.state_machine._classes.key_values import PAGE_BYTES, PAGE_KEYS, KeyValues
 
 __all__ = ["PAGE_BYTES", "PAGE_KEYS", "KeyValues", "all_keys"]
 

@@ -11,17 +11,17 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppres
 from datetime import timedelta
 from typing import NoReturn
 
+from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT
+from paxos._engine.pacing.timeouts import stretched
 from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
 from paxos.cli.periods import AlreadyClaimedError, Period
 from paxos.cli.supervisor import Supervisor, caller_environment, fatal_signals
-from paxos.engine._timeouts import stretched
-from paxos.engine.defaults import DEFAULT_TIMEOUT
 from paxos.objects import HeldLock
+from paxos.objects._client.cluster import ObjectCluster, connect
+from paxos.objects._errors import FaultError, LockLostError, UnavailableError
 from paxos.objects._leases.locks import LEASE_DURATION
-from paxos.objects.cluster import ObjectCluster, connect
-from paxos.objects.errors import FaultError, LockLostError, UnavailableError
-from paxos.objects.records import Contender, LockInfo
+from paxos.objects._machine.records import Contender, LockInfo
 
 UNAVAILABLE = 69
 BUSY = 75

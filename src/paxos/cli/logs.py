@@ -12,7 +12,7 @@ from typing import Any
 from paxos._printable import EscapedMessage
 from paxos.cli.output import Output
 from paxos.cli.terminal import PrintableFormatter
-from paxos.runtime._background_output import finish_output, write_output_in_background
+from paxos.runtime._process.background_output import finish_output, write_output_in_background
 
 log = logging.getLogger("paxos.node")
 

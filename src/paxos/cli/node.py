@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from paxos import durable
+from paxos._engine.cluster.bootstrap import BootstrapRecord
 from paxos.cli._entries import show_entries
 from paxos.cli._machine_class import load_for_node
 from paxos.cli.key_values import KeyValues
@@ -19,18 +20,9 @@ from paxos.cli.status import status_as_json
 from paxos.durable import write_ahead_log
 from paxos.durable.disk import real_disk
 from paxos.durable.errors import LostError, StorageError
-from paxos.engine.bootstrap import BootstrapRecord
 from paxos.errors import MisuseError
 from paxos.messages import NOTHING_ACCEPTED
-from paxos.runtime import (
-    Cluster,
-    LogServer,
-    create_store,
-    protocol,
-    read_cluster_file,
-    serve,
-    serve_log,
-)
+from paxos.runtime import Cluster, LogServer, create_store, read_cluster_file, serve, serve_log
 from paxos.runtime._backup.format import read_backup, regular_path
 from paxos.runtime._bootstrap.first_start import (
     BOOTSTRAP_DIR,
@@ -47,13 +39,14 @@ from paxos.runtime._capacity.free_memory import free_addresses
 from paxos.runtime._capacity.process_memory import ROOT
 from paxos.runtime._data_dir.create import inspect_store
 from paxos.runtime._data_dir.inspect import LAST_ENTRIES, LogInspection, inspect_log
-from paxos.runtime._data_dir.recover import OtherMachineError
 from paxos.runtime._driver.disk_thread import InlineDisk
-from paxos.runtime._net.log_protocol import LogStatus
-from paxos.runtime._net.settings import on_network
-from paxos.runtime.event_loop import new_event_loop
-from paxos.runtime.protocol import text
-from paxos.state_machine.application import StateMachine
+from paxos.runtime._message_network.settings import on_network
+from paxos.runtime._process.event_loop import new_event_loop
+from paxos.runtime._recovery.recover import OtherMachineError
+from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets.log_protocol import LogStatus
+from paxos.runtime._sockets.protocol import text
+from paxos.state_machine._classes.application import StateMachine
 
 DESCRIPTOR_DIRS = Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd")
 """Directories of file descriptors, such as /dev/stdin. A data directory cannot go there."""
@@ -186,8 +179,8 @@ async def _serve_until_signal(
             await _run_until(stop, server.identity.node_id, cluster, out)
             return server.status()
     # Importing the objects is slow, and not every node needs them.
-    from paxos.objects.combined import MachineWithObjects  # noqa: PLC0415 - see above
-    from paxos.objects.ticking import ticking  # noqa: PLC0415 - see above
+    from paxos.objects._node.combined import MachineWithObjects  # noqa: PLC0415 - see above
+    from paxos.objects._node.ticking import ticking  # noqa: PLC0415 - see above
 
     serving = partial(serve_log, cluster, data_dir, node_id=node_id, worker=InlineDisk)
     async with AsyncExitStack() as signals, AsyncExitStack() as stack:
@@ -214,7 +207,7 @@ async def _serve_built_in(
     serving: Callable[[type[StateMachine]], AbstractAsyncContextManager[LogServer]],
 ) -> LogServer:
     """Start a node with shared objects, and the key-value state machine if its log has that."""
-    from paxos.objects.combined import with_objects  # noqa: PLC0415 - a slow import
+    from paxos.objects._node.combined import with_objects  # noqa: PLC0415 - a slow import
 
     machine = with_objects(KeyValues)
     machine.may_be_added = False  # a user's own state machine can still be added later

@@ -27,12 +27,12 @@ from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, plural, wr
 from paxos.cli.values import parse_json, value_of
 from paxos.errors import MisuseError
 from paxos.objects import Dict, ObjectCluster, connect
+from paxos.objects._client.client import ObjectClient
+from paxos.objects._containers.base import SharedObject
+from paxos.objects._machine.machine import Objects
+from paxos.objects._queues.job_list import cancel_call, move_items, read_claims, read_jobs
 from paxos.objects._values.serializers import Coder
-from paxos.objects.base import SharedObject
-from paxos.objects.client import ObjectClient
-from paxos.objects.job_list import cancel_call, move_items, read_claims, read_jobs
-from paxos.objects.machine import Objects
-from paxos.state_machine.errors import CommandError
+from paxos.state_machine._errors import CommandError
 
 _SCALARS = str, int, float, bool, bytes
 _CONTAINERS = list, dict, tuple, set, frozenset

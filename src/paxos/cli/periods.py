@@ -17,8 +17,8 @@ from typing import Final
 
 from paxos.errors import FaultError
 from paxos.objects import HeldLock, ObjectCluster
-from paxos.objects._reserve import essential_writes
-from paxos.runtime._net.client_driver import answer_timeout
+from paxos.objects._client.reserve import essential_writes
+from paxos.runtime._client.client_driver import answer_timeout
 
 CLAIM_TIMEOUT: Final = 2.0
 """How many seconds to wait for the claim of a host that may have just acquired the lock.

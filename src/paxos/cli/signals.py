@@ -10,9 +10,9 @@ from contextlib import contextmanager
 
 from paxos.cli.logs import log
 from paxos.cli.output import FAILED
-from paxos.runtime._background_output import finish_output
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.loop import DISK_TIMEOUT
+from paxos.runtime._process.background_output import finish_output
 
 SIGNALS = signal.SIGTERM, signal.SIGINT
 

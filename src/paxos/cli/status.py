@@ -10,14 +10,7 @@ from dataclasses import asdict, dataclass, field, replace
 from itertools import combinations
 from typing import TypeAlias, TypeVar
 
-from paxos.cli._status.access import AccessSummary, summarize_access
-from paxos.cli._status.trust import authority_problems, read_trust
-from paxos.cli.output import json_value
-from paxos.codec.decision import UNREADABLE, MalformedError
-from paxos.codec.decoders import msgpack_decoder
-from paxos.engine import rpc
-from paxos.engine._advice import RESTORE
-from paxos.engine._divergence.findings import (
+from paxos._engine.divergence.findings import (
     Divergence,
     Findings,
     describe_copies,
@@ -25,8 +18,15 @@ from paxos.engine._divergence.findings import (
     describe_replay,
     describe_unchecked,
 )
-from paxos.engine._timeouts import stretched
-from paxos.engine.wire_reports import Load, NodeInfo, NodeMetrics, Trust
+from paxos._engine.pacing.timeouts import stretched
+from paxos._engine.reports.advice import RESTORE
+from paxos._wire import rpc
+from paxos._wire.reports import Load, NodeInfo, NodeMetrics, Trust
+from paxos.cli._status.access import AccessSummary, summarize_access
+from paxos.cli._status.trust import authority_problems, read_trust
+from paxos.cli.output import json_value
+from paxos.codec._decision import UNREADABLE, MalformedError
+from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.runtime import (
     Address,
@@ -37,16 +37,16 @@ from paxos.runtime import (
     UnreachableError,
     find_cluster,
     log_status,
-    protocol,
 )
-from paxos.runtime._inquiries import ask_metrics, inquire
-from paxos.runtime._net.dial import CONNECT_TIMEOUT
-from paxos.runtime._net.log_protocol import LogStatus
-from paxos.runtime._net.settings import on_network
-from paxos.runtime.cluster_url import find_settings
-from paxos.runtime.decision import client
-from paxos.runtime.errors import OtherNodeError
-from paxos.state_machine._checksums import differing_names
+from paxos.runtime._client.inquiries import ask_metrics, inquire
+from paxos.runtime._config.cluster_url import find_settings
+from paxos.runtime._decision import client
+from paxos.runtime._errors import OtherNodeError
+from paxos.runtime._message_network.settings import on_network
+from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets.dial import CONNECT_TIMEOUT
+from paxos.runtime._sockets.log_protocol import LogStatus
+from paxos.state_machine._fingerprints.checksums import differing_names
 from paxos.state_machine._typed.versions import parts_of
 
 T = TypeVar("T")

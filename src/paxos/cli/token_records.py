@@ -10,10 +10,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from paxos.engine.access import Grant
+from paxos._wire.grants import Grant
 from paxos.errors import MisuseError
-from paxos.runtime._private_files import for_owner_only
-from paxos.runtime.tokens import Access
+from paxos.runtime._config.tokens import Access
+from paxos.runtime._process.private_files import for_owner_only
 
 KEY_ID_BYTES: Final = 16
 

@@ -10,6 +10,8 @@ import secrets
 from dataclasses import asdict
 from pathlib import Path
 
+from paxos._engine.access.policy import TOKEN_ID, Role
+from paxos._wire.grants import Grant
 from paxos.cli.output import OK, Answer, Output, write_line
 from paxos.cli.token_records import (
     Issuer,
@@ -19,12 +21,11 @@ from paxos.cli.token_records import (
     read_issuers,
     record_token,
 )
-from paxos.engine.access import TOKEN_ID, Grant, Role
 from paxos.errors import MisuseError
-from paxos.runtime._authorities import read_authorities
-from paxos.runtime.cluster_file import read_cluster_file
-from paxos.runtime.tls import TLSFiles
-from paxos.runtime.tokens import Access, read_revoked
+from paxos.runtime._config.authorities import read_authorities
+from paxos.runtime._config.cluster_file import read_cluster_file
+from paxos.runtime._config.tls import TLSFiles
+from paxos.runtime._config.tokens import Access, read_revoked
 
 
 def tokens(options: argparse.Namespace, out: Output) -> Answer:

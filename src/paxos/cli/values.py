@@ -11,9 +11,9 @@ from typing import Any, Final
 import msgspec
 
 from paxos.cli.output import Output
-from paxos.codec.decoders import json_decoder
+from paxos.codec._decoders import json_decoder
 from paxos.errors import MisuseError
-from paxos.runtime.typos import MAX_CHARACTERS
+from paxos.runtime._config.typos import MAX_CHARACTERS
 
 MAX_INPUT_BYTES: Final = 4 << 20
 """The limit of a value on standard input. It leaves room for indented JSON."""

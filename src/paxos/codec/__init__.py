@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from paxos._lazy import lazy_exports
-from paxos.codec.decision import (
+from paxos.codec._decision import (
     STATE_OVERHEAD,
     MalformedError,
     decode_envelope,
@@ -14,10 +14,10 @@ from paxos.codec.decision import (
 )
 
 if TYPE_CHECKING:
-    from paxos.codec.log import decode_log_envelope, encode_log_envelope
-    from paxos.codec.recovery import recover_machine
+    from paxos.codec._log import decode_log_envelope, encode_log_envelope
+    from paxos.codec._recovery import recover_machine
 else:  # clients do not need these
-    __getattr__ = lazy_exports(__name__, "log", "recovery")
+    __getattr__ = lazy_exports(__name__, "_log", "_recovery")
 
 __all__ = [
     "STATE_OVERHEAD",

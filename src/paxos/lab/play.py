@@ -13,7 +13,7 @@ from functools import lru_cache
 import msgspec
 
 from paxos._history.scenario_behavior import CURRENT_BEHAVIOR
-from paxos.codec.decoders import json_decoder
+from paxos.codec._decoders import json_decoder
 from paxos.errors import MisuseError
 from paxos.lab._html import page
 from paxos.lab._html.dialogs import ORDER

@@ -23,26 +23,28 @@ Besides the errors that a method lists, any call on an object can raise these:
 - `DecodeError`, a `MisuseError`: a stored value was written with another definition of its type.
 """
 
-# ruff: noqa: F403, F405 - `paxos.objects.errors` lists the errors for both APIs
+# ruff: noqa: F403, F405 - `paxos.objects._errors` lists the errors for both APIs
 
 from typing import TYPE_CHECKING
 
 from paxos._lazy import lazy_exports
-from paxos.objects.combined import with_objects
-from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
-from paxos.objects.records import Claim, LockInfo, ObjectInfo, QueueStats
-from paxos.objects.ticking import ticking
+from paxos.objects._leases.lock_handle import HeldLock, LockLostError, UnavailableError
+from paxos.objects._machine.records import Claim, LockInfo, ObjectInfo, QueueStats
+from paxos.objects._node.combined import with_objects
+from paxos.objects._node.ticking import ticking
 
 if TYPE_CHECKING:
+    from paxos.objects._client.cluster import ObjectCluster, Transaction, connect, join
+    from paxos.objects._containers.dicts import Changed, Counter, Dict, Queue, Set
+    from paxos.objects._errors import *
+    from paxos.objects._leases.handles import AcquiredLock, ReceivedJob
+    from paxos.objects._leases.named_locks import Election, ReadWriteLock
     from paxos.objects._mirror.mapping import Mirror
-    from paxos.objects.cluster import ObjectCluster, Transaction, connect, join
-    from paxos.objects.containers import Changed, Counter, Dict, Queue, Set
-    from paxos.objects.errors import *
-    from paxos.objects.handles import AcquiredLock, ReceivedJob
-    from paxos.objects.job_list import JobInfo
-    from paxos.objects.named_locks import Election, ReadWriteLock
+    from paxos.objects._queues.job_list import JobInfo
 else:  # these import the network code, which the simulator does not need
-    __getattr__ = lazy_exports(__name__, "containers", "cluster", "errors", "job_list")
+    __getattr__ = lazy_exports(
+        __name__, "_containers.dicts", "_client.cluster", "_errors", "_queues.job_list"
+    )
 
 __all__ = [
     "AccessDeniedError",

@@ -8,13 +8,25 @@ from typing import TYPE_CHECKING
 
 from paxos._lazy import lazy_exports
 from paxos._printable import escape_records
-from paxos.engine.rpc import LogStatus
-from paxos.engine.wire_reports import NodeInfo
+from paxos._wire.reports import NodeInfo
+from paxos._wire.rpc import LogStatus
 from paxos.log import Member
-from paxos.runtime._net.message_network import MessageNetwork
-from paxos.runtime.cluster_file import Address, Cluster, read_cluster_file, write_cluster_file
-from paxos.runtime.cluster_url import find_cluster
-from paxos.runtime.errors import (
+from paxos.runtime._client.log_client import (
+    ClusterMismatchError,
+    LogClient,
+    OverloadedError,
+    UnknownOutcomeError,
+    log_status,
+)
+from paxos.runtime._config.cluster_file import (
+    Address,
+    Cluster,
+    read_cluster_file,
+    write_cluster_file,
+)
+from paxos.runtime._config.cluster_url import find_cluster
+from paxos.runtime._config.tls import TLS, TLSFiles
+from paxos.runtime._errors import (
     AccessDeniedError,
     AddressTakenError,
     ClusterFullError,
@@ -22,48 +34,41 @@ from paxos.runtime.errors import (
     SyncHungError,
     UnreachableError,
 )
-from paxos.runtime.log_client import (
-    ClusterMismatchError,
-    LogClient,
-    OverloadedError,
-    UnknownOutcomeError,
-    log_status,
-)
-from paxos.runtime.tls import TLS, TLSFiles
-from paxos.state_machine.sessions import SessionExpiredError
+from paxos.runtime._message_network.network import MessageNetwork
+from paxos.state_machine._calls.sessions import SessionExpiredError
 
 if TYPE_CHECKING:
-    from paxos.engine.decision_service import ChosenOutcome, Happened, Status
-    from paxos.engine.stats import Stats
-    from paxos.runtime._background_output import write_output_in_background
+    from paxos._engine.decision_service import ChosenOutcome, Happened, Status
+    from paxos._engine.reports.stats import Stats
     from paxos.runtime._backup.create import create_backup, create_backup_from_dir
     from paxos.runtime._backup.format import BackupError, LogBackup, read_backup
     from paxos.runtime._bootstrap.membership import StoredMembership, read_membership
     from paxos.runtime._bootstrap.restore import rename_restored, restore
     from paxos.runtime._capacity.process_memory import memory_quota
+    from paxos.runtime._client.discovery import cluster_expecting, cluster_name_at
     from paxos.runtime._data_dir.create import create_store
-    from paxos.runtime.decision.client import decide, status, watch
-    from paxos.runtime.decision.server import NodeServer, StoppedError, serve
-    from paxos.runtime.discovery import cluster_expecting, cluster_name_at
-    from paxos.runtime.event_loop import new_event_loop
-    from paxos.runtime.log_server import LogServer, serve_log
-    from paxos.runtime.work_budget import WorkBudget
+    from paxos.runtime._decision.client import decide, status, watch
+    from paxos.runtime._decision.server import NodeServer, StoppedError, serve
+    from paxos.runtime._process.background_output import write_output_in_background
+    from paxos.runtime._process.event_loop import new_event_loop
+    from paxos.runtime._process.work_budget import WorkBudget
+    from paxos.runtime._server.log_server import LogServer, serve_log
 else:  # the client of a log does not need these
     __getattr__ = lazy_exports(
         __name__,
-        "event_loop",
-        "work_budget",
-        "_background_output",
-        "discovery",
-        "decision.client",
+        "_process.event_loop",
+        "_process.work_budget",
+        "_process.background_output",
+        "_client.discovery",
+        "_decision.client",
         "_backup.format",
         "_backup.create",
         "_data_dir.create",
         "_bootstrap.restore",
         "_bootstrap.membership",
         "_capacity.process_memory",
-        "log_server",
-        "decision.server",
+        "_server.log_server",
+        "_decision.server",
     )
 
 

@@ -10,7 +10,7 @@ from types import NoneType
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from paxos.state_machine.errors import shown
+from paxos.state_machine._errors import shown
 
 MAX_TYPES: Final = 100
 """How many types are compared with the other members."""

@@ -9,8 +9,8 @@ from paxos.runtime._backup.scratch import scratch_dir
 from paxos.sqlite import _index_origin, _rows
 from paxos.sqlite._files import building
 from paxos.state_machine._disk.receipts import WHOLE_HEAD
+from paxos.state_machine._replica.snapshots import machine_parts
 from paxos.state_machine._typed.versions import OBJECTS_MARK
-from paxos.state_machine.snapshots import machine_parts
 
 
 def export_backup(backup: Path | str, target: Path | str) -> None:

@@ -15,7 +15,7 @@ from paxos.sqlite._fork_delay import ForkDelay
 from paxos.sqlite._guard import is_damage
 from paxos.sqlite._sql import quoted
 from paxos.sqlite._timer import NativeTimer
-from paxos.state_machine.errors import MachineError
+from paxos.state_machine._errors import MachineError
 
 MIN_PAUSE: Final = 1.0
 PAUSE_FACTOR: Final = 20

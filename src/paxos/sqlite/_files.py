@@ -15,8 +15,8 @@ from secrets import token_hex
 from tempfile import mkdtemp
 from typing import Final
 
-from paxos.runtime._data_dir.earlier_database import KEEP_FILE, highest_number, number_of
-from paxos.runtime._data_dir.kept_copies import keep_replaced_database
+from paxos.runtime._recovery.earlier_database import KEEP_FILE, highest_number, number_of
+from paxos.runtime._recovery.kept_copies import keep_replaced_database
 
 _UNFINISHED: Final = "unfinished-"
 

@@ -57,7 +57,7 @@ from paxos.sqlite._sql import (
 )
 from paxos.sqlite._timer import NativeTimer
 from paxos.state_machine._disk.storage import REMEDY
-from paxos.state_machine.errors import CommandError, MachineError, words
+from paxos.state_machine._errors import CommandError, MachineError, words
 
 R = TypeVar("R")
 

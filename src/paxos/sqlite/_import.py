@@ -21,10 +21,10 @@ from paxos.sqlite._rows import rowid_of
 from paxos.sqlite._schema import Schema, check_search_settings
 from paxos.sqlite._search import SearchTable, search_table_in
 from paxos.sqlite._sql import folded, quoted
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
+from paxos.state_machine._classes.application import name_of
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.storage import Place
-from paxos.state_machine.application import name_of
-from paxos.state_machine.sessions import DEFAULT_LIMITS
 
 log = logging.getLogger("paxos.runtime")
 

@@ -6,11 +6,11 @@ that passes the bare class to `serve_log`.
 
 from typing import Any
 
-from paxos.objects.combined import MachineWithObjects
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import MachineWithObjects
+from paxos.state_machine._classes.application import name_of
 from paxos.state_machine._disk.machine import DiskStateMachine, LateObjects
 from paxos.state_machine._typed.versions import version_of
-from paxos.state_machine.application import name_of
 
 
 class _Wrapper(MachineWithObjects, LateObjects):

@@ -8,7 +8,7 @@ from paxos.sqlite._rules import CHECKED_FUNCTIONS, CLOCKS, why_refuse_call
 from paxos.sqlite._schema import Schema
 from paxos.sqlite._search import SEARCH_FUNCTIONS
 from paxos.sqlite._sql import calls_in, folded, unquoted, words_in
-from paxos.state_machine._effects import EPOCH
+from paxos.state_machine._typed.effects import EPOCH
 
 
 def warnings_about(before: Schema, after: Schema, *, has_clock: bool) -> list[str]:

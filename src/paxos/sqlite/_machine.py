@@ -8,9 +8,9 @@ from paxos._history.sqlite_statistics import without_statistics
 from paxos.errors import MisuseError
 from paxos.sqlite._database import Database
 from paxos.sqlite._storage import SQLiteStorage
+from paxos.state_machine._classes.application import StateMachine, command
 from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 from paxos.state_machine._disk.storage import Place, Storage
-from paxos.state_machine.application import StateMachine, command
 
 
 class SQLiteStateMachine(DiskStateMachine):

@@ -21,13 +21,13 @@ from typing import Any, Final
 from msgspec import Raw, Struct, msgpack
 
 from paxos._history.sqlite_statistics import without_statistics
-from paxos.codec.decoders import msgpack_decoder
+from paxos.codec._decoders import msgpack_decoder
 from paxos.sqlite._files import begin_load
 from paxos.sqlite._rules import OWN_TABLES
 from paxos.sqlite._search import SearchTable, search_table_in
 from paxos.sqlite._sql import ROWID_NAMES, quoted, words_in
 from paxos.state_machine._disk.storage import LOCAL_HEAD
-from paxos.state_machine.errors import MachineError
+from paxos.state_machine._errors import MachineError
 
 ROWS_BYTES: Final = 64 << 10
 """A chunk ends with the row that reaches this size."""

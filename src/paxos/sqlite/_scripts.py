@@ -17,7 +17,7 @@ from paxos.sqlite._guard import Guard, Role
 from paxos.sqlite._schema import check_search_settings
 from paxos.sqlite._search import parse_search_table
 from paxos.sqlite._sql import folded, names_in, quoted, special_verb, statements_in, words_in
-from paxos.state_machine.errors import is_from_signal, words
+from paxos.state_machine._errors import is_from_signal, words
 
 MAX_CAUSE_LENGTH: Final = 700
 """How many characters of an error are quoted to a client, so that the reply fits its limit."""

@@ -13,8 +13,8 @@ from typing import Final, TypeVar
 
 from paxos._forks import delaying_forks
 from paxos.errors import MisuseError
-from paxos.runtime._large_files import sync_periodically
-from paxos.runtime._resources import lacks_descriptors
+from paxos.runtime._process.large_files import sync_periodically
+from paxos.runtime._process.resources import lacks_descriptors
 from paxos.sqlite import _index_origin, _rows
 from paxos.sqlite._constraints import violation_in
 from paxos.sqlite._context import Context
@@ -46,8 +46,8 @@ from paxos.sqlite._temporary import keep_temporary_files_in
 from paxos.sqlite._trials import try_as_commands, try_on_copy, try_without_rows
 from paxos.state_machine._disk.scripted import MigrationTrial, ScriptedStorage
 from paxos.state_machine._disk.storage import JOURNAL_BYTES, REMEDY, Place, Progress, Space
-from paxos.state_machine.errors import CommandError, MachineError, words
-from paxos.store.task_results import TaskRefusedError
+from paxos.state_machine._errors import CommandError, MachineError, words
+from paxos.store._task_results import TaskRefusedError
 
 R = TypeVar("R")
 

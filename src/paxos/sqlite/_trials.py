@@ -12,7 +12,7 @@ from paxos.sqlite._lint import warnings_about
 from paxos.sqlite._scripts import Batch, ScriptError, batch_size, compile_script, run_statements
 from paxos.sqlite._sql import statements_in
 from paxos.state_machine._disk.scripted import MigrationTrial
-from paxos.state_machine.errors import CommandError
+from paxos.state_machine._errors import CommandError
 
 SCHEMA_SECONDS: Final = 1.0
 """The time limit of a trial without rows. Only a script that generates rows can reach it."""

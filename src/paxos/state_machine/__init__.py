@@ -3,21 +3,7 @@
 from typing import TYPE_CHECKING
 
 from paxos._lazy import lazy_exports
-from paxos.state_machine._timers import Outbox, Timers
-from paxos.state_machine.application import (
-    Call,
-    CommandError,
-    MachineError,
-    MachineMethod,
-    MalformedCommandError,
-    Since,
-    StateMachine,
-    TypedStateMachine,
-    UnknownCommandError,
-    command,
-    query,
-)
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     ActivateVersion,
     ClientRequest,
     OpenSession,
@@ -31,10 +17,24 @@ from paxos.state_machine.sessions import (
     Verdict,
     encode_request,
 )
+from paxos.state_machine._classes.application import (
+    Call,
+    CommandError,
+    MachineError,
+    MachineMethod,
+    MalformedCommandError,
+    Since,
+    StateMachine,
+    TypedStateMachine,
+    UnknownCommandError,
+    command,
+    query,
+)
+from paxos.state_machine._classes.timers import Outbox, Timers
 
 if TYPE_CHECKING:
-    from paxos.state_machine.replica import Replica, Restored
-    from paxos.state_machine.snapshots import (
+    from paxos.state_machine._replica.replica import Replica, Restored
+    from paxos.state_machine._replica.snapshots import (
         Description,
         SnapshotError,
         SnapshotStream,
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
         encode_description,
     )
 else:  # clients do not need these
-    __getattr__ = lazy_exports(__name__, "snapshots", "replica")
+    __getattr__ = lazy_exports(__name__, "_replica.snapshots", "_replica.replica")
 
 
 __all__ = [

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from itertools import groupby, islice
 from typing import Final, NamedTuple
 
-from paxos.state_machine.errors import MachineError
+from paxos.state_machine._errors import MachineError
 
 MAX_UNLOGGED: Final = 2000
 """Nothing is logged during the replay at startup, which may repeat any number of incidents."""

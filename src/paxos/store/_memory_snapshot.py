@@ -1,7 +1,7 @@
 """A snapshot in memory, so that a node without its data directory can still be backed up."""
 
 from paxos.log.entries import NO_CONFIGURATIONS
-from paxos.store.snapshot_info import SnapshotInfo
+from paxos.store._snapshot_info import SnapshotInfo
 
 
 class MemorySnapshot:

@@ -25,13 +25,13 @@ from typing import TYPE_CHECKING
 from paxos._lazy import lazy_exports
 
 if TYPE_CHECKING:
+    from paxos.testing._contract import ContractError
+    from paxos.testing._local_cluster import AsyncLocalCluster, LocalCluster
+    from paxos.testing._log_suite import LogUnderTest, WriteAheadLogSuite
     from paxos.testing._network_check import check_network
-    from paxos.testing.contract import ContractError
-    from paxos.testing.local_cluster import AsyncLocalCluster, LocalCluster
-    from paxos.testing.log_suite import LogUnderTest, WriteAheadLogSuite
+    from paxos.testing._virtual_loop import VirtualLoop, run_in_virtual_time
     from paxos.testing.store import StoreSuite, StoreUnderTest
     from paxos.testing.transport import Endpoint, TransportSuite
-    from paxos.testing.virtual_loop import VirtualLoop, run_in_virtual_time
 
 __all__ = [
     "AsyncLocalCluster",
@@ -58,12 +58,12 @@ _SUITES = (
 )
 _load_export = lazy_exports(
     __name__,
-    "contract",
-    "virtual_loop",
-    "local_cluster",
+    "_contract",
+    "_virtual_loop",
+    "_local_cluster",
     "_network_check",
     "store",
-    "log_suite",
+    "_log_suite",
     "transport",
 )
 

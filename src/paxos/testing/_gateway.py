@@ -6,8 +6,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from paxos.runtime.address import Address
-from paxos.testing.virtual_network import HOST, LOST_TIMEOUT, NetworkInterface
+from paxos.runtime._config.address import Address
+from paxos.testing._virtual_network import HOST, LOST_TIMEOUT, NetworkInterface
 
 READ_BYTES: Final = 64 << 10
 

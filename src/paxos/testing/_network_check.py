@@ -14,8 +14,9 @@ from tempfile import TemporaryDirectory
 from threading import Event, Thread, get_ident
 from typing import Final, NamedTuple, TypeAlias
 
-from paxos.codec.decision import MalformedError
-from paxos.engine._packets import (
+from paxos._engine.pacing.timeouts import DEFAULT_TIMING
+from paxos._engine.replication.streams import NO_ID
+from paxos._wire.packets import (
     HEADER_BYTES,
     MAX_PACKET_BYTES,
     Packet,
@@ -23,15 +24,14 @@ from paxos.engine._packets import (
     decode_packet,
     encode_packet,
 )
-from paxos.engine._streams import NO_ID
-from paxos.engine._timeouts import DEFAULT_TIMING
+from paxos.codec._decision import MalformedError
 from paxos.errors import FaultError, MisuseError
 from paxos.objects import connect, join
 from paxos.quorum import Quorums
 from paxos.runtime import Address, Cluster, MessageNetwork
-from paxos.runtime._net.message_network import as_bytes, endpoint_of
-from paxos.runtime.address import NodeName
-from paxos.testing.contract import ContractError, check
+from paxos.runtime._config.address import NodeName
+from paxos.runtime._message_network.network import as_bytes, endpoint_of
+from paxos.testing._contract import ContractError, check
 
 OpenNetwork: TypeAlias = Callable[
     [str], AbstractContextManager[MessageNetwork] | AbstractAsyncContextManager[MessageNetwork]

@@ -16,24 +16,29 @@ from typing import Any, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from paxos.engine._divergence.observer import Observer
+from paxos._engine.divergence.observer import Observer
 from paxos.errors import FaultError
 from paxos.log.entries import Entry
-from paxos.objects.combined import EmptyMachine
-from paxos.state_machine._checksums import Checksummer, Checksums, checksums_of, differing_names
-from paxos.state_machine._composite import own_machine
+from paxos.objects._node.combined import EmptyMachine
+from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.journals import incidents_of
+from paxos.state_machine._calls.sessions import Outcome
+from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._fingerprints.checksums import (
+    Checksummer,
+    Checksums,
+    checksums_of,
+    differing_names,
+)
+from paxos.state_machine._fingerprints.logged_calls import calls_in, name_of_call
 from paxos.state_machine._incidents import describe_drop
-from paxos.state_machine._journals import incidents_of
-from paxos.state_machine._logged_calls import calls_in, name_of_call
-from paxos.state_machine.application import StateMachine
-from paxos.state_machine.executor import ReplicaObserver
-from paxos.state_machine.replica import (
+from paxos.state_machine._replica.executor import ReplicaObserver
+from paxos.state_machine._replica.replica import (
     Replica,
     executor_of,
     is_at_rest,
 )
-from paxos.state_machine.sessions import Outcome
-from paxos.state_machine.snapshots import digest_of
+from paxos.state_machine._replica.snapshots import digest_of
 
 log = logging.getLogger("paxos.testing")
 

@@ -30,8 +30,8 @@ import pytest
 
 from paxos.proof.sim.disk_state import SECTOR_BYTES, DiskState, Drawn
 from paxos.proof.sim.simulated_disk import SimulatedDisk, nth_call_fails
-from paxos.testing.contract import ContractError, check, short
-from paxos.testing.store_bench import (
+from paxos.testing._contract import ContractError, check, short
+from paxos.testing._store_bench import (
     Acceptable,
     CrashOutcome,
     Failed,

@@ -25,7 +25,7 @@ from dataclasses import replace
 
 import pytest
 
-from paxos.codec.decision import MAX_NUMBER, MAX_VALUE_BYTES
+from paxos.codec._decision import MAX_NUMBER, MAX_VALUE_BYTES
 from paxos.messages import (
     NO_PROPOSAL,
     NOTHING_ACCEPTED,
@@ -43,8 +43,8 @@ from paxos.messages import (
     ProposalID,
     Request,
 )
-from paxos.testing.contract import check
-from paxos.testing.transport_bench import (
+from paxos.testing._contract import check
+from paxos.testing._transport_bench import (
     TALKS,
     TURNS,
     Endpoint,

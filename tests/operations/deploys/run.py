@@ -23,12 +23,13 @@ from operations.loop import run_site
 from operations.swarm import threads
 from operations.swarm.features import ENTRY_BYTES, THRESHOLDS, constants
 from operations.swarm.run import _logging_to, _type_info, _without_collections
-from paxos.engine import snapshot_taking
+from paxos._engine.storage import snapshot_taking
 from paxos.proof.rules.breakage import UNBROKEN
 from paxos.runtime import LogClient
-from paxos.runtime._data_dir import recover
 from paxos.runtime._monitors import probation_driver
-from paxos.store import archive, log_store
+from paxos.runtime._recovery import recover
+from paxos.store import _archive as archive
+from paxos.store import _log_store as log_store
 
 MAX_SECONDS = 1000
 
@@ -65,7 +66,7 @@ def _run_once(plan, seed, choices):
         _without_collections(),
         tempfile.TemporaryDirectory() as root,
         simulated(f"{plan} {seed}", UNBROKEN, kept_entries=1000),
-        patch("paxos.runtime.cluster_file.MAX_ENTRY_BYTES", ENTRY_BYTES),
+        patch("paxos.runtime._config.cluster_file.MAX_ENTRY_BYTES", ENTRY_BYTES),
         patch.object(asyncio, "to_thread", threads.to_thread),
         patch.object(asyncio, "run_coroutine_threadsafe", threads.run_coroutine_threadsafe),
         patch.object(recover, "collisions_of", lambda _: ()),  # it is slow, and only warns

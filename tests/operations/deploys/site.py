@@ -14,9 +14,9 @@ from operations.swarm.status import run_status
 from paxos import PaxosError, Timing
 from paxos.cli._divergence import _acknowledge
 from paxos.runtime import LogClient, create_backup, serve_log
-from paxos.runtime._backup.repair import repair
-from paxos.testing.virtual_network import current_host
-from paxos.testing.virtual_threads import VirtualDiskThread
+from paxos.runtime._recovery.repair import repair
+from paxos.testing._virtual_network import current_host
+from paxos.testing._virtual_threads import VirtualDiskThread
 
 CLUSTER = "till"
 

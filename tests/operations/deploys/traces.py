@@ -20,8 +20,8 @@ from contextlib import contextmanager
 from itertools import pairwise
 from unittest.mock import patch
 
-from paxos.engine._divergence.observer import Observer
-from paxos.state_machine._logged_calls import calls_in
+from paxos._engine.divergence.observer import Observer
+from paxos.state_machine._fingerprints.logged_calls import calls_in
 
 RESULT_SECONDS = 0.3
 """A node has recorded a result this long after the call."""

@@ -16,9 +16,9 @@ from operations.swarm.clients import error_of
 from operations.swarm.faults import disturb, replace_member
 from operations.swarm.features import SMALL_SEGMENT_BYTES, action, constants
 from operations.swarm.kernel import MEMORY_LIMITS, Resources, used_bytes
-from paxos.objects.combined import MARK
-from paxos.objects.machine import Objects
-from paxos.runtime._capacity import headroom_driver
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import MARK
+from paxos.runtime._monitors import headroom_driver
 
 KIB = 1 << 10
 MIB = 1 << 20
@@ -35,8 +35,8 @@ OTHER_BYTES = 20 * KIB
 
 SMALL_STATE = 96 * KIB
 SCALED_DOWN = {
-    "engine._capacity.headroom.SMALL_STATE": SMALL_STATE,
-    "engine._capacity.snapshot_schedule.REPORTED_FROM": SMALL_STATE // 4,
+    "_engine.capacity.headroom.SMALL_STATE": SMALL_STATE,
+    "_engine.capacity.snapshot_schedule.REPORTED_FROM": SMALL_STATE // 4,
 }
 
 MEASURE_SECONDS = 3
@@ -212,7 +212,7 @@ async def _check_growth(operator, stock, short):
 
 async def _run_out_of_headroom(operator, stock):
     log_bytes = 16 * MIB if "sqlite" in operator.release else 0  # or it would dwarf a snapshot
-    with constants(SCALED_DOWN), patch("paxos.engine._capacity.footprint.MIN_LOG_BYTES", log_bytes):
+    with constants(SCALED_DOWN), patch("paxos._engine.capacity.footprint.MIN_LOG_BYTES", log_bytes):
         if operator.chance(0.4):
             await _check_small_state(operator, stock)
         size = await stock.fill()
@@ -355,7 +355,7 @@ async def overwrite_on_small_disk(operator):
     node = operator.rng.choice(operator.members)
     await take_backup(operator, node)  # or the whole log would count as growth of the class
     with (
-        constants({"engine._capacity.headroom.LARGE_WRITE": len(VALUE) // 2}),
+        constants({"_engine.capacity.headroom.LARGE_WRITE": len(VALUE) // 2}),
         patch.object(headroom_driver, "SEGMENT_BYTES", SMALL_SEGMENT_BYTES),
     ):
         size = used_bytes(node.path) + 6 * SMALL_SEGMENT_BYTES

@@ -17,7 +17,7 @@ from paxos.runtime._driver.interrupts import QueryTimeout
 from paxos.runtime._monitors import slow_queries
 from paxos.sqlite._guard import Guard
 from paxos.state_machine._typed import containers, item_index, undo
-from paxos.testing.virtual_network import current_host
+from paxos.testing._virtual_network import current_host
 
 ENDLESS = 60
 """Seconds for which a query runs unless it is interrupted."""

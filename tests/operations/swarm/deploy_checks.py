@@ -11,7 +11,7 @@ from operations.swarm.features import action
 from operations.swarm.operator import COMPARISON_SECONDS
 from operations.swarm.site import machine_of
 from paxos import PaxosError
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.runtime._try_deploy.trial import try_deploy
 from paxos.state_machine._typed.versions import version_of
 

@@ -73,37 +73,40 @@ CONFLICTS = {
 """A feature is off in a seed that has any of these."""
 
 THRESHOLDS = {
-    "large_state": {"engine._divergence.sampler.SMALL_BYTES": 1},
+    "large_state": {"_engine.divergence.sampler.SMALL_BYTES": 1},
     "huge_state": {
-        "engine._divergence.sampler.SMALL_BYTES": 1,
-        "state_machine.snapshots.MAX_COMPARED": 2,
+        "_engine.divergence.sampler.SMALL_BYTES": 1,
+        "state_machine._replica.snapshots.MAX_COMPARED": 2,
     },
     "small_commits": {"state_machine._disk.receipts.COMMIT_BYTES": 2000},
     "frequent_samples": {
-        "engine._divergence.sampler.MIN_STRIDE": 8,
-        "engine._divergence.sampler.BYTES_PER_SLOT": 1000,
+        "_engine.divergence.sampler.MIN_STRIDE": 8,
+        "_engine.divergence.sampler.BYTES_PER_SLOT": 1000,
     },
     "frequent_scans": {
-        "engine._divergence.scanner.MIN_STRIDE": 16,
-        "engine._divergence.scanner.BYTES_PER_SECOND": 2000,
+        "_engine.divergence.scanner.MIN_STRIDE": 16,
+        "_engine.divergence.scanner.BYTES_PER_SECOND": 2000,
     },
     "small_record": {"runtime._data_dir.results.MIN_COMPACTED_BYTES": 300},
     "small_chunks": {
-        "state_machine.snapshots.CHUNK_BYTES": 700,
-        "state_machine._typed.chunking.ITEMS_PER_PART": 4,
+        "state_machine._replica.snapshots.CHUNK_BYTES": 700,
+        "state_machine._encoding.chunking.ITEMS_PER_PART": 4,
         "sqlite._rows.ROWS_BYTES": 100,
-        "store.archive.PAGE_BYTES": 2000,
+        "store._archive.PAGE_BYTES": 2000,
     },
-    "small_steps": {"state_machine._checksums.STEP_BYTES": 50, "sqlite._guard.BRIEF_STEPS": 50},
+    "small_steps": {
+        "state_machine._fingerprints.checksums.STEP_BYTES": 50,
+        "sqlite._guard.BRIEF_STEPS": 50,
+    },
     "small_headroom": {
-        "engine._capacity.headroom.SMALL_STATE": 10,
-        "engine._capacity.snapshot_schedule.REPORTED_FROM": 1,
+        "_engine.capacity.headroom.SMALL_STATE": 10,
+        "_engine.capacity.snapshot_schedule.REPORTED_FROM": 1,
     },
-    "short_log": {"runtime._data_dir.recover.KEPT_BESIDE_STORAGE": 1},
+    "short_log": {"runtime._recovery.recover.KEPT_BESIDE_STORAGE": 1},
 }
 """The constants of `paxos` that a feature changes, so that a few writes reach a size limit."""
 
-ALWAYS = {"state_machine.executor.SLOW": 3600.0}
+ALWAYS = {"state_machine._replica.executor.SLOW": 3600.0}
 """Limits in real time, with which a run would depend on the load of the host."""
 
 SMALL_SEGMENT_BYTES = 8 << 10
@@ -148,12 +151,16 @@ def without_conflicts(switches):
     return switches - {feature for feature, others in CONFLICTS.items() if switches & others}
 
 
-def thresholds_of(switches, package="paxos"):
+def thresholds_of(switches):
     """Change the constants of these features."""
+    return constants(values_of(switches))
+
+
+def values_of(switches):
     values = dict(ALWAYS)
     for feature in sorted(switches & THRESHOLDS.keys()):
         values |= THRESHOLDS[feature]
-    return constants(values, package)
+    return values
 
 
 @contextmanager

@@ -6,7 +6,8 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from unittest.mock import patch
 
-from paxos.runtime._capacity import allocator, headroom_driver, process_memory
+from paxos.runtime._capacity import allocator, process_memory
+from paxos.runtime._monitors import headroom_driver
 from paxos.state_machine._disk.storage import STORAGE_DIR
 
 AMPLE_BYTES = 1 << 40

@@ -9,30 +9,30 @@ from unittest.mock import patch
 from zlib import adler32
 
 from operations.swarm import sqlite_syncs
+from paxos._engine.capacity import footprint
+from paxos._engine.capacity.footprint import Footprint
+from paxos._engine.capacity.quota import Quota
+from paxos._engine.client.liveness import Liveness
+from paxos._engine.divergence.comparison import Comparison
+from paxos._engine.divergence.database import Replacement
+from paxos._engine.divergence.monitor import Monitor
+from paxos._engine.divergence.replay import ReplayCheck
+from paxos._engine.divergence.rewrites import Rewrites
+from paxos._engine.leadership.host_health import HostHealth
+from paxos._engine.storage.storage_upkeep import StorageUpkeep
 from paxos._history import rules
-from paxos.engine._capacity import footprint
-from paxos.engine._capacity.footprint import Footprint
-from paxos.engine._capacity.quota import Quota
-from paxos.engine._client.liveness import Liveness
-from paxos.engine._divergence.comparison import Comparison
-from paxos.engine._divergence.database import Replacement
-from paxos.engine._divergence.monitor import Monitor
-from paxos.engine._divergence.replay import ReplayCheck
-from paxos.engine._divergence.rewrites import Rewrites
-from paxos.engine._host_health import HostHealth
-from paxos.engine._storage_upkeep import StorageUpkeep
 from paxos.objects._machine import timers
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.runtime._backup.create import Rescue
 from paxos.runtime._monitors.class_monitor import ClassMonitor
 from paxos.runtime._monitors.slow_queries import SlowQueries
-from paxos.runtime._net import dial
 from paxos.runtime._net.outbound import Link
+from paxos.runtime._sockets import dial
 from paxos.runtime._try_deploy import trial_verdict
 from paxos.sqlite import _files, _guard, _lint, _rows, _storage
 from paxos.sqlite._guard import Guard
-from paxos.state_machine import _checksums
 from paxos.state_machine._disk.receipts import Receipts
+from paxos.state_machine._fingerprints import checksums as _checksums
 from paxos.state_machine._typed.item_index import ItemIndex
 from paxos.state_machine._typed.undo import Journal
 

@@ -14,7 +14,7 @@ from operations.swarm.site import ALARM, NEEDS_OBJECTS
 from operations.swarm.status import run_status
 from paxos import PaxosError
 from paxos.runtime import LogClient
-from paxos.runtime._backup.repair import repair
+from paxos.runtime._recovery.repair import repair
 from paxos.state_machine._disk.stored import is_ahead
 
 RECORD_SECONDS = 0.5

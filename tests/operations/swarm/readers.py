@@ -7,7 +7,7 @@ from operations.hosts import TIMEOUT
 from operations.swarm.faults import disturb
 from operations.swarm.features import action
 from paxos.runtime import UnreachableError
-from paxos.testing.virtual_network import on
+from paxos.testing._virtual_network import on
 
 
 @action("peers", weight=2)

@@ -16,11 +16,11 @@ from operations.swarm.bad_deploys import EDITS
 from operations.swarm.clients import DISTANT
 from operations.swarm.operator import RECORD_SECONDS
 from operations.swarm.site import ALARM, machine_of
-from paxos.engine._divergence import sampler
-from paxos.engine._divergence.replay import LostCommandError
-from paxos.engine._divergence.rewrites import ChangedReplayError
-from paxos.runtime._data_dir.recover import recover
-from paxos.state_machine._composite import OWN
+from paxos._engine.divergence import sampler
+from paxos._engine.divergence.replay import LostCommandError
+from paxos._engine.divergence.rewrites import ChangedReplayError
+from paxos.runtime._recovery.recover import recover
+from paxos.state_machine._calls.composite import OWN
 
 
 async def replay_with_edits(operator):

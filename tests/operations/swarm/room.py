@@ -7,8 +7,8 @@ node has read from the kernel, and the size of the objects: `capacity.py` checks
 from unittest.mock import patch
 
 from operations.swarm.kernel import AMPLE_BYTES, RESIDENT_BYTES
-from paxos.engine._capacity import footprint
-from paxos.engine._capacity.snapshot_schedule import SnapshotSchedule
+from paxos._engine.capacity import footprint
+from paxos._engine.capacity.snapshot_schedule import SnapshotSchedule
 
 WAL_BYTES = 64 << 20
 SPARE_SEGMENTS = 4

@@ -48,7 +48,7 @@ from operations.swarm.sqlite_syncs import observed_syncs
 from operations.swarm.upgrades import older_library_simulated, upgrade_library
 from paxos.objects._machine.state import ObjectState
 from paxos.proof.rules.breakage import UNBROKEN
-from paxos.runtime._data_dir import recover
+from paxos.runtime._recovery import recover
 
 ACTIONS_PER_SEED = (1, 1, 2, 2, 3)
 MAX_SECONDS = 1000
@@ -86,7 +86,7 @@ def run_seed(seed, switches=None, actions=None):
         simulated(seed, UNBROKEN, **sizes),
         observed_syncs(),
         thresholds_of(switches),
-        patch("paxos.runtime.cluster_file.MAX_ENTRY_BYTES", ENTRY_BYTES),
+        patch("paxos.runtime._config.cluster_file.MAX_ENTRY_BYTES", ENTRY_BYTES),
         patch.object(ObjectState, "max_removed", 2) if "small_ticks" in switches else nullcontext(),
         patch.object(asyncio, "to_thread", threads.to_thread),
         patch.object(asyncio, "run_coroutine_threadsafe", threads.run_coroutine_threadsafe),

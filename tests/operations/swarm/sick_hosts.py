@@ -13,8 +13,8 @@ from operations.swarm.backups import take_backup, take_snapshots
 from operations.swarm.features import action
 from operations.swarm.kernel import Resources
 from operations.swarm.stalls import Stalls
-from paxos.runtime._net import dial
-from paxos.testing.virtual_network import Listener, current_host
+from paxos.runtime._sockets import dial
+from paxos.testing._virtual_network import Listener, current_host
 
 WRITE_SECONDS = 30
 """The bound for that write. These clusters have an election timeout of one second."""

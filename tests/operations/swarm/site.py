@@ -21,10 +21,11 @@ from operations.swarm.ledger import state_of
 from operations.swarm.libraries import older_library_of
 from paxos import PaxosError, Timing
 from paxos.log.reads import Lease
-from paxos.objects import ticking, with_objects
+from paxos.objects import with_objects
+from paxos.objects._node import ticking
 from paxos.runtime import serve_log
-from paxos.runtime._net import dial
-from paxos.testing.virtual_network import HOST, current_host
+from paxos.runtime._sockets import dial
+from paxos.testing._virtual_network import HOST, current_host
 
 HEARTBEAT = 0.4
 ELECTION_TIMEOUT = 1.0

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from contextvars import Context
 from unittest.mock import patch
 
-from paxos.testing.virtual_network import CURRENT_HOST
+from paxos.testing._virtual_network import CURRENT_HOST
 
 _run_handle = asyncio.Handle._run
 

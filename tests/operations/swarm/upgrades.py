@@ -6,14 +6,29 @@ from unittest.mock import patch
 
 import pytest
 
-from operations.swarm.features import ENTRY_BYTES, thresholds_of
+from operations.swarm.features import ENTRY_BYTES, constants, values_of
 from operations.swarm.libraries import CURRENT, OLDEST, older_library_of
-from paxos.runtime._net import dial
+from paxos.runtime._sockets import dial
 
 SHARED_THRESHOLDS = frozenset(
     {"large_state", "huge_state", "frequent_samples", "frequent_scans", "small_chunks", "short_log"}
 )
 """The thresholds that both releases have, and that decide what their nodes store."""
+
+OLD_PATHS = {
+    "_engine.divergence.sampler": "engine._divergence.sampler",
+    "_engine.divergence.scanner": "engine._divergence.scanner",
+    "runtime._recovery.recover": "runtime._data_dir.recover",
+    "state_machine._encoding.chunking": "state_machine._typed.chunking",
+    "state_machine._replica.executor": "state_machine.executor",
+    "state_machine._replica.snapshots": "state_machine.snapshots",
+    "store._archive": "store.archive",
+}
+
+
+def _old_path_of(constant):
+    module, _, name = constant.rpartition(".")
+    return f"{OLD_PATHS.get(module, module)}.{name}"
 
 
 @contextmanager
@@ -40,7 +55,9 @@ def older_library_simulated(switches, *, segment_bytes, kept_entries):
     with ExitStack() as stack:
         for module, values in replacements.items():
             stack.enter_context(patch.multiple(older(f"runtime.{module}"), **values))
-        stack.enter_context(thresholds_of(switches & SHARED_THRESHOLDS, library.package))
+        thresholds = values_of(switches & SHARED_THRESHOLDS)
+        old_thresholds = {_old_path_of(name): value for name, value in thresholds.items()}
+        stack.enter_context(constants(old_thresholds, library.package))
         yield
 
 

@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
+from paxos._wire.reports import NodeInfo, Trust
 from paxos.cli._status.trust import revocation_problems
-from paxos.engine.wire_reports import NodeInfo, Trust
 from paxos.runtime import Cluster
 
 

@@ -9,6 +9,8 @@ from typing import NamedTuple
 
 from msgspec import structs, to_builtins
 
+from paxos._engine.divergence.findings import Findings
+from paxos._wire.reports import ClassReport, NodeMetrics
 from paxos.cli._status.comparison import (
     Members,
     StalledError,
@@ -46,13 +48,12 @@ from paxos.cli.status import (
     wait_for_leader,
     with_node_ids,
 )
-from paxos.engine._divergence.findings import Findings
-from paxos.engine.wire_reports import ClassReport, NodeMetrics
 from paxos.errors import MisuseError
-from paxos.runtime import Cluster, protocol
+from paxos.runtime import Cluster
 from paxos.runtime._capacity.memory_report import describe_memory
-from paxos.runtime._net.log_protocol import LogStatus
-from paxos.runtime.protocol import text
+from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets.log_protocol import LogStatus
+from paxos.runtime._sockets.protocol import text
 from paxos.state_machine._typed.versions import version_text
 
 

@@ -6,15 +6,19 @@ from contextlib import AsyncExitStack, aclosing, suppress
 from itertools import combinations
 from typing import Final, TypeAlias
 
+from paxos._engine.capacity.quota import mebibytes
+from paxos._engine.divergence.findings import MANUAL, Findings, Reading, Stage, unique
+from paxos._engine.divergence.markers import Backoff, Next, next_for
+from paxos._wire import rpc
 from paxos.cli.status import ask_each, read_findings
-from paxos.engine import rpc
-from paxos.engine._capacity.quota import mebibytes
-from paxos.engine._divergence.findings import MANUAL, Findings, Reading, Stage, unique
-from paxos.engine._divergence.markers import Backoff, Next, next_for
 from paxos.errors import FaultError
 from paxos.runtime import Cluster, LogClient
-from paxos.runtime.errors import AccessDeniedError, RefusedError
-from paxos.state_machine._checksums import Checksums, differing_names, incomparable_names
+from paxos.runtime._errors import AccessDeniedError, RefusedError
+from paxos.state_machine._fingerprints.checksums import (
+    Checksums,
+    differing_names,
+    incomparable_names,
+)
 
 EDIT_SECONDS: Final = 10.0
 """How long plain `paxos status` waits for the comparison that follows an edit."""

@@ -1,6 +1,6 @@
 """The load that a node reports, as `paxos status` shows it."""
 
-from paxos.engine.wire_reports import Load
+from paxos._wire.reports import Load
 
 
 def describe_load(load: Load) -> str:

@@ -6,13 +6,13 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from paxos.engine import rpc
-from paxos.engine.wire_reports import IDS_PER_PAGE, AccessStatus, Trust
+from paxos._wire import rpc
+from paxos._wire.reports import IDS_PER_PAGE, AccessStatus, Trust
 from paxos.errors import MisuseError
 from paxos.runtime import Cluster, LogClient
-from paxos.runtime._authorities import Authorities, authorities_of, read_authorities
-from paxos.runtime._inquiries import inquire
-from paxos.runtime.tokens import read_revoked
+from paxos.runtime._client.inquiries import inquire
+from paxos.runtime._config.authorities import Authorities, authorities_of, read_authorities
+from paxos.runtime._config.tokens import read_revoked
 
 MAX_IDS_SHOWN = 5
 FINGERPRINT_DIGITS = 12

@@ -8,7 +8,7 @@ from paxos.runtime._monitors.class_report import (
     describe_inactive,
     describe_mixed_sqlite,
 )
-from paxos.runtime._net.log_protocol import LogStatus
+from paxos.runtime._sockets.log_protocol import LogStatus
 from paxos.state_machine._incidents import describe_drop
 from paxos.state_machine._typed.versions import parts_of
 

@@ -19,11 +19,12 @@ from paxos.errors import FaultError, MisuseError
 from paxos.messages import NO_PROPOSAL, NOTHING_ACCEPTED, ProposalID
 from paxos.node import DurableState
 from paxos.quorum import Quorums
-from paxos.runtime import Cluster, protocol
+from paxos.runtime import Cluster
 from paxos.runtime._data_dir.create import inspect_store
-from paxos.runtime._net.listen import free_addresses
-from paxos.runtime.decision import client
-from paxos.runtime.protocol import text
+from paxos.runtime._decision import client
+from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets.listen import free_addresses
+from paxos.runtime._sockets.protocol import text
 
 MIN_NODES = 3
 MAX_NODES = 9

@@ -19,8 +19,8 @@ from paxos.cli.output import Output
 from paxos.errors import FaultError, MisuseError
 from paxos.quorum import Quorums
 from paxos.runtime import Cluster, LogClient, UnknownOutcomeError, create_store
-from paxos.runtime._net.listen import free_addresses
-from paxos.runtime._net.log_protocol import LogStatus
+from paxos.runtime._sockets.listen import free_addresses
+from paxos.runtime._sockets.log_protocol import LogStatus
 
 INITIAL_MEMBERS = ("A", "B", "C")
 NEW_MEMBER = "D"

@@ -24,8 +24,8 @@ from paxos.runtime import (
     create_store,
     write_cluster_file,
 )
-from paxos.runtime._net.log_protocol import LogStatus
-from paxos.runtime.protocol import Status
+from paxos.runtime._sockets.log_protocol import LogStatus
+from paxos.runtime._sockets.protocol import Status
 
 TIMEOUT = 200.0
 """Seconds before a demo fails. It normally takes a few, but far longer on a busy host."""

@@ -18,7 +18,7 @@ from paxos.messages import ProposalID
 from paxos.node import Phase
 from paxos.proof.scenario.diagram.picture import COLORS
 from paxos.proof.sim.log.commands import words_of_call
-from paxos.state_machine.sessions import Verdict
+from paxos.state_machine._calls.sessions import Verdict
 
 LETTER = 25
 """The height of a message in an inbox (pixels)."""

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from paxos.engine.rpc import NotLeader
+from paxos._wire.rpc import NotLeader
 from paxos.lab._model.recording import LET_TIME_PASS, Recording
 from paxos.proof.rules.table import rule_of
 from paxos.proof.sim.log.commands import words_of_call

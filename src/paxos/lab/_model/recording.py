@@ -53,7 +53,7 @@ from paxos.proof.sim.player import PlayedStep, Player
 from paxos.proof.sim.server import NeverSentError
 from paxos.proof.verify.log_scenario import is_log_scenario
 from paxos.quorum import Quorums
-from paxos.state_machine.sessions import Outcome
+from paxos.state_machine._calls.sessions import Outcome
 
 
 @dataclass(eq=False, slots=True)

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from paxos.codec.decoders import decode_toml
+from paxos.codec._decoders import decode_toml
 from paxos.lab._model.recording import Recording
 from paxos.lab._text.log_words import say_reply
 from paxos.proof.sim.log.commands import words_of_call

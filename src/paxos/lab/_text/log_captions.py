@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Any
 
-from paxos.engine import rpc as calls
-from paxos.engine.wire_peers import Offer, Piece, Want
+from paxos._wire import rpc as calls
+from paxos._wire.peers import Offer, Piece, Want
 from paxos.lab._model.explored import READ
 from paxos.lab._model.tally import Candidate, Choice, proposal_in
 from paxos.lab._text.captions import (
@@ -31,7 +31,7 @@ from paxos.proof.scenario.trace import (
     StayedDown,
 )
 from paxos.proof.sim.log.commands import Applied, TookOn
-from paxos.state_machine.sessions import Outcome, Verdict
+from paxos.state_machine._calls.sessions import Outcome, Verdict
 
 PRECEDENCE: tuple[type[Any], ...] = (
     *(StayedDown, Restarted, Crashed, TookOn),

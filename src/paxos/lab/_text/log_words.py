@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any
 
-from paxos.codec.decision import MalformedError
-from paxos.engine import rpc as calls
-from paxos.engine.wire_peers import Offer, Piece, Want
+from paxos._wire import rpc as calls
+from paxos._wire.peers import Offer, Piece, Want
+from paxos.codec._decision import MalformedError
 from paxos.log import messages as log
 from paxos.messages import (
     NOTHING_ACCEPTED,
@@ -25,7 +25,7 @@ from paxos.messages import (
 from paxos.proof.sim.log.commands import words_of_call, words_of_request
 from paxos.proof.sim.log.key_value import decode_answer
 from paxos.proof.sim.log.narrator import text_of_entry
-from paxos.state_machine.sessions import Verdict
+from paxos.state_machine._calls.sessions import Verdict
 
 LONGEST = 30
 """The maximum length of an entry in a caption."""

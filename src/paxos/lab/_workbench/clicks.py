@@ -6,7 +6,7 @@ from functools import lru_cache, partial
 import msgspec
 from msgspec.structs import replace
 
-from paxos.codec.decoders import json_decoder
+from paxos.codec._decoders import json_decoder
 from paxos.errors import MisuseError
 from paxos.lab._workbench.page import body
 from paxos.lab.state import pack, unpack

@@ -17,19 +17,19 @@ from typing import Any, Final, TypeVar
 
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
-from paxos.objects._deadlines import (
+from paxos.objects._client.deadlines import (
     deadline_after,
     give_up_time,
     moving_timeout,
     not_past,
     time_until,
 )
+from paxos.objects._client.signals import callers_error
 from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects._leases.lease_driver import CallSender, LeaseDriver
 from paxos.objects._leases.lease_requests import BatchRequest, ClaimState, LockRequest
-from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
-from paxos.objects.signals import callers_error
-from paxos.runtime.log_client import OverloadedError
+from paxos.objects._leases.lock_handle import HeldLock, LockLostError, UnavailableError
+from paxos.runtime._client.log_client import OverloadedError
 
 R = TypeVar("R")
 

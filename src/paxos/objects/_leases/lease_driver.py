@@ -8,22 +8,22 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar
 
-from paxos.engine._timeouts import IdleTimeout
+from paxos._engine.pacing.timeouts import IdleTimeout
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
-from paxos.objects._deadlines import OneTry, deadline_after, give_up_time, moving_timeout
+from paxos.objects._client.deadlines import OneTry, deadline_after, give_up_time, moving_timeout
 from paxos.objects._leases.ephemeral_keys import KeyWrite, Overwrite, Place
 from paxos.objects._leases.lease_client import LeaseClient, priority_of
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
+from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import LARGEST
-from paxos.objects.combined import MARK
-from paxos.objects.machine import Objects
-from paxos.runtime._inquiries import ONE_TRY_TIMEOUT
-from paxos.runtime._net.client_driver import answer_timeout
-from paxos.runtime.errors import RefusedError, UnreachableError
-from paxos.runtime.log_client import LogClient, OverloadedError, UnknownOutcomeError
-from paxos.state_machine.application import Call
-from paxos.state_machine.sessions import RequestError
+from paxos.objects._node.combined import MARK
+from paxos.runtime._client.client_driver import answer_timeout
+from paxos.runtime._client.inquiries import ONE_TRY_TIMEOUT
+from paxos.runtime._client.log_client import LogClient, OverloadedError, UnknownOutcomeError
+from paxos.runtime._errors import RefusedError, UnreachableError
+from paxos.state_machine._calls.sessions import RequestError
+from paxos.state_machine._classes.application import Call
 
 R = TypeVar("R")
 

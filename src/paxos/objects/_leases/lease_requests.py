@@ -5,9 +5,9 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from paxos.heartbeat import NEVER
-from paxos.objects.machine import Objects
-from paxos.objects.records import Batch, Source, Taken
-from paxos.state_machine.application import Call
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.records import Batch, Source, Taken
+from paxos.state_machine._classes.application import Call
 
 
 class ClaimState(Enum):

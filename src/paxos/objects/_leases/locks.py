@@ -18,7 +18,8 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
-from paxos.objects._deadlines import (
+from paxos.objects._client.contexts import ReusableContext
+from paxos.objects._client.deadlines import (
     OneTry,
     deadline_after,
     give_up_time,
@@ -26,22 +27,21 @@ from paxos.objects._deadlines import (
     time_until,
     wait_of,
 )
+from paxos.objects._client.names import stored_text
+from paxos.objects._client.signals import is_crash, observe_shutdown
 from paxos.objects._leases.ephemeral_keys import KeyWrite
+from paxos.objects._leases.handles import AcquiredLock, OnLost
 from paxos.objects._leases.holds import CALLING_THREAD, ITEM, JOB, LOCK, Hold, Holds
 from paxos.objects._leases.lease_client import claim_of
 from paxos.objects._leases.lease_driver import CallSender
 from paxos.objects._leases.lease_requests import BatchRequest, LockRequest
+from paxos.objects._leases.lock_handle import HeldLock, UnavailableError
 from paxos.objects._leases.pending_call import RETRY_DELAY
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.records import PLAIN, READ, Retry, Source, Terms
 from paxos.objects._machine.state import LARGEST
-from paxos.objects._names import stored_text
 from paxos.objects._queues.queue_hints import QueueHints
 from paxos.objects._values.serializers import Timeout, check_seconds
-from paxos.objects.contexts import ReusableContext
-from paxos.objects.handles import AcquiredLock, OnLost
-from paxos.objects.lock_handle import HeldLock, UnavailableError
-from paxos.objects.machine import Objects
-from paxos.objects.records import PLAIN, READ, Retry, Source, Terms
-from paxos.objects.signals import is_crash, observe_shutdown
 
 R = TypeVar("R")
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from paxos.state_machine.application import Call
+from paxos.state_machine._classes.application import Call
 
 RETRY_DELAY: Final = 0.1
 """Seconds between two checks of pending requests, and until a failed call is retried."""

@@ -1,11 +1,11 @@
 """The state behind the `Timers` of a user's machine: pending commands, and the time of day.
 
 A timer counts log time, not the time of day, and never fires early. Only the leader's ticks advance
-log time (`objects.ticking`), so it stops without a leader. `timers` starts the countdown, rounds
-the deadline up to its bucket, and fires at most `max_removed` timers per tick.
+log time (`objects._node.ticking`), so it stops without a leader. `timers` starts the countdown,
+rounds the deadline up to its bucket, and fires at most `max_removed` timers per tick.
 
-A tick only marks a command as due. `state_machine.executor` runs it on every node at the end of the
-tick's entry, as a command of its own. Until then, it can still be canceled or replaced.
+A tick only marks a command as due. `state_machine._replica.executor` runs it on every node at the
+end of the tick's entry, as a command of its own. Until then, it can still be canceled or replaced.
 """
 
 from datetime import datetime, timedelta
@@ -13,8 +13,8 @@ from typing import Final
 
 from paxos.objects._machine.state import RESETS_TIME, SERVES_MACHINES, ObjectState, Timer
 from paxos.objects._machine.timers import CALL
-from paxos.state_machine._effects import EPOCH
-from paxos.state_machine.application import command, validates_first
+from paxos.state_machine._classes.application import command, validates_first
+from paxos.state_machine._typed.effects import EPOCH
 
 LATEST_TIME: Final = 253_402_300_799_999
 """The end of the year 9999, and so of `datetime`, in milliseconds."""

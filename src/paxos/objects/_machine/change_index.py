@@ -8,7 +8,7 @@ from bisect import bisect
 from collections import OrderedDict, defaultdict
 from typing import Final
 
-from paxos.objects.records import RawChange
+from paxos.objects._machine.records import RawChange
 
 MAX_NAMES: Final = 16_384
 """For how many objects the index remembers the latest change that has left the history."""

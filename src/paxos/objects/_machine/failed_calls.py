@@ -5,10 +5,10 @@ from typing import Final, NamedTuple
 
 from msgspec import msgpack
 
-from paxos.codec.decision import UNREADABLE
+from paxos.codec._decision import UNREADABLE
 from paxos.objects._machine.calls import CallStore
 from paxos.objects._machine.state import KEEPS_FAILED_TIMERS, Timer
-from paxos.state_machine.application import command, query
+from paxos.state_machine._classes.application import command, query
 
 MAX_FAILED: Final = 1000
 MAX_FAILED_BYTES: Final = 4 << 20

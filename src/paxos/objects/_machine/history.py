@@ -4,15 +4,15 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import TYPE_CHECKING, Final, cast
 
-from paxos._history.objects import TRIMS_IN_BATCHES, history_limits
+from paxos._history.change_limits import TRIMS_IN_BATCHES, history_limits
 from paxos.objects._machine.change_index import ChangeIndex
+from paxos.objects._machine.records import ObjectInfo, Page, RawChange, Watched
 from paxos.objects._machine.state import (
     ObjectState,
     size_of,
     size_of_all,
 )
-from paxos.objects.records import ObjectInfo, Page, RawChange, Watched
-from paxos.state_machine.application import query, validates_first
+from paxos.state_machine._classes.application import query, validates_first
 
 if TYPE_CHECKING:
     from paxos.state_machine._typed.containers import StateDict

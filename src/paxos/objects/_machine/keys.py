@@ -4,6 +4,7 @@ from typing import Final
 
 from msgspec.msgpack import decode, encode
 
+from paxos.objects._machine.records import Stored
 from paxos.objects._machine.state import (
     LARGEST,
     ONLY,
@@ -13,8 +14,7 @@ from paxos.objects._machine.state import (
     size_of,
 )
 from paxos.objects._machine.timers import KEY
-from paxos.objects.records import Stored
-from paxos.state_machine.application import CommandError, command, query, validates_first
+from paxos.state_machine._classes.application import CommandError, command, query, validates_first
 
 THERE: Final = b""
 """The placeholder value of each set item. An encoded dict value is never empty."""

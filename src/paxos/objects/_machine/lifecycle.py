@@ -14,12 +14,12 @@ from paxos.objects._machine.ephemeral import EphemeralStore
 from paxos.objects._machine.history import HistoryStore
 from paxos.objects._machine.locks import QUEUE
 from paxos.objects._machine.queues import line_of
+from paxos.objects._machine.records import Stored, Taken
 from paxos.objects._machine.state import (
     Timer,
 )
 from paxos.objects._machine.suspects import SuspectStore
 from paxos.objects._machine.timers import LEASE, TimerStore, timer_of
-from paxos.objects.records import Stored, Taken
 
 _TOKEN: Final = attrgetter("token")
 

@@ -7,14 +7,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from paxos.objects._machine.records import Claim, Contender, LockInfo, LockLease, QueuedClaim
 from paxos.objects._machine.state import (
     LARGEST,
     ObjectState,
     size_of,
 )
 from paxos.objects._machine.timers import timer_of
-from paxos.objects.records import Claim, Contender, LockInfo, LockLease, QueuedClaim
-from paxos.state_machine.application import CommandError, command, query, validates_first
+from paxos.state_machine._classes.application import CommandError, command, query, validates_first
 
 QUEUE: Final = "\0queue "
 """The prefix of the pseudo-lock on which clients wait for the items of a queue."""

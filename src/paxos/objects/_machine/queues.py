@@ -11,13 +11,21 @@ from msgspec.structs import replace
 
 from paxos.objects._machine.keys import KeyStore
 from paxos.objects._machine.locks import QUEUE, LockStore
+from paxos.objects._machine.records import (
+    Batch,
+    QueuedClaim,
+    QueueStats,
+    Retry,
+    Source,
+    Stored,
+    Taken,
+)
 from paxos.objects._machine.state import (
     LARGEST,
     QueueMarks,
     Timer,
 )
-from paxos.objects.records import Batch, QueuedClaim, QueueStats, Retry, Source, Stored, Taken
-from paxos.state_machine.application import CommandError, command, query, validates_first
+from paxos.state_machine._classes.application import CommandError, command, query, validates_first
 
 DELAYED: Final = "delayed"
 

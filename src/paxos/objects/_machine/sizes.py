@@ -7,7 +7,7 @@ The overheads are those of 64-bit CPython: `benchmarks/full_cluster.py` checks t
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from paxos.objects.records import LockLease, Stored, Taken
+from paxos.objects._machine.records import LockLease, Stored, Taken
 from paxos.state_machine._typed.undo import Journal
 
 ENTRY_BYTES: Final = 150

@@ -18,15 +18,15 @@ from typing import (
 
 from msgspec import Struct
 
-from paxos.engine.long_poll import Touched
+from paxos._engine.calls.long_poll import Touched
 from paxos.objects._machine.change_index import ChangeIndex
 from paxos.objects._machine.local_clock import LocalClock
+from paxos.objects._machine.records import LockLease, QueuedClaim, RawChange, Retry, Stored, Taken
 from paxos.objects._machine.sizes import Sizes
 from paxos.objects._machine.takers import Takers
 from paxos.objects._machine.views import Views
-from paxos.objects.records import LockLease, QueuedClaim, RawChange, Retry, Stored, Taken
+from paxos.state_machine._classes.application import CommandError, Since, TypedStateMachine
 from paxos.state_machine._typed.undo import Changes
-from paxos.state_machine.application import CommandError, Since, TypedStateMachine
 
 BOUNDED: Final = 3
 """The version that introduced timers, and bounded the work that one command may do."""

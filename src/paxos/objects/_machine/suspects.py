@@ -8,8 +8,8 @@ whichever of the two comes second is postponed.
 from typing import Final, NamedTuple, TypeVar
 
 from paxos.objects._machine.queues import DELAYED, QueueStore, is_spent
+from paxos.objects._machine.records import Retry, Taken
 from paxos.objects._machine.state import RunningSuspect, digest_of
-from paxos.objects.records import Retry, Taken
 
 T = TypeVar("T")
 

@@ -17,7 +17,7 @@ from paxos.objects._machine.state import (
     Timer,
     Wait,
 )
-from paxos.state_machine.application import command, validates_first
+from paxos.state_machine._classes.application import command, validates_first
 
 LONGEST_TICK: Final = 2000
 """The maximum length of a tick in milliseconds, so a paused node cannot expire all leases."""

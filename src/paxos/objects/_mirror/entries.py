@@ -5,7 +5,7 @@ changes become visible in one `dict.update`. The keys are bytes, so that runs no
 neither another thread nor a fork can interrupt it.
 """
 
-from paxos.objects.records import RawChange
+from paxos.objects._machine.records import RawChange
 
 
 class LocalEntries:

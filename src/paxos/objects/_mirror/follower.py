@@ -9,12 +9,12 @@ from functools import partial
 from typing import Final, NoReturn
 
 from paxos.errors import FaultError, PaxosError
+from paxos.objects._client.client import ObjectClient
+from paxos.objects._machine.records import Watched
 from paxos.objects._mirror.entries import LocalEntries
-from paxos.objects.client import ObjectClient
-from paxos.objects.reader import RETRY_DELAY, ObjectReader, Step, Steps
-from paxos.objects.records import Watched
-from paxos.runtime._net.client_driver import connection_problems
-from paxos.runtime.errors import UnreachableError
+from paxos.objects._waiting.reader import RETRY_DELAY, ObjectReader, Step, Steps
+from paxos.runtime._client.client_driver import connection_problems
+from paxos.runtime._errors import UnreachableError
 
 MAX_RETRY_DELAY: Final = 2.0
 """The longest pause, in seconds, between two attempts to reconnect."""

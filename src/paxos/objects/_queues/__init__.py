@@ -1,1 +1,1 @@
-"""How queue items reach workers, and how queues are measured."""
+"""Queues: their API, and how their items reach a worker."""

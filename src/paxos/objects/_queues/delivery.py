@@ -14,7 +14,8 @@ from msgspec.msgpack import encode
 
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
-from paxos.objects._deadlines import (
+from paxos.objects._client.client import ObjectClient
+from paxos.objects._client.deadlines import (
     NO_WAIT,
     HasClient,
     OneTry,
@@ -26,22 +27,21 @@ from paxos.objects._deadlines import (
     time_until,
     wait_of,
 )
+from paxos.objects._leases.handles import ReceivedJob
 from paxos.objects._leases.lease_requests import BatchRequest
+from paxos.objects._leases.lock_handle import LockLostError, UnavailableError
 from paxos.objects._leases.locks import TakenItem, retrying
 from paxos.objects._leases.pending_call import RETRY_DELAY
+from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.queues import MAX_BATCH
+from paxos.objects._machine.records import Retry, Source
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._queues.queue_hints import MAX_REMEMBERED, QueueHint
 from paxos.objects._values.serializers import Coder
 from paxos.objects._waiting.semaphore import FifoSemaphore
 from paxos.objects._waiting.waits import Subject
-from paxos.objects.client import ObjectClient
-from paxos.objects.handles import ReceivedJob
-from paxos.objects.lock_handle import LockLostError, UnavailableError
-from paxos.objects.machine import Objects
-from paxos.objects.records import Retry, Source
-from paxos.runtime._net.client_driver import answer_timeout
-from paxos.state_machine.application import Call
+from paxos.runtime._client.client_driver import answer_timeout
+from paxos.state_machine._classes.application import Call
 
 R = TypeVar("R")
 V = TypeVar("V")

@@ -11,14 +11,14 @@ from typing import Generic, TypeVar
 
 from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
-from paxos.objects._deadlines import now
+from paxos.objects._client.deadlines import now
+from paxos.objects._client.reserve import submit_to_reserve
+from paxos.objects._leases.lock_handle import HeldLock
+from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import digest_of
 from paxos.objects._queues.delivery import Consumer
-from paxos.objects._reserve import submit_to_reserve
 from paxos.objects._values.decoding import decode_item
-from paxos.objects.lock_handle import HeldLock
-from paxos.objects.machine import Objects
-from paxos.runtime.errors import ClusterFullError
+from paxos.runtime._errors import ClusterFullError
 
 V = TypeVar("V")
 

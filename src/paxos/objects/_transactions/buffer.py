@@ -10,10 +10,10 @@ from typing import Any, Final, TypeVar
 from msgspec.msgpack import decode
 
 from paxos.errors import MisuseError
+from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import ONLY, fingerprint
 from paxos.objects._machine.transactions import Reads
-from paxos.objects.machine import Objects
-from paxos.state_machine.application import Call
+from paxos.state_machine._classes.application import Call
 
 R = TypeVar("R")
 

@@ -7,18 +7,18 @@ from collections.abc import Sequence
 from typing import Final, NoReturn, TypeVar, cast
 
 from paxos.errors import MisuseError
-from paxos.objects._deadlines import NO_WAIT, OneTry, deadline_after
+from paxos.objects._client.client import ObjectClient
+from paxos.objects._client.deadlines import NO_WAIT, OneTry, deadline_after
 from paxos.objects._leases.ephemeral_keys import Place
+from paxos.objects._leases.lock_handle import HeldLock
+from paxos.objects._machine.machine import Objects
 from paxos.objects._transactions.buffer import UNSUPPORTED, TransactionBuffer
 from paxos.objects._values.serializers import Timeout, check_seconds
 from paxos.objects._values.unknown_fields import UnknownFields
-from paxos.objects.client import ObjectClient
-from paxos.objects.lock_handle import HeldLock
-from paxos.objects.machine import Objects
-from paxos.runtime._inquiries import ONE_TRY_TIMEOUT
-from paxos.runtime._net.client_driver import answer_timeout
-from paxos.runtime.log_client import UnknownOutcomeError
-from paxos.state_machine.application import Call, CommandError
+from paxos.runtime._client.client_driver import answer_timeout
+from paxos.runtime._client.inquiries import ONE_TRY_TIMEOUT
+from paxos.runtime._client.log_client import UnknownOutcomeError
+from paxos.state_machine._classes.application import Call, CommandError
 
 R = TypeVar("R")
 

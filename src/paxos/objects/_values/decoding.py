@@ -7,7 +7,7 @@ from typing import TypeAlias, TypeVar
 
 from msgspec import msgpack
 
-from paxos.codec.decision import UNREADABLE
+from paxos.codec._decision import UNREADABLE
 from paxos.errors import MisuseError
 from paxos.objects._values.serializers import Coder
 

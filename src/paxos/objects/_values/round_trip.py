@@ -21,7 +21,7 @@ from uuid import UUID
 from msgspec import UNSET, Raw, Struct, msgpack
 from msgspec.structs import astuple, replace
 
-from paxos.codec.decoders import msgpack_decoder
+from paxos.codec._decoders import msgpack_decoder
 from paxos.objects._values import models
 from paxos.objects._values.builtin_types import as_builtin_number, dtype_kind
 from paxos.objects._values.equality import (

@@ -12,9 +12,10 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 import msgspec
 from msgspec import inspect
 
-from paxos.codec.decision import UNREADABLE
-from paxos.codec.decoders import msgpack_decoder, type_info
+from paxos.codec._decision import UNREADABLE
+from paxos.codec._decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
+from paxos.objects._client.cached import cached_property
 from paxos.objects._values.coercion import coerce
 from paxos.objects._values.equality import (
     are_equal,
@@ -33,11 +34,10 @@ from paxos.objects._values.models import (
     to_encodable,
 )
 from paxos.objects._values.round_trip import AlteredError, check_round_trip
-from paxos.objects.cached import cached_property
-from paxos.state_machine._durations import milliseconds as milliseconds  # noqa: PLC0414 - others import it from here
+from paxos.state_machine._classes.durations import milliseconds as milliseconds  # noqa: PLC0414 - others import it from here
+from paxos.state_machine._encoding.encoded import Record
+from paxos.state_machine._errors import shown
 from paxos.state_machine._typed.annotations import origin_of
-from paxos.state_machine._typed.encoded import Record
-from paxos.state_machine.errors import shown
 
 T = TypeVar("T")
 Timeout: TypeAlias = float | timedelta | None

@@ -22,8 +22,8 @@ from msgspec import inspect, msgpack
 from paxos.errors import MisuseError
 from paxos.objects._values.serializers import Coder
 from paxos.objects._values.value_tree import ValueNode, infer_type, matches_some_reading, parse
-from paxos.state_machine._typed import encoded
-from paxos.state_machine._typed.encoded import Slot
+from paxos.state_machine._encoding import encoded
+from paxos.state_machine._encoding.encoded import Slot
 
 
 class _Stored(NamedTuple):

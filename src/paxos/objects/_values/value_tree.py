@@ -10,12 +10,12 @@ from typing import Any, cast
 
 from msgspec import UNSET, inspect
 
-from paxos.codec.decoders import type_info
+from paxos.codec._decoders import type_info
+from paxos.objects._client.cached import cached_property
 from paxos.objects._values.equality import Fields, fields_of
 from paxos.objects._values.models import as_record, dump_model, encode_part, is_model_class
-from paxos.objects.cached import cached_property
-from paxos.state_machine._typed import encoded
-from paxos.state_machine._typed.encoded import Record, Slot
+from paxos.state_machine._encoding import encoded
+from paxos.state_machine._encoding.encoded import Record, Slot
 
 
 @dataclass(eq=False)

@@ -1,1 +1,1 @@
-"""How the tasks of a client share a limited number of long polls."""
+"""Reading, watching and waiting for objects that others change."""

@@ -18,7 +18,7 @@ from typing import BinaryIO, Literal, TypeAlias, cast
 import msgspec
 from msgspec.structs import replace
 
-from paxos.codec.decoders import convert, json_decoder
+from paxos.codec._decoders import convert, json_decoder
 from paxos.errors import FaultError
 from paxos.immutable import Immutable
 from paxos.proof.histories.foreign import read_objects

@@ -1,9 +1,9 @@
 """Mutants that each break one rule of `Timers` and `Outbox`. `_timers.md` has the rules."""
 
-from paxos.objects._effect_host import EffectHost, change
-from paxos.objects.machine import Objects
-from paxos.state_machine._effects import Effect, PutJob
-from paxos.state_machine.application import command
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.effect_host import EffectHost, change
+from paxos.state_machine._classes.application import command
+from paxos.state_machine._typed.effects import Effect, PutJob
 
 
 class KeepsFiredTimers(Objects):

@@ -8,16 +8,17 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from paxos.engine._peers.gate import PeerGate
-from paxos.engine.access import AccessPolicy, Grant, Role
-from paxos.engine.authentication import Authenticator, Credentials
-from paxos.engine.events import PeerConnected
-from paxos.engine.handshakes import (
+from paxos._engine.access.authentication import Authenticator, Credentials
+from paxos._engine.access.policy import AccessPolicy, Role
+from paxos._engine.events import PeerConnected
+from paxos._engine.peers.gate import PeerGate
+from paxos._wire.grants import Grant
+from paxos._wire.handshakes import (
     AnyPeerHandshake,
     LogClientHandshake,
     LogPeerHandshake,
 )
-from paxos.engine.rpc import LogCall
+from paxos._wire.rpc import LogCall
 
 
 class IgnoresRoles(AccessPolicy):

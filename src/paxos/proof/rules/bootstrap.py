@@ -1,6 +1,6 @@
 """Mutants that break the bootstrap rules. The Markdown file of the same name has the rules."""
 
-from paxos.engine.bootstrap import Bootstrapper, BootstrapPlan, BootstrapRecord
+from paxos._engine.cluster.bootstrap import Bootstrapper, BootstrapPlan, BootstrapRecord
 
 
 class VotesBeforeAllJoin(Bootstrapper):

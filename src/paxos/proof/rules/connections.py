@@ -6,15 +6,15 @@ The rules are described in the Markdown file of the same name.
 
 from collections.abc import Iterable
 
-from paxos.engine._peers.gate import PeerGate, PeerMessage
-from paxos.engine._peers.rules import OTHER_DIRECTORY, PEER_RULES, PeerRule
-from paxos.engine.authentication import Authenticator
-from paxos.engine.client_gate import ClientGate
-from paxos.engine.connection_limit import ConnectedClient, ConnectionLimit, Need
-from paxos.engine.events import ServiceInput
-from paxos.engine.handshakes import AnyHandshake, LogPeerHandshake
-from paxos.engine.identity import ClusterPin
-from paxos.engine.rpc import LogCall
+from paxos._engine.access.authentication import Authenticator
+from paxos._engine.access.client_gate import ClientGate
+from paxos._engine.access.connection_limit import ConnectedClient, ConnectionLimit, Need
+from paxos._engine.cluster.identity import ClusterPin
+from paxos._engine.events import ServiceInput
+from paxos._engine.peers.gate import PeerGate, PeerMessage
+from paxos._engine.peers.rules import OTHER_DIRECTORY, PEER_RULES, PeerRule
+from paxos._wire.handshakes import AnyHandshake, LogPeerHandshake
+from paxos._wire.rpc import LogCall
 from paxos.messages import Envelope
 
 

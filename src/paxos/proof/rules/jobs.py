@@ -3,8 +3,8 @@
 The Markdown file of the same name has the rules.
 """
 
-from paxos.objects.machine import Objects
-from paxos.objects.records import Retry, Stored, Taken
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.records import Retry, Stored, Taken
 
 
 class IgnoresDelays(Objects):

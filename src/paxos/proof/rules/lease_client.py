@@ -6,7 +6,7 @@ The Markdown file of the same name has the rules.
 from paxos.objects._leases.ephemeral_keys import Ephemeral, EphemeralKeys, KeyWrite
 from paxos.objects._leases.lease_client import MAX_RELEASES, LeaseClient
 from paxos.objects._leases.lease_requests import Release
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 
 
 class _KeysThatGiveUpEarly(EphemeralKeys):

@@ -14,13 +14,13 @@ from paxos.objects._machine.ephemeral import EphemeralStore
 from paxos.objects._machine.history import HistoryStore
 from paxos.objects._machine.keys import KeyStore
 from paxos.objects._machine.locks import LockStore
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.records import QueuedClaim, RawChange, Stored, Taken
 from paxos.objects._machine.state import Wait
 from paxos.objects._machine.timers import TimerStore
 from paxos.objects._machine.transactions import Reads, TransactionStore
-from paxos.objects.machine import Objects
-from paxos.objects.records import QueuedClaim, RawChange, Stored, Taken
-from paxos.objects.ticking import Ticker
-from paxos.state_machine.application import Call, command, query
+from paxos.objects._node.ticking import Ticker
+from paxos.state_machine._classes.application import Call, command, query
 
 
 class HoldsUntilNotified(LeaseClient):

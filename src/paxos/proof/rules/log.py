@@ -7,7 +7,7 @@ The rules are described in the Markdown file of the same name.
 from dataclasses import replace
 from typing import Any, Self, TypeAlias
 
-from paxos.engine.thrifty import Thrifty
+from paxos._engine.replication.thrifty import Thrifty
 from paxos.errors import FaultError
 from paxos.log.entries import Entry
 from paxos.log.events import EntryChosen, LogStep

@@ -8,10 +8,10 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Self
 
-from paxos.codec.decision import MalformedError
-from paxos.engine.rollback_detection import GONE, PeerDisks
-from paxos.engine.wire_peers import DiskPosition, DiskReport, Lineage
-from paxos.engine.wire_protocol import RefusalKind
+from paxos._engine.cluster.rollback_detection import GONE, PeerDisks
+from paxos._wire.peers import DiskPosition, DiskReport, Lineage
+from paxos._wire.protocol import RefusalKind
+from paxos.codec._decision import MalformedError
 from paxos.log.entries import Change, Configuration
 from paxos.log.events import LogStep, MembersChanged, Removed
 from paxos.log.log_node import LogNode
@@ -21,7 +21,7 @@ from paxos.log.slots import Promises
 from paxos.messages import Identity, Nack
 from paxos.node import Phase
 from paxos.proof.rules.log import AnyLog, AnyProposer, AnySlots, State, Step
-from paxos.store.disk_tasks import SavePeerPositions
+from paxos.store._disk_tasks import SavePeerPositions
 
 
 class AppliesChangeEarly(AnyLog):

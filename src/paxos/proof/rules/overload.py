@@ -6,11 +6,11 @@ The rules are described in the Markdown file of the same name.
 
 from typing import Any
 
-from paxos.engine._client.caller import Caller
-from paxos.engine._client.operations import Lane, PendingOperation, Priority
-from paxos.engine.events import Client
-from paxos.engine.log_service import LogService
-from paxos.engine.rpc import Submit
+from paxos._engine.client.caller import Caller
+from paxos._engine.client.operations import Lane, PendingOperation, Priority
+from paxos._engine.events import Client
+from paxos._engine.log_service import LogService
+from paxos._wire.rpc import Submit
 from paxos.heartbeat import NEVER
 
 

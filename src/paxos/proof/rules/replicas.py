@@ -6,14 +6,14 @@ The rules are described in the Markdown file of the same name.
 
 from collections.abc import Callable, Iterable
 
-from paxos.engine._client.caller import Caller
-from paxos.engine._client.dialer import Dialer
-from paxos.engine.rpc import LogStatus
+from paxos._engine.client.caller import Caller
+from paxos._engine.client.dialer import Dialer
+from paxos._wire.rpc import LogStatus
 from paxos.proof.sim.log.key_value import KeyValueMachine, RecordMachine
+from paxos.state_machine._calls.sessions import ClientRequest, Outcome, Sessions, answered
+from paxos.state_machine._replica.executor import Executor
+from paxos.state_machine._replica.replica import Replica
 from paxos.state_machine._typed.undo import Changes, State
-from paxos.state_machine.executor import Executor
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ClientRequest, Outcome, Sessions, answered
 
 
 class _SessionsWithoutCache(Sessions):

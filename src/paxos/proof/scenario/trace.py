@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Generic, TypeAlias, TypeVar
 
-from paxos.engine.events import AnyTask, JobDone
+from paxos._engine.events import AnyTask, JobDone
 from paxos.errors import FaultError
 from paxos.immutable import Immutable
 from paxos.messages import Envelope, Event, Heartbeat, HeartbeatAnswer, Message

@@ -22,7 +22,7 @@ from typing import Any
 
 import msgspec
 
-from paxos.codec.decoders import json_decoder
+from paxos.codec._decoders import json_decoder
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.proof.rules.own_code import PARTS, WITH_HEARTBEATS, adopt
 from paxos.proof.sim.faults import format_faults, parse_faults

@@ -5,8 +5,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from paxos._engine.pacing.round_trips import MAX_TIMEOUT_FACTOR
 from paxos.durable.errors import CorruptError
-from paxos.engine.round_trips import MAX_TIMEOUT_FACTOR
 from paxos.messages import (
     NO_PROPOSAL,
     HeartbeatAnswer,

@@ -119,7 +119,7 @@ OF_SHARED_OBJECTS = (
     Invariant(
         "old-tokens-fail",
         always="No write that is guarded by a lock succeeds once that lock is lost.",
-        source="paxos.objects.machine: guarded",
+        source="paxos.objects._machine.machine: guarded",
         sometimes="A write fails because its client has lost the lock.",
     ),
     Invariant(
@@ -128,7 +128,7 @@ OF_SHARED_OBJECTS = (
             "Each item is finished once or dead-lettered, and is never ready early or retried too "
             "often."
         ),
-        source="paxos.objects.machine: take",
+        source="paxos.objects._machine.machine: take",
         sometimes="An item is dead-lettered.",
     ),
     Invariant(
@@ -137,7 +137,7 @@ OF_SHARED_OBJECTS = (
             "An uncontended lock can be acquired within a time limit, even if its last holder has "
             "died."
         ),
-        source="paxos.objects.ticking: a client that dies loses its locks",
+        source="paxos.objects._node.ticking: a client that dies loses its locks",
         sometimes="A lock is acquired after the last fault.",
     ),
     Invariant(
@@ -146,13 +146,13 @@ OF_SHARED_OBJECTS = (
             "If clients offer more than the links or disks can carry, at least 80% of that "
             "capacity is acknowledged in time, and the small writes of a quiet client succeed."
         ),
-        source="paxos.engine.admission: the leader admits only what it can commit in time",
+        source="paxos._engine.calls.admission: the leader admits only what it can commit in time",
         sometimes="A healthy cluster is offered two or ten times its capacity.",
     ),
     Invariant(
         "locks-are-kept",
         always="A client loses no lock while the cluster answers, even behind its own writes.",
-        source="paxos.engine._client.caller: renewals overtake other calls",
+        source="paxos._engine.client.caller: renewals overtake other calls",
         sometimes="Clients hold locks throughout an overload.",
     ),
     Invariant(
@@ -224,7 +224,7 @@ OF_SHARED_OBJECTS = (
             "A watcher sees the true states of its object, in order, and catches up after the "
             "last fault."
         ),
-        source="paxos.objects.reader: watch",
+        source="paxos.objects._waiting.reader: watch",
         sometimes="A watcher has missed changes, and reads the object again.",
     ),
     Invariant(
@@ -245,7 +245,7 @@ _OF_CONNECTIONS = (
             "A node refuses a peer with the wrong names, disk or settings, and saves the disk "
             "positions of the others."
         ),
-        source="paxos.engine._peers.gate",
+        source="paxos._engine.peers.gate",
         sometimes="A misconfigured peer connects.",
     ),
     Invariant(
@@ -254,13 +254,13 @@ _OF_CONNECTIONS = (
             "No connection does more than its credentials allow, and no token is accepted while a "
             "connected member enforces no roles."
         ),
-        source="paxos.engine.access",
+        source="paxos._engine.access.policy",
         sometimes="A request is denied.",
     ),
     Invariant(
         "clusters-stay-apart",
         always="A client of an earlier cluster is never served, and fails once it finds out.",
-        source="paxos.engine.identity",
+        source="paxos._engine.cluster.identity",
         sometimes="A client finds another cluster ID.",
     ),
     Invariant(
@@ -269,7 +269,7 @@ _OF_CONNECTIONS = (
             "A node keeps room for its peers. Clients that only wait neither keep out work nor "
             "displace an active client."
         ),
-        source="paxos.engine.connection_limit",
+        source="paxos._engine.access.connection_limit",
         sometimes="A full node disconnects a client to serve another.",
     ),
 )
@@ -328,7 +328,7 @@ OF_A_LOG = (
             "release. A command that may be applied keeps its number, and is not reported as "
             "failed."
         ),
-        source="paxos.engine._client.caller",
+        source="paxos._engine.client.caller",
         sometimes="A release follows a command with an unknown outcome.",
     ),
     Invariant(
@@ -375,7 +375,7 @@ OF_A_LOG = (
     Invariant(
         "installed",
         always="An installed snapshot equals the state of all other nodes at that slot.",
-        source="paxos.state_machine.replica: restore",
+        source="paxos.state_machine._replica.replica: restore",
         sometimes="A node installs a snapshot that was sent in chunks.",
     ),
     Invariant(
@@ -385,7 +385,7 @@ OF_A_LOG = (
             "the node's election timeout, which is longer on slow links, and with the time that "
             "the pending commands need to cross a link and reach a disk."
         ),
-        source="paxos.engine.rpc: a node that does not know the outcome of a call reports that",
+        source="paxos._wire.rpc: a node that does not know the outcome of a call reports that",
         sometimes="A node reports that the outcome of a call is unknown.",
     ),
     Invariant(
@@ -394,7 +394,7 @@ OF_A_LOG = (
             "A client gets a reply within a time limit, once any member that it knows of is "
             "healthy."
         ),
-        source="paxos.engine._client: all nodes that a client knew may eventually be replaced",
+        source="paxos._engine.client: all nodes that a client knew may eventually be replaced",
         sometimes="Every node that a client started with has been replaced.",
     ),
     Invariant(
@@ -404,7 +404,7 @@ OF_A_LOG = (
             "have saved that node's later disk position. A node that is told so leaves all "
             "elections."
         ),
-        source="paxos.engine.rollback_detection",
+        source="paxos._engine.cluster.rollback_detection",
         sometimes="A node with a stale data directory is rejected.",
     ),
     Invariant(
@@ -413,13 +413,13 @@ OF_A_LOG = (
             "No node is rejected as stale after a crash or a disk error, unless a disk was "
             "corrupted or replaced with a copy."
         ),
-        source="paxos.engine.rollback_detection: a crash loses no synced batch",
+        source="paxos._engine.cluster.rollback_detection: a crash loses no synced batch",
         sometimes="A node restarts, and reports the lineage of its data directory.",
     ),
     Invariant(
         "one-cluster-id",
         always="All nodes have the same cluster ID, from before the first command on.",
-        source="paxos.engine.identity",
+        source="paxos._engine.cluster.identity",
         sometimes="A node learns the cluster ID from a snapshot.",
     ),
     Invariant(

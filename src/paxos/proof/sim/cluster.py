@@ -14,7 +14,7 @@ from typing import Any, get_args
 from msgspec.structs import replace
 
 from paxos import machine, service
-from paxos.engine import events as outbox
+from paxos._engine import events as outbox
 from paxos.errors import FaultError, MisuseError
 from paxos.proof.scenario import abstract_time, commands, trace
 from paxos.proof.scenario.commands import Ending, Instruction, OfLink, OfNode

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeAlias
 
-from paxos.engine.events import AnyTask, JobDone
+from paxos._engine.events import AnyTask, JobDone
 from paxos.log.slots import LogState
 from paxos.node import DurableState
 from paxos.proof.scenario.trace import Question, TraceEvent

@@ -12,8 +12,8 @@ import math
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
+from paxos._engine.events import Restore
 from paxos.durable.errors import CorruptError
-from paxos.engine.events import Restore
 from paxos.errors import MisuseError
 from paxos.proof.scenario import commands, trace
 from paxos.proof.scenario.commands import Instruction
@@ -26,7 +26,7 @@ from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.plan import Injection, Outage, Plan, between, rng_for
 from paxos.proof.sim.process import SimulatedProcess
 from paxos.proof.sim.timeline import Action, Timeline
-from paxos.store.disk_tasks import FinishSnapshot, InstallFetched
+from paxos.store._disk_tasks import FinishSnapshot, InstallFetched
 
 
 class Driver(Protocol):

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, NamedTuple, Protocol, cast
 
+from paxos._engine.events import AnyTask, JobDone, Restore
 from paxos.durable.errors import StorageError
-from paxos.engine.events import AnyTask, JobDone, Restore
 from paxos.errors import FaultError, MisuseError
 from paxos.machine import Tick
 from paxos.messages import Envelope, Identity
@@ -31,7 +31,7 @@ from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.process import Memory, Serving, SimulatedProcess, State, Work
 from paxos.proof.sim.simulated_disk import Record, SimulatedDisk, nth_call_fails
 from paxos.service import Save, World
-from paxos.store.disk_tasks import CloseStore
+from paxos.store._disk_tasks import CloseStore
 
 MAX_EFFECTS_PER_INPUT = 50_000
 """A node with more effects in one step is in an endless loop."""

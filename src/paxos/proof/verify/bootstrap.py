@@ -17,7 +17,13 @@ from functools import cache
 from itertools import product
 from typing import NamedTuple, TypeAlias
 
-from paxos.engine.bootstrap import Answer, Bootstrapper, BootstrapPlan, BootstrapRecord, Voter
+from paxos._engine.cluster.bootstrap import (
+    Answer,
+    Bootstrapper,
+    BootstrapPlan,
+    BootstrapRecord,
+    Voter,
+)
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable, replace
 from paxos.log.entries import Configuration, Member

@@ -23,9 +23,9 @@ from functools import cache
 from itertools import permutations
 from typing import Any, NamedTuple, TypeAlias
 
-from paxos.codec.decision import MalformedError
-from paxos.engine.rollback_detection import PeerDisks
-from paxos.engine.wire_protocol import refusal_for
+from paxos._engine.cluster.rollback_detection import PeerDisks
+from paxos._wire.protocol import refusal_for
+from paxos.codec._decision import MalformedError
 from paxos.immutable import Immutable
 from paxos.proof.verify.memory import Numbered, Walk, WalkResult
 

@@ -17,21 +17,21 @@ from pathlib import Path
 from typing import Final, TypeAlias, TypeVar
 
 from paxos import durable
+from paxos._engine.cluster.identity import cluster_id_of
+from paxos._engine.divergence.findings import Difference
+from paxos._engine.pacing.timeouts import stretched
+from paxos._engine.storage.storage_upkeep import is_partial
 from paxos._history.heap_checks import without_heap_checks
 from paxos._history.heap_repair import (
     checked_snapshot,
     require_unchecked_past,
     warn_of_ambiguous_commands,
 )
+from paxos._wire.rpc import SnapshotPart
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.errors import CorruptError, StorageError
 from paxos.durable.segment_files import Manifest, is_of_a_log
 from paxos.durable.store import STATE_FILE
-from paxos.engine._divergence.findings import Difference
-from paxos.engine._storage_upkeep import is_partial
-from paxos.engine._timeouts import stretched
-from paxos.engine.identity import cluster_id_of
-from paxos.engine.rpc import SnapshotPart
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime._backup.database import database_in, pinned
 from paxos.runtime._backup.format import (
@@ -48,22 +48,22 @@ from paxos.runtime._backup.recorded import check_replay, why_outvoted
 from paxos.runtime._backup.round_trip import checked_chunks
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.runtime._backup.survivor import Survivor, newest_state
+from paxos.runtime._client.inquiries import ask_applied_below
+from paxos.runtime._client.log_client import DEFAULT_TIMEOUT, LogClient
+from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._data_dir.machine import machine_for_entries
-from paxos.runtime._inquiries import ask_applied_below
-from paxos.runtime._net.message_network import MessageNetwork
-from paxos.runtime._net.settings import on_network
-from paxos.runtime._private_files import for_owner_only
-from paxos.runtime.cluster_file import Cluster
-from paxos.runtime.errors import OverloadedError, UnreachableError
-from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
+from paxos.runtime._errors import OverloadedError, UnreachableError
+from paxos.runtime._message_network.network import MessageNetwork
+from paxos.runtime._message_network.settings import on_network
+from paxos.runtime._process.private_files import for_owner_only
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, SessionLimits
+from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._disk.stored import is_ahead, skip_ahead
-from paxos.state_machine.application import StateMachine, name_of
-from paxos.state_machine.replica import Make, Replica
-from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
-from paxos.state_machine.snapshots import Digest, SnapshotError, decode_description
+from paxos.state_machine._replica.replica import Make, Replica
+from paxos.state_machine._replica.snapshots import Digest, SnapshotError, decode_description
 from paxos.store import open_log_store
-from paxos.store.anchor import Anchor, decode_anchor
-from paxos.store.snapshot_info import SnapshotInfo
+from paxos.store._anchor import Anchor, decode_anchor
+from paxos.store._snapshot_info import SnapshotInfo
 
 SNAPSHOT_TIMEOUT: Final = 300.0
 """The default timeout for a node to take a snapshot, in seconds."""

@@ -25,16 +25,22 @@ from typing import IO, Final, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from paxos.codec.decision import UNREADABLE
-from paxos.codec.decoders import msgpack_decoder
+from paxos.codec._decision import UNREADABLE
+from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime._backup.keep import keep_earlier
 from paxos.runtime._backup.metadata import LogBackup as LogBackup  # noqa: PLC0414 - also exported here
 from paxos.runtime._backup.padding import Padding
 from paxos.runtime._backup.scratch import exclusive, scratch_dir
-from paxos.runtime._large_files import sync_periodically
-from paxos.runtime._private_files import for_owner_only
-from paxos.state_machine.snapshots import CHUNK_BYTES, DIGEST_BYTES, Digest, PartKind, chunks_of
+from paxos.runtime._process.large_files import sync_periodically
+from paxos.runtime._process.private_files import for_owner_only
+from paxos.state_machine._replica.snapshots import (
+    CHUNK_BYTES,
+    DIGEST_BYTES,
+    Digest,
+    PartKind,
+    chunks_of,
+)
 
 FORMAT_VERSION: Final = 1
 _MAGIC: Final = b"Paxos backup\0\0"

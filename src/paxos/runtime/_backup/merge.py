@@ -17,9 +17,9 @@ from paxos.runtime._backup.format import BackupError
 from paxos.runtime._backup.survivor import Survivor
 from paxos.runtime._data_dir.machine import place_in
 from paxos.state_machine._disk.stored import is_ahead
-from paxos.state_machine.errors import MachineError
-from paxos.state_machine.replica import Replica, borrow_storage
-from paxos.state_machine.snapshots import decode_description
+from paxos.state_machine._errors import MachineError
+from paxos.state_machine._replica.replica import Replica, borrow_storage
+from paxos.state_machine._replica.snapshots import decode_description
 
 
 class Merged(NamedTuple):

@@ -5,10 +5,10 @@ from hashlib import blake2b
 import msgspec
 from msgspec.structs import asdict
 
-from paxos.codec.decision import Name, Number
+from paxos.codec._decision import Name, Number
 from paxos.immutable import Immutable
-from paxos.state_machine.sessions import SessionLimits
-from paxos.state_machine.snapshots import DIGEST_BYTES
+from paxos.state_machine._calls.sessions import SessionLimits
+from paxos.state_machine._replica.snapshots import DIGEST_BYTES
 
 
 class LogBackup(Immutable):

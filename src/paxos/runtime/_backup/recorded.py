@@ -4,16 +4,16 @@ from contextlib import suppress
 from math import inf
 from typing import Any
 
+from paxos._engine.divergence.findings import Divergence
+from paxos._engine.divergence.observer import Observer
+from paxos._engine.divergence.record import RecordOwner, RunRecord, decode_record
+from paxos._engine.divergence.replay import ReplayCheck
+from paxos._engine.pacing.budget import stopped_clock
 from paxos.durable.errors import StorageError
-from paxos.engine._divergence.findings import Divergence
-from paxos.engine._divergence.observer import Observer
-from paxos.engine._divergence.record import RecordOwner, RunRecord, decode_record
-from paxos.engine._divergence.replay import ReplayCheck
-from paxos.engine.budget import stopped_clock
 from paxos.runtime._backup.survivor import Survivor
 from paxos.runtime._data_dir.results import read_results
 from paxos.runtime._data_dir.verdict import VerdictFile
-from paxos.state_machine.replica import Replica
+from paxos.state_machine._replica.replica import Replica
 
 
 def record_of(survivor: Survivor) -> RunRecord:

@@ -3,11 +3,11 @@
 from collections.abc import Callable, Iterable
 from itertools import zip_longest
 
-from paxos.state_machine._composite import own_machine
+from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
 from paxos.state_machine._disk.stored import disk_machine_in, fitted
-from paxos.state_machine.application import StateMachine, TypedStateMachine
-from paxos.state_machine.errors import words
-from paxos.state_machine.replica import Make
+from paxos.state_machine._errors import words
+from paxos.state_machine._replica.replica import Make
 
 
 def checked_chunks(machine: StateMachine, make: Make[StateMachine]) -> tuple[Iterable[bytes], str]:

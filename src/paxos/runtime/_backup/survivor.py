@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from paxos.codec.log import CHOSEN, PROMISE, decode_proposal, record_headers
+from paxos._engine.cluster.rollback_detection import PeerDisks
+from paxos.codec._log import CHOSEN, PROMISE, decode_proposal, record_headers
 from paxos.durable import segments, snapshot_files, state_file
 from paxos.durable.disk import Directory, File
 from paxos.durable.errors import CorruptError, DiskError, ForeignError, LostError
@@ -18,13 +19,12 @@ from paxos.durable.note_file import note_in
 from paxos.durable.segment_files import Manifest
 from paxos.durable.state_file import BLOCK_BYTES, MAX_SLOT_BYTES, SECTOR_BYTES, Owner
 from paxos.durable.store import STATE_FILE
-from paxos.engine.rollback_detection import PeerDisks
 from paxos.errors import MisuseError
 from paxos.log.entries import Entry
 from paxos.messages import Proposal
 from paxos.runtime._backup.format import BackupError
-from paxos.state_machine.snapshots import digest_of
-from paxos.store.anchor import decode_anchor
+from paxos.state_machine._replica.snapshots import digest_of
+from paxos.store._anchor import decode_anchor
 
 
 @dataclass(frozen=True)

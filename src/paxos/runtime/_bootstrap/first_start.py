@@ -1,8 +1,8 @@
 """The first start of a node, in which it bootstraps the cluster with the other initial members.
 
-`paxos.engine.bootstrap` contains the protocol. During bootstrap, a data directory holds only the
-subdirectory `founding` with the node's `BootstrapRecord`. The log is created atomically once the
-node may vote.
+`paxos._engine.cluster.bootstrap` contains the protocol. During bootstrap, a data directory holds
+only the subdirectory `founding` with the node's `BootstrapRecord`. The log is created atomically
+once the node may vote.
 """
 
 import asyncio
@@ -20,32 +20,38 @@ from typing import Final
 from msgspec.msgpack import Encoder
 
 from paxos import durable
+from paxos._engine.cluster import bootstrap
+from paxos._engine.cluster.bootstrap import (
+    Answer,
+    Bootstrapper,
+    BootstrapPlan,
+    BootstrapRecord,
+    Voter,
+)
+from paxos._engine.pacing.timeouts import stretched
+from paxos._engine.peers.affiliation import is_chosen_id
+from paxos._engine.peers.cluster_guard import SURVEY_TIMEOUT, without_foreign
+from paxos._engine.reports.advice import NEEDS_QUORUM, TWO_MEMBERS
+from paxos._wire.protocol import ProtocolMismatchError
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.segments import SECRET_BYTES
 from paxos.durable.store import STATE_FILE, UNFINISHED_FILE
-from paxos.engine import bootstrap
-from paxos.engine._advice import NEEDS_QUORUM, TWO_MEMBERS
-from paxos.engine._peers.affiliation import is_chosen_id
-from paxos.engine._peers.cluster_guard import SURVEY_TIMEOUT, without_foreign
-from paxos.engine._timeouts import stretched
-from paxos.engine.bootstrap import Answer, Bootstrapper, BootstrapPlan, BootstrapRecord, Voter
-from paxos.engine.wire_protocol import ProtocolMismatchError
 from paxos.errors import MisuseError, PaxosError
 from paxos.log.entries import Configurations, Member
 from paxos.quorum import Quorums
 from paxos.runtime._bootstrap.from_backup import BACKUP, begin_restored
 from paxos.runtime._bootstrap.protocol import BootstrapServer, SilentError, ask, decode_record
+from paxos.runtime._client.log_client import ProbeClient
+from paxos.runtime._config.cluster_file import Address, Cluster
+from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.create import create_store, require_cluster
 from paxos.runtime._driver.disk_thread import DiskThread
-from paxos.runtime._net.log_once import log_once
 from paxos.runtime._peers.queries import QUERY_TIMEOUT
-from paxos.runtime.cluster_file import Address, Cluster
-from paxos.runtime.log_client import ProbeClient
-from paxos.runtime.tls import TLS
-from paxos.state_machine.application import StateMachine
-from paxos.state_machine.replica import Make
+from paxos.runtime._process.log_once import log_once
+from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._replica.replica import Make
 from paxos.store import create_log_store
-from paxos.store.log_store import MANIFEST_BYTES
+from paxos.store._log_store import MANIFEST_BYTES
 
 BOOTSTRAP_DIR: Final = "founding"
 """The subdirectory that holds the bootstrap state."""

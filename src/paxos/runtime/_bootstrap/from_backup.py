@@ -12,26 +12,26 @@ from pathlib import Path
 from secrets import token_bytes
 from typing import Final
 
+from paxos._engine.cluster.bootstrap import BootstrapPlan
+from paxos._engine.storage.snapshot_taking import info_of
 from paxos.durable import Owner
 from paxos.durable.disk import LOCK_FILE, Directory, real_disk
 from paxos.durable.errors import LockedError
 from paxos.durable.segments import SECRET_BYTES
 from paxos.durable.store import STATE_FILE
-from paxos.engine.bootstrap import BootstrapPlan
-from paxos.engine.snapshot_taking import info_of
 from paxos.errors import MisuseError
 from paxos.log.entries import Configurations
 from paxos.runtime._backup.format import BackupChunks, read_backup
+from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._data_dir.machine import place_in
-from paxos.runtime._data_dir.recover import OtherMachineError
 from paxos.runtime._driver.disk_thread import on_the_loop
 from paxos.runtime._driver.loading import made_on_the_loop, read_on_the_loop, restore
-from paxos.runtime.cluster_file import Cluster
+from paxos.runtime._recovery.recover import OtherMachineError
+from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.storage import STORAGE_DIR, Place
-from paxos.state_machine.application import StateMachine, name_of
-from paxos.state_machine.replica import Make, Replica, adapted
-from paxos.state_machine.snapshots import Description
+from paxos.state_machine._replica.replica import Make, Replica, adapted
+from paxos.state_machine._replica.snapshots import Description
 from paxos.store import LogStore, create_log_store, open_log_store
 
 BACKUP: Final = "backup"

@@ -13,18 +13,21 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager
 from typing import Final, TypeAlias
 
-from paxos.codec.decision import Number, Wire
-from paxos.engine import rpc
-from paxos.engine._timeouts import stretched
-from paxos.engine.authentication import require_cluster
-from paxos.engine.bootstrap import Answer, BootstrapRecord, Voter
-from paxos.engine.wire_protocol import ProtocolMismatchError, RefusalError, Refused
+from paxos._engine.access.authentication import require_cluster
+from paxos._engine.cluster.bootstrap import Answer, BootstrapRecord, Voter
+from paxos._engine.pacing.timeouts import stretched
+from paxos._wire import rpc
+from paxos._wire.protocol import ProtocolMismatchError, RefusalError, Refused
+from paxos.codec._decision import Number, Wire
 from paxos.errors import FaultError, PaxosError
 from paxos.log.entries import Member, is_joiner
-from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.dial import close, open_streams, reason_of
-from paxos.runtime._net.http import refusal
-from paxos.runtime._net.listen import (
+from paxos.runtime._config.cluster_file import Address, Cluster
+from paxos.runtime._config.tls import TLS
+from paxos.runtime._config.tokens import grant_of
+from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets.dial import close, open_streams, reason_of
+from paxos.runtime._sockets.http import refusal
+from paxos.runtime._sockets.listen import (
     HANDSHAKE_TIMEOUT,
     Refusals,
     advice_for,
@@ -33,10 +36,13 @@ from paxos.runtime._net.listen import (
     stop_listening,
     warn_if_open,
 )
-from paxos.runtime.cluster_file import Address, Cluster
-from paxos.runtime.protocol import OtherProtocolError, decoder, encode, encode_refusal, read_frame
-from paxos.runtime.tls import TLS
-from paxos.runtime.tokens import grant_of
+from paxos.runtime._sockets.protocol import (
+    OtherProtocolError,
+    decoder,
+    encode,
+    encode_refusal,
+    read_frame,
+)
 
 ANSWER_TIMEOUT = 3.0
 """Seconds that a node may take for each reply."""

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Final
 
 from paxos import durable
+from paxos._engine.cluster.identity import SLOTS_A_SECOND
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.store import STATE_FILE
-from paxos.engine.identity import SLOTS_A_SECOND
 from paxos.errors import MisuseError
 from paxos.runtime._backup.format import File, LogBackup, on_disk, read_backup
 from paxos.runtime._bootstrap.first_start import (
@@ -22,9 +22,9 @@ from paxos.runtime._bootstrap.first_start import (
 )
 from paxos.runtime._bootstrap.from_backup import BACKUP
 from paxos.runtime._bootstrap.protocol import decode_record
-from paxos.runtime._private_files import for_owner_only
-from paxos.runtime.cluster_file import Cluster
-from paxos.state_machine.snapshots import CHUNK_BYTES
+from paxos.runtime._config.cluster_file import Cluster
+from paxos.runtime._process.private_files import for_owner_only
+from paxos.state_machine._replica.snapshots import CHUNK_BYTES
 
 UNFINISHED_COPY: Final = "backup.new"
 """The name of the backup's copy until it is complete."""

@@ -1,1 +1,1 @@
-"""Measures and reports the memory and disk space of a node. `engine._capacity` decides."""
+"""Measures and reports the memory and disk space of a node. `_engine.capacity` decides."""

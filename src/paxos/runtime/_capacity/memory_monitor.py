@@ -6,16 +6,16 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from paxos.engine._capacity.headroom import Headroom
-from paxos.engine._capacity.quota import mebibytes, memory_for
-from paxos.engine.log_service import LogService, controls_of
-from paxos.engine.wire_reports import MemoryReport
+from paxos._engine.capacity.headroom import Headroom
+from paxos._engine.capacity.quota import mebibytes, memory_for
+from paxos._engine.log_service import LogService, controls_of
+from paxos._wire.reports import MemoryReport
 from paxos.errors import FaultError
 from paxos.heartbeat import NEVER
 from paxos.runtime._capacity.memory_report import describe_memory
 from paxos.runtime._capacity.process_memory import MemoryLimit
-from paxos.state_machine._composite import Composite
-from paxos.state_machine.errors import causes_of
+from paxos.state_machine._calls.composite import Composite
+from paxos.state_machine._errors import causes_of
 
 WARNING_SHARE: Final = 0.8
 CHECK_INTERVAL: Final = 1.0

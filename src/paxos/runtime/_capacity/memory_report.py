@@ -2,9 +2,9 @@
 
 from typing import Final
 
-from paxos.engine._capacity.headroom import DISK, MEMORY, Headroom
-from paxos.engine._capacity.quota import mebibytes
-from paxos.engine.wire_reports import MemoryReport
+from paxos._engine.capacity.headroom import DISK, MEMORY, Headroom
+from paxos._engine.capacity.quota import mebibytes
+from paxos._wire.reports import MemoryReport
 
 _RESOURCE_NAMES: Final = {MEMORY: "memory", DISK: "disk space"}
 

@@ -9,8 +9,8 @@ from enum import IntEnum
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
+from paxos._engine.capacity.quota import quota_for
 from paxos._forks import delaying_forks
-from paxos.engine._capacity.quota import quota_for
 
 ROOT: Final = Path("/")
 

@@ -1,1 +1,1 @@
-"""Creating, recovering and inspecting a node's data directory."""
+"""The files of a node's data directory."""

@@ -5,10 +5,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from paxos.codec.decision import MalformedError
+from paxos._engine.peers.affiliation import Affiliation, decode_affiliation, encode_affiliation
+from paxos.codec._decision import MalformedError
 from paxos.durable import Disk, Owner
 from paxos.durable.disk import Directory, real_disk
-from paxos.engine._peers.affiliation import Affiliation, decode_affiliation, encode_affiliation
 from paxos.runtime._data_dir.small_files import read_small_file, write_small_file
 
 BINDING_FILE: Final = "joined-cluster"

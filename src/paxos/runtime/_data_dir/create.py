@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from paxos import durable
-from paxos.codec.decision import STATE_OVERHEAD, MalformedError, decode_state, encode_state
+from paxos.codec._decision import STATE_OVERHEAD, MalformedError, decode_state, encode_state
 from paxos.durable.errors import ForeignError
 from paxos.durable.segment_files import is_of_a_log
 from paxos.durable.segments import SECRET_BYTES
@@ -15,7 +15,7 @@ from paxos.errors import MisuseError
 from paxos.log.entries import JOINED_SUFFIX, Configurations
 from paxos.messages import NOTHING_ACCEPTED
 from paxos.node import DurableState
-from paxos.runtime.cluster_file import Cluster
+from paxos.runtime._config.cluster_file import Cluster
 from paxos.store import LogStore, create_log_store, open_log_store
 
 

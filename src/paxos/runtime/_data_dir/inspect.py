@@ -9,20 +9,20 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from paxos import durable
-from paxos.codec.decision import MalformedError
-from paxos.codec.log import CHOSEN, PROMISE, RECORD_HEADER_BYTES, decode_proposal, record_headers
+from paxos._engine.cluster.rollback_detection import PeerDisks, StaleDataError
+from paxos.codec._decision import MalformedError
+from paxos.codec._log import CHOSEN, PROMISE, RECORD_HEADER_BYTES, decode_proposal, record_headers
 from paxos.durable import write_ahead_log
 from paxos.durable.errors import CorruptError, ForeignError
 from paxos.durable.segment_files import Manifest, is_of_a_log
 from paxos.durable.segments import place_of
 from paxos.durable.store import STATE_FILE
-from paxos.engine.rollback_detection import PeerDisks, StaleDataError
 from paxos.log.entries import Entry
 from paxos.log.slots import LogState
 from paxos.runtime._data_dir.running import unfinished_call
-from paxos.state_machine._tracing import RunningCall
-from paxos.store.anchor import Anchor, decode_anchor
-from paxos.store.recovery import Records, recovered
+from paxos.state_machine._replica.tracing import RunningCall
+from paxos.store._anchor import Anchor, decode_anchor
+from paxos.store._recovery import Records, recovered
 
 _KINDS = {PROMISE: "a promise, ballot", CHOSEN: "a mark, chosen below"}
 

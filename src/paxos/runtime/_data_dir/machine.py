@@ -5,20 +5,20 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
-from paxos.codec.decision import MalformedError
+from paxos._engine.replication.catch_up import REPLAY_BYTES
+from paxos.codec._decision import MalformedError
 from paxos.durable import Owner
-from paxos.engine.catch_up import REPLAY_BYTES
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands, Entry
 from paxos.messages import Proposal
+from paxos.state_machine._calls.sessions import ClientRequest, decode_request
+from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._disk.storage import STORAGE_DIR, Place
+from paxos.state_machine._errors import CommandError, MalformedCommandError, UnknownCommandError
+from paxos.state_machine._replica.replica import Make, adapted
 from paxos.state_machine._typed.versions import OBJECTS_MARK
-from paxos.state_machine.application import StateMachine
-from paxos.state_machine.errors import CommandError, MalformedCommandError, UnknownCommandError
-from paxos.state_machine.key_values import KeyValues
-from paxos.state_machine.replica import Make, adapted
-from paxos.state_machine.sessions import ClientRequest, decode_request
-from paxos.store.log_store import LogStore
+from paxos.store._log_store import LogStore
 
 M = TypeVar("M", bound=StateMachine)
 

@@ -5,10 +5,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from paxos.durable.disk import Directory, Disk
-from paxos.durable.errors import DiskError, LostError, StorageError
-from paxos.engine._divergence.findings import Difference
-from paxos.engine._divergence.record import (
+from paxos._engine.divergence.findings import Difference
+from paxos._engine.divergence.record import (
     Header,
     Page,
     RecordOwner,
@@ -17,6 +15,8 @@ from paxos.engine._divergence.record import (
     decode_record,
     encode_page,
 )
+from paxos.durable.disk import Directory, Disk
+from paxos.durable.errors import DiskError, LostError, StorageError
 
 RESULTS_FILE: Final = "results"
 

@@ -18,13 +18,13 @@ from zlib import crc32
 from msgspec import msgpack
 
 from paxos._forks import close_descriptor, open_descriptor
-from paxos.codec.decision import UNREADABLE
-from paxos.codec.decoders import msgpack_decoder
-from paxos.state_machine._tracing import RunningCall
+from paxos.codec._decision import UNREADABLE
+from paxos.codec._decoders import msgpack_decoder
+from paxos.state_machine._errors import CommandError
+from paxos.state_machine._replica.replica import Replica, executor_of
+from paxos.state_machine._replica.tracing import RunningCall
 from paxos.state_machine._typed.versions import OBJECTS_MARK
-from paxos.state_machine.errors import CommandError
-from paxos.state_machine.replica import Replica, executor_of
-from paxos.store.snapshot_info import SnapshotInfo
+from paxos.store._snapshot_info import SnapshotInfo
 
 RUNNING_FILE: Final = "running"
 

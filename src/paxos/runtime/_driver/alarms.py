@@ -15,8 +15,8 @@ from pathlib import Path
 from time import thread_time
 from typing import Never, Protocol
 
+from paxos._engine.pacing.round_trips import RoundTrips
 from paxos._forks import delaying_forks
-from paxos.engine.round_trips import RoundTrips
 from paxos.heartbeat import NEVER, Heartbeats
 from paxos.messages import NO_PROPOSAL, ProposalID
 from paxos.runtime._driver.disk_thread import DiskThread

@@ -22,7 +22,7 @@ from paxos.durable.errors import NoHandleError
 from paxos.errors import FaultError
 from paxos.runtime._driver import watchdog
 from paxos.runtime._driver.cleanup import run_to_completion
-from paxos.runtime.errors import SyncHungError
+from paxos.runtime._errors import SyncHungError
 
 R = TypeVar("R")
 T = TypeVar("T")

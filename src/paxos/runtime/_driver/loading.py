@@ -18,21 +18,21 @@ from time import perf_counter
 from traceback import clear_frames
 from typing import Final, TypeVar
 
+from paxos._engine.events import Restore
+from paxos._engine.replication.catch_up import catch_up
 from paxos._history.running_rules import hosts_machines
-from paxos.engine.catch_up import catch_up
-from paxos.engine.events import Restore
 from paxos.log.entries import Entry
 from paxos.runtime._capacity.allocator import release_free_memory
 from paxos.runtime._driver.disk_thread import is_off_the_loop, on_the_loop
-from paxos.state_machine._composite import own_machine
+from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
 from paxos.state_machine._disk.machine import DiskStateMachine
-from paxos.state_machine.application import StateMachine, TypedStateMachine
-from paxos.state_machine.errors import MachineError, causes_of, is_from_signal, words
-from paxos.state_machine.executor import stream_of
-from paxos.state_machine.replica import Make, Replica, Restored
-from paxos.state_machine.snapshots import Description, SnapshotError, digest_of
-from paxos.store.log_store import LogStore
-from paxos.store.task_results import Chunks
+from paxos.state_machine._errors import MachineError, causes_of, is_from_signal, words
+from paxos.state_machine._replica.executor import stream_of
+from paxos.state_machine._replica.replica import Make, Replica, Restored
+from paxos.state_machine._replica.snapshots import Description, SnapshotError, digest_of
+from paxos.store._log_store import LogStore
+from paxos.store._task_results import Chunks
 
 M = TypeVar("M", bound=StateMachine)
 

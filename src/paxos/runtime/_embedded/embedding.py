@@ -7,12 +7,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Generic, cast
 
+from paxos.runtime._client.log_client import OverloadedError
 from paxos.runtime._embedded.callbacks import ChangeCallbacks
-from paxos.runtime.errors import UnreachableError
-from paxos.runtime.log_client import OverloadedError
+from paxos.runtime._errors import UnreachableError
+from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk.stored import as_given
-from paxos.state_machine.application import StateMachine
-from paxos.state_machine.replica import Replica
+from paxos.state_machine._replica.replica import Replica
 
 if TYPE_CHECKING:  # before Python 3.13, only type checkers know the default of a type variable
     from prometheus_client.core import Metric

@@ -13,15 +13,16 @@ from functools import partial
 from random import Random
 from typing import Any, TypeAlias, cast
 
-from paxos.engine import decision_service, rpc
-from paxos.engine._timeouts import LONGEST_ROUND_TRIP, stretched
+from paxos._engine import decision_service
+from paxos._engine.pacing.timeouts import LONGEST_ROUND_TRIP, stretched
+from paxos._wire import rpc
+from paxos.runtime._client.client_driver import NodeConnection
+from paxos.runtime._client.log_client import LogClient
+from paxos.runtime._config.cluster_file import Address, Cluster
+from paxos.runtime._config.network import IN_PROCESS
 from paxos.runtime._driver.loop import AsyncioWorld
-from paxos.runtime._net.client_driver import NodeConnection
 from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.inbound import Connections
-from paxos.runtime._net.network import IN_PROCESS
-from paxos.runtime.cluster_file import Address, Cluster
-from paxos.runtime.log_client import LogClient
 
 Serve: TypeAlias = Callable[[Connection, rpc.LogCall], None]
 """Checks and handles a decoded request."""

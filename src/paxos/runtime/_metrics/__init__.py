@@ -1,1 +1,1 @@
-"""What a node reports to monitoring and to other processes. `_http` serves it over HTTP."""
+"""What a node reports about itself, to queries and over HTTP."""

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from paxos.engine import rpc
-from paxos.engine._divergence.monitor import Monitor
-from paxos.engine.stats import Stats
-from paxos.engine.wire_reports import ClassReport, Load, NodeMetrics
+from paxos._engine.divergence.monitor import Monitor
+from paxos._engine.reports.stats import Stats
+from paxos._wire import rpc
+from paxos._wire.reports import ClassReport, Load, NodeMetrics
 from paxos.log.log_node import LogNode
 from paxos.messages import Identity
 from paxos.runtime._capacity.memory_monitor import MemoryMonitor
 from paxos.runtime._capacity.memory_report import describe_shortage
+from paxos.runtime._config.tls import first_expiry
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._metrics.readiness import reason_to_report
-from paxos.runtime.tls import first_expiry
-from paxos.state_machine.application import StateMachine
-from paxos.state_machine.replica import Replica
+from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._replica.replica import Replica
 
 if TYPE_CHECKING:  # an optional dependency
     from prometheus_client import Metric

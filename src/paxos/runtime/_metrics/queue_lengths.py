@@ -4,8 +4,8 @@ import asyncio
 from heapq import nlargest
 from typing import Any, Final, NamedTuple
 
-from paxos.state_machine._composite import Composite
-from paxos.state_machine.replica import Replica
+from paxos.state_machine._calls.composite import Composite
+from paxos.state_machine._replica.replica import Replica
 
 MAX_QUEUES: Final = 200
 """This bounds the number of series."""

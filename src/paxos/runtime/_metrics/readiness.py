@@ -4,11 +4,11 @@ import ssl
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from paxos.engine._timeouts import NetworkTimeout
-from paxos.runtime._inquiries import ask_metrics
-from paxos.runtime.cluster_file import Cluster
-from paxos.runtime.log_client import LogClient
-from paxos.state_machine.errors import words
+from paxos._engine.pacing.timeouts import NetworkTimeout
+from paxos.runtime._client.inquiries import ask_metrics
+from paxos.runtime._client.log_client import LogClient
+from paxos.runtime._config.cluster_file import Cluster
+from paxos.state_machine._errors import words
 
 MAX_REASON: Final = 1000
 """How many characters of the reason are sent."""

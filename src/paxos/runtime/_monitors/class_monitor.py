@@ -3,17 +3,17 @@
 import logging
 from typing import Any, Final
 
-from paxos.engine.log_service import LogService, controls_of
-from paxos.engine.wire_reports import ClassReport
+from paxos._engine.log_service import LogService, controls_of
+from paxos._wire.reports import ClassReport
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._monitors.class_report import (
     describe_frozen_time,
     describe_inactive,
 )
 from paxos.runtime._monitors.clock_exchange import ClockExchange, timed_machine
-from paxos.state_machine._composite import own_machine
+from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.journals import incidents_of
 from paxos.state_machine._disk.migrations import scripted_storage_of
-from paxos.state_machine._journals import incidents_of
 
 log = logging.getLogger("paxos.runtime")
 

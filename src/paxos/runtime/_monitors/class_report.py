@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from datetime import timedelta
 
-from paxos.engine.wire_reports import ClassReport
+from paxos._wire.reports import ClassReport
 from paxos.state_machine._disk.scripted import NEW_INDEX_RELEASE
 
 

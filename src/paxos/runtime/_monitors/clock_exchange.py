@@ -3,12 +3,12 @@
 import logging
 from typing import Any, Final
 
-from paxos.engine._wall_clocks import WallClocks
-from paxos.engine.log_service import LogService
+from paxos._engine.leadership.wall_clocks import WallClocks
+from paxos._engine.log_service import LogService
 from paxos.heartbeat import NEVER
 from paxos.runtime._driver.loop import AsyncioWorld
-from paxos.runtime._net import log_protocol as wire
-from paxos.state_machine._composite import Composite
+from paxos.runtime._sockets import log_protocol as wire
+from paxos.state_machine._calls.composite import Composite
 
 log = logging.getLogger("paxos.runtime")
 

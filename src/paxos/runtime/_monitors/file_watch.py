@@ -6,15 +6,15 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from paxos._engine.events import SnapshotWanted, StepDown
+from paxos._engine.log_service import LogService, controls_of
+from paxos._engine.reports.advice import NEEDS_QUORUM
 from paxos.durable.errors import LostError, StorageError
-from paxos.engine._advice import NEEDS_QUORUM
-from paxos.engine.events import SnapshotWanted, StepDown
-from paxos.engine.log_service import LogService, controls_of
 from paxos.runtime._driver.loop import AsyncioWorld
-from paxos.runtime._net.log_once import log_once
+from paxos.runtime._process.log_once import log_once
 from paxos.state_machine._disk.storage import Storage
 from paxos.state_machine._disk.stored import durable_receipts
-from paxos.store.log_store import LogStore, files_of
+from paxos.store._log_store import LogStore, files_of
 
 CHECK_INTERVAL: Final = 5.0
 MAX_CHECK_INTERVAL: Final = 60.0

@@ -4,14 +4,14 @@ import asyncio
 import logging
 from typing import Any, Final
 
-from paxos.engine._divergence.monitor import Monitor
-from paxos.engine._divergence.probation import PROBATION_TIME, confirming_member, differs_from_all
-from paxos.engine._timeouts import stretched
-from paxos.engine.catch_up import COPY_TIMEOUT
-from paxos.engine.events import StepDown
-from paxos.engine.log_service import LogService
-from paxos.runtime._data_dir.checked_replay import CheckedReplay
+from paxos._engine.divergence.monitor import Monitor
+from paxos._engine.divergence.probation import PROBATION_TIME, confirming_member, differs_from_all
+from paxos._engine.events import StepDown
+from paxos._engine.log_service import LogService
+from paxos._engine.pacing.timeouts import stretched
+from paxos._engine.replication.catch_up import COPY_TIMEOUT
 from paxos.runtime._driver.loop import AsyncioWorld
+from paxos.runtime._recovery.checked_replay import CheckedReplay
 from paxos.state_machine._trust import Doubt
 
 log = logging.getLogger("paxos.runtime")

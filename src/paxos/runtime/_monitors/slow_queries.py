@@ -10,20 +10,20 @@ from collections import deque
 from time import monotonic
 from typing import Any, Final, TypeAlias
 
-from paxos.engine import rpc
-from paxos.engine._client.liveness import MAX_GROWTH
-from paxos.engine.defaults import SILENCE_TIMEOUTS
-from paxos.engine.long_poll import Query
-from paxos.runtime import protocol
+from paxos._engine.calls.long_poll import Query
+from paxos._engine.client.liveness import MAX_GROWTH
+from paxos._engine.pacing.defaults import SILENCE_TIMEOUTS
+from paxos._wire import rpc
+from paxos.runtime._client.client_driver import is_client_on
+from paxos.runtime._config.network import SENDER, STREAM_IDS, WRITE_FROM_THREAD
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.interrupts import QueryTimeout, interrupt_query
 from paxos.runtime._embedded.in_process import Pipe
-from paxos.runtime._net.client_driver import is_client_on
 from paxos.runtime._net.connection import SIGN_OF_LIFE, Connection
-from paxos.runtime._net.network import SENDER, STREAM_IDS, WRITE_FROM_THREAD
-from paxos.state_machine.errors import MachineError
-from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import Outcome
+from paxos.runtime._sockets import protocol
+from paxos.state_machine._calls.sessions import Outcome
+from paxos.state_machine._errors import MachineError
+from paxos.state_machine._replica.replica import Replica
 
 DEFAULT_LIMIT: Final = 5.0
 """The time limit of a query, in seconds. No caller can raise it, because two long queries would

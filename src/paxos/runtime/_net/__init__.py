@@ -1,1 +1,1 @@
-"""TCP connections to peers and clients."""
+"""The connections of a node: those that it accepts, and its links to peers."""

@@ -10,13 +10,13 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 
-from paxos.engine.access import AccessPolicy
-from paxos.engine.connection_limit import ConnectedClient
-from paxos.engine.wire_reports import IDS_PER_PAGE, AccessStatus, Trust
+from paxos._engine.access.connection_limit import ConnectedClient
+from paxos._engine.access.policy import AccessPolicy
+from paxos._wire.reports import IDS_PER_PAGE, AccessStatus, Trust
 from paxos.errors import MisuseError
-from paxos.runtime._authorities import authorities_of, context_of
+from paxos.runtime._config.authorities import authorities_of, context_of
+from paxos.runtime._config.tokens import Access, read_revoked
 from paxos.runtime._net.turns import Turns
-from paxos.runtime.tokens import Access, read_revoked
 
 RELOAD_INTERVAL = 0.5
 """Seconds between checks of the list of revoked tokens."""

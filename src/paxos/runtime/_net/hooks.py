@@ -6,14 +6,14 @@ from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, TypeAlias, TypeVar
 
-from paxos.engine import handshakes
-from paxos.engine.events import LinkEvent
-from paxos.engine.link import SendQueue
-from paxos.engine.wire_protocol import RefusalKind
+from paxos._engine.events import LinkEvent
+from paxos._engine.replication.link import SendQueue
+from paxos._wire import handshakes
+from paxos._wire.protocol import RefusalKind
 from paxos.messages import Envelope
 from paxos.runtime._net.access_control import AccessControl
 from paxos.runtime._net.connection import Connection
-from paxos.store.disk_tasks import DiskTask
+from paxos.store._disk_tasks import DiskTask
 
 PeerHandshake: TypeAlias = handshakes.AnyPeerHandshake
 Handshake: TypeAlias = handshakes.AnyHandshake

@@ -10,27 +10,26 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from paxos.codec.decision import MalformedError
-from paxos.engine import rpc
-from paxos.engine.access import Grant
-from paxos.engine.authentication import Authenticator, Credentials
-from paxos.engine.connection_limit import ConnectionLimit
+from paxos._engine.access.authentication import Authenticator, Credentials
+from paxos._engine.access.connection_limit import ConnectionLimit
+from paxos._wire import rpc
+from paxos._wire.grants import Grant
+from paxos.codec._decision import MalformedError
 from paxos.heartbeat import NEVER
-from paxos.runtime import protocol
-from paxos.runtime._net import listen
-from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.accept import AcceptLoop
+from paxos.runtime._config.cluster_file import Address, Cluster
+from paxos.runtime._config.network import IN_PROCESS, SENDER, Listening
+from paxos.runtime._config.tls import TLS
+from paxos.runtime._config.tokens import grant_of
 from paxos.runtime._net.connection import Connection
-from paxos.runtime._net.dial import Relay, reason_of
 from paxos.runtime._net.hooks import Handshake, PeerHandshake, ServerHooks
-from paxos.runtime._net.listen import Refusals, advice_for, warn_if_open
-from paxos.runtime._net.network import IN_PROCESS, SENDER, Listening
 from paxos.runtime._net.outbound import Peers
 from paxos.runtime._net.turns import Turns
-from paxos.runtime._resources import shortage_in
-from paxos.runtime.cluster_file import Address, Cluster
-from paxos.runtime.tls import TLS
-from paxos.runtime.tokens import grant_of
+from paxos.runtime._process.resources import shortage_in
+from paxos.runtime._sockets import listen, protocol
+from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets.accept import AcceptLoop
+from paxos.runtime._sockets.dial import Relay, reason_of
+from paxos.runtime._sockets.listen import Refusals, advice_for, warn_if_open
 
 FEW_CONNECTIONS = 16
 """Up to this many connections, one request from each takes too little time to need a budget."""

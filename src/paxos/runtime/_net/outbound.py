@@ -18,23 +18,29 @@ from functools import partial
 from random import SystemRandom
 from typing import Any, Final
 
-from paxos.codec.decision import ENVELOPE_OVERHEAD, MalformedError
-from paxos.engine._timeouts import DEFAULT_TIMING, stretched
-from paxos.engine.events import CatchUpMessage, LinkEvent, ProbeAcknowledged, PromiseInTransit
-from paxos.engine.link import ACKNOWLEDGMENT, MAX_WRITE_BYTES, PROBE_TIMEOUT, SendQueue
-from paxos.engine.wire_protocol import ProtocolMismatchError, RefusalKind, Refused
+from paxos._engine.events import CatchUpMessage, LinkEvent, ProbeAcknowledged, PromiseInTransit
+from paxos._engine.pacing.timeouts import DEFAULT_TIMING, stretched
+from paxos._engine.replication.link import ACKNOWLEDGMENT, MAX_WRITE_BYTES, PROBE_TIMEOUT, SendQueue
+from paxos._wire.protocol import ProtocolMismatchError, RefusalKind, Refused
+from paxos.codec._decision import ENVELOPE_OVERHEAD, MalformedError
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.log.messages import Decisions
 from paxos.messages import Envelope, Identity
-from paxos.runtime import protocol
-from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.dial import CONNECT_TIMEOUT, close, open_streams, reason_of, set_tcp_options
+from paxos.runtime._config.cluster_file import Address
+from paxos.runtime._config.network import Network
 from paxos.runtime._net.hooks import AnyEnvelope, ServerHooks
-from paxos.runtime._net.log_once import log_once
-from paxos.runtime._net.network import Network
-from paxos.runtime._resources import shortage_in
-from paxos.runtime.cluster_file import Address
+from paxos.runtime._process.log_once import log_once
+from paxos.runtime._process.resources import shortage_in
+from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets.dial import (
+    CONNECT_TIMEOUT,
+    close,
+    open_streams,
+    reason_of,
+    set_tcp_options,
+)
 
 MAX_NON_MEMBERS = 8
 """The maximum number of links to non-members, such as nodes that are about to join."""

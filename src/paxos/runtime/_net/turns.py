@@ -4,7 +4,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
 
-from paxos.runtime.work_budget import WorkBudget
+from paxos.runtime._process.work_budget import WorkBudget
 
 
 class Turns:

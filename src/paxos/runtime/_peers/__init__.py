@@ -1,1 +1,1 @@
-"""Checks and queries the other nodes of a cluster. `engine._peers` decides whom to admit."""
+"""Checks and queries the other nodes of a cluster. `_engine.peers` decides whom to admit."""

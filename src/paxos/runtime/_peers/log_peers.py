@@ -4,21 +4,21 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from paxos.codec.decision import MalformedError
-from paxos.codec.log import decode_envelope
-from paxos.engine._divergence.monitor import Monitor
-from paxos.engine._peers.gate import PeerGate, PeerMessage, PeerWorld
-from paxos.engine._peers.last_reports import EXCHANGE_TIMEOUT
-from paxos.engine._wall_clocks import WallClocks
-from paxos.engine.log_service import LogService
-from paxos.engine.wire_peers import ClockReport, Digests, Unreachable
+from paxos._engine.divergence.monitor import Monitor
+from paxos._engine.leadership.wall_clocks import WallClocks
+from paxos._engine.log_service import LogService
+from paxos._engine.peers.gate import PeerGate, PeerMessage, PeerWorld
+from paxos._engine.peers.last_reports import EXCHANGE_TIMEOUT
+from paxos._wire.peers import ClockReport, Digests, Unreachable
+from paxos.codec._decision import MalformedError
+from paxos.codec._log import decode_envelope
 from paxos.messages import CheckedEnvelope
 from paxos.runtime._driver.loop import AsyncioWorld
-from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.connection import Connection
 from paxos.runtime._peers.queries import PeerQueries
-from paxos.store.disk_tasks import SavePeerPositions
-from paxos.store.log_store import LogStore
+from paxos.runtime._sockets import log_protocol as wire
+from paxos.store._disk_tasks import SavePeerPositions
+from paxos.store._log_store import LogStore
 
 EXCHANGE_POLL_INTERVAL = 0.002
 """Seconds between the checks of whether a stopping node has its peers' last reports."""

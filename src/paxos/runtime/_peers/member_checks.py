@@ -5,15 +5,15 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from paxos.engine.identity import why_not_grow
-from paxos.engine.log_service import LogService
-from paxos.engine.rpc import AskForMembers
+from paxos._engine.cluster.identity import why_not_grow
+from paxos._engine.log_service import LogService
+from paxos._wire.rpc import AskForMembers
 from paxos.errors import MisuseError
 from paxos.log.entries import Configuration
+from paxos.runtime._config.address import NodeName
+from paxos.runtime._config.cluster_file import Address, Cluster, read_cluster_file
 from paxos.runtime._driver.background import Background
 from paxos.runtime._net.access_control import AccessControl
-from paxos.runtime.address import NodeName
-from paxos.runtime.cluster_file import Address, Cluster, read_cluster_file
 
 CHECK_INTERVAL: Final = 2.0
 """Seconds between the checks of a node's own address."""

@@ -6,13 +6,13 @@ from contextlib import suppress
 from dataclasses import replace
 from random import Random
 
-from paxos.engine._peers.succession import PeerStatus
-from paxos.engine._timeouts import NetworkTimeout
+from paxos._engine.pacing.timeouts import NetworkTimeout
+from paxos._engine.peers.succession import PeerStatus
 from paxos.errors import PaxosError
 from paxos.log.entries import MAX_MEMBERS
-from paxos.runtime.cluster_file import Address, Cluster
-from paxos.runtime.log_client import ProbeClient
-from paxos.runtime.tls import TLS
+from paxos.runtime._client.log_client import ProbeClient
+from paxos.runtime._config.cluster_file import Address, Cluster
+from paxos.runtime._config.tls import TLS
 
 QUERY_TIMEOUT = NetworkTimeout(3.0)
 """Seconds that a peer may take to answer."""

@@ -9,13 +9,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from paxos.engine._timeouts import NetworkTimeout, stretched
-from paxos.engine.events import ReportedUnreachable
-from paxos.engine.wire_peers import Unreachable
+from paxos._engine.events import ReportedUnreachable
+from paxos._engine.pacing.timeouts import NetworkTimeout, stretched
+from paxos._wire.peers import Unreachable
 from paxos.heartbeat import NEVER
 from paxos.runtime._driver.loop import AsyncioWorld
-from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._peers.queries import PeerQueries
+from paxos.runtime._sockets import log_protocol as wire
 
 CHECK_TIMEOUT: Final = NetworkTimeout(2.0)
 """Shorter than a client's attempt to connect, so that its next one finds the new leader."""

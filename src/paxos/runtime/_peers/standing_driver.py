@@ -5,14 +5,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from paxos._engine.events import ServiceInput
+from paxos._engine.peers.affiliation import Affiliation
+from paxos._engine.peers.standing import Standing, StandingWorld
 from paxos.durable.errors import NoHandleError
-from paxos.engine._peers.affiliation import Affiliation
-from paxos.engine._peers.standing import Standing, StandingWorld
-from paxos.engine.events import ServiceInput
 from paxos.runtime._data_dir.binding import BindingFile
 from paxos.runtime._driver.loop import AsyncioWorld
-from paxos.runtime._net.log_once import log_once
 from paxos.runtime._peers.queries import PeerQueries
+from paxos.runtime._process.log_once import log_once
 
 POLL_INTERVAL = 0.1
 """Seconds between the checks of a survey. `PeerQueries` paces the requests."""

@@ -13,17 +13,17 @@ from zlib import crc32
 from msgspec import Struct
 
 from paxos.log.entries import Commands
-from paxos.state_machine._checksums import Checksums, checksums_of
-from paxos.state_machine._composite import Composite, own_machine
+from paxos.state_machine._calls.composite import Composite, own_machine
+from paxos.state_machine._calls.sessions import ClientRequest, Outcome, encode_request, rejection_of
+from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk.stored import is_ahead
-from paxos.state_machine._logged_calls import commands_of, typed_name_of
-from paxos.state_machine._tracing import RunningCall, Tracer
+from paxos.state_machine._errors import CommandError, words
+from paxos.state_machine._fingerprints.checksums import Checksums, checksums_of
+from paxos.state_machine._fingerprints.logged_calls import commands_of, typed_name_of
+from paxos.state_machine._replica.executor import is_crash
+from paxos.state_machine._replica.replica import Replica, executor_of
+from paxos.state_machine._replica.tracing import RunningCall, Tracer
 from paxos.state_machine._typed.versions import OBJECTS_MARK
-from paxos.state_machine.application import StateMachine
-from paxos.state_machine.errors import CommandError, words
-from paxos.state_machine.executor import is_crash
-from paxos.state_machine.replica import Replica, executor_of
-from paxos.state_machine.sessions import ClientRequest, Outcome, encode_request, rejection_of
 
 RECENT_CALLS: Final = 1000
 CALLS_PER_COMMAND: Final = 20

@@ -17,9 +17,9 @@ from paxos.runtime._data_dir.results import RESULTS_FILE, read_results
 from paxos.runtime._data_dir.running import RUNNING_FILE, unfinished_call
 from paxos.runtime._try_deploy.trial_run import DATABASE_COPY, Job, JobReport, run_job
 from paxos.runtime._try_deploy.trial_verdict import Evidence, Pair, Trial, judge
-from paxos.state_machine._tracing import RunningCall
-from paxos.state_machine.application import StateMachine
-from paxos.state_machine.replica import Make
+from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._replica.replica import Make
+from paxos.state_machine._replica.tracing import RunningCall
 
 Release: TypeAlias = Callable[[Job], JobReport]
 """Does a job with one class. Raises `FaultError` if that dies or hangs."""

@@ -13,8 +13,8 @@ from typing import Final
 
 from msgspec import Struct, field
 
+from paxos._engine.divergence.findings import Difference
 from paxos.durable.disk import Directory, real_disk
-from paxos.engine._divergence.findings import Difference
 from paxos.runtime._backup.create import limits_of
 from paxos.runtime._backup.merge import merge
 from paxos.runtime._backup.recorded import check_replay, record_of
@@ -30,21 +30,21 @@ from paxos.runtime._try_deploy.rehearsal import (
     rehearse,
     select_calls,
 )
-from paxos.state_machine._checksums import Checksums, checksums_of, dropped_names
-from paxos.state_machine._command_code import Fingerprints, fingerprints_of
-from paxos.state_machine._composite import OWN, Composite, components_of, own_machine
+from paxos.state_machine._calls.composite import OWN, Composite, components_of, own_machine
+from paxos.state_machine._calls.journals import follow_log
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
+from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.migrations import try_migrations
-from paxos.state_machine._interface import Interface, interface_of
-from paxos.state_machine._journals import follow_log
-from paxos.state_machine._logged_calls import calls_in, commands_of
-from paxos.state_machine._tracing import Tracer
-from paxos.state_machine._type_checksums import signature_of
+from paxos.state_machine._errors import MachineError
+from paxos.state_machine._fingerprints.checksums import Checksums, checksums_of, dropped_names
+from paxos.state_machine._fingerprints.command_code import Fingerprints, fingerprints_of
+from paxos.state_machine._fingerprints.interface import Interface, interface_of
+from paxos.state_machine._fingerprints.logged_calls import calls_in, commands_of
+from paxos.state_machine._fingerprints.type_checksums import signature_of
+from paxos.state_machine._replica.replica import Make, Replica
+from paxos.state_machine._replica.tracing import Tracer
 from paxos.state_machine._typed.versions import joined, requested
-from paxos.state_machine.application import StateMachine, name_of
-from paxos.state_machine.errors import MachineError
-from paxos.state_machine.replica import Make, Replica
-from paxos.state_machine.sessions import DEFAULT_LIMITS
 
 DATABASE_COPY: Final = "database.copy"
 

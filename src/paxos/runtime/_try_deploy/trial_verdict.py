@@ -4,15 +4,25 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from paxos.engine._divergence.findings import Difference, unique
-from paxos.engine._divergence.record import RunRecord
+from paxos._engine.divergence.findings import Difference, unique
+from paxos._engine.divergence.record import RunRecord
 from paxos.runtime._try_deploy.rehearsal import UNTYPED, Ending, Rehearsal, Run
 from paxos.runtime._try_deploy.trial_run import JobReport, Stages
-from paxos.state_machine._checksums import Checksums, differing_names
-from paxos.state_machine._command_code import ANY_COMMAND, Fingerprints, changed_commands
-from paxos.state_machine._composite import OWN
-from paxos.state_machine._interface import Aspect, Edits, MemberKind, Part, edits_between
-from paxos.state_machine._tracing import RunningCall
+from paxos.state_machine._calls.composite import OWN
+from paxos.state_machine._fingerprints.checksums import Checksums, differing_names
+from paxos.state_machine._fingerprints.command_code import (
+    ANY_COMMAND,
+    Fingerprints,
+    changed_commands,
+)
+from paxos.state_machine._fingerprints.interface import (
+    Aspect,
+    Edits,
+    MemberKind,
+    Part,
+    edits_between,
+)
+from paxos.state_machine._replica.tracing import RunningCall
 
 
 class Pair(NamedTuple):

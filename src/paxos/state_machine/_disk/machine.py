@@ -8,11 +8,11 @@ from typing import ParamSpec, Self, TypeVar
 
 from paxos._history.running_rules import is_in_replica
 from paxos.errors import MisuseError
+from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
 from paxos.state_machine._disk.receipts import Receipts
 from paxos.state_machine._disk.storage import Place, Storage
-from paxos.state_machine._effects import effects_of
+from paxos.state_machine._typed.effects import effects_of
 from paxos.state_machine._typed.undo import Changes, State
-from paxos.state_machine.application import StateMachine, TypedStateMachine
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final, NamedTuple, TypeVar
 
-from paxos.state_machine.errors import MachineError
+from paxos.state_machine._errors import MachineError
 
 R = TypeVar("R")
 

@@ -1,1 +1,1 @@
-"""Implementation of `TypedStateMachine`: schemas, undo, lint and snapshot chunking."""
+"""The state of a typed machine: its containers, versions and undo log."""

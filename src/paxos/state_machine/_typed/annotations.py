@@ -5,7 +5,7 @@ from typing import Annotated, Any, Final, Union, get_args, get_origin
 
 from msgspec import inspect
 
-from paxos.codec.decoders import type_info
+from paxos.codec._decoders import type_info
 
 
 def kind_of(annotation: Any) -> type | None:

@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec.msgpack import encode
 
-from paxos.codec.decision import UNREADABLE
+from paxos.codec._decision import UNREADABLE
 from paxos.state_machine._typed.undo import MISSING, Journal, State, Step
 
 _DICT: type[dict[Any, Any]] = dict

@@ -11,13 +11,13 @@ from msgspec import Struct
 from msgspec.msgpack import encode
 from msgspec.structs import astuple
 
-from paxos.codec.decision import UNREADABLE
-from paxos.codec.decoders import msgpack_decoder
+from paxos.codec._decision import UNREADABLE
+from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
+from paxos.state_machine._errors import TooEarlyError, shown
 from paxos.state_machine._typed.containers import NestedDict, NestedList, StateDict, StateList
 from paxos.state_machine._typed.undo import Journal, State
 from paxos.state_machine._typed.versions import VersionedCodec
-from paxos.state_machine.errors import TooEarlyError, shown
 
 View: TypeAlias = dict[int, tuple[Any, Any]]
 """A snapshot's view of the state. It maps the ID of each object that commands have accessed since

@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeAlias, TypeVar
 
 from paxos._history.running_rules import is_in_replica, runs_commands
 from paxos.errors import MisuseError
+from paxos.state_machine._errors import CommandError, MachineError, Reach, TooEarlyError, reach_of
 from paxos.state_machine._incidents import Incidents
 from paxos.state_machine._typed.item_index import ItemIndex
-from paxos.state_machine.errors import CommandError, MachineError, Reach, TooEarlyError, reach_of
 
 if TYPE_CHECKING:
     from paxos.state_machine._typed.containers import StateDict

@@ -21,11 +21,11 @@ from msgspec import NODEFAULT, Struct
 from msgspec.structs import FieldInfo
 from msgspec.structs import fields as fields_of
 
-from paxos.codec.decision import UNREADABLE
-from paxos.codec.decoders import msgpack_decoder
+from paxos.codec._decision import UNREADABLE
+from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
+from paxos.state_machine._errors import TooEarlyError, shown
 from paxos.state_machine._typed.annotations import origin_of
-from paxos.state_machine.errors import TooEarlyError, shown
 
 T = TypeVar("T")
 

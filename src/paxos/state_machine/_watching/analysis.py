@@ -21,10 +21,11 @@ from typing import Any, Final
 
 from msgspec import NODEFAULT, Struct
 
-from paxos.codec.decoders import type_info
-from paxos.state_machine._effects import EffectAttribute
+from paxos.codec._decoders import type_info
+from paxos.state_machine._encoding.schemas import holds_opaque, types_in
+from paxos.state_machine._errors import CommandError
 from paxos.state_machine._typed.annotations import origin_of
-from paxos.state_machine._typed.schemas import holds_opaque, types_in
+from paxos.state_machine._typed.effects import EffectAttribute
 from paxos.state_machine._typed.shapes import Shape
 from paxos.state_machine._typed.undo import MISSING
 from paxos.state_machine._watching.known_code import (
@@ -35,7 +36,6 @@ from paxos.state_machine._watching.known_code import (
     known_behavior,
     package_of,
 )
-from paxos.state_machine.errors import CommandError
 
 MAX_INSTRUCTIONS: Final = 10_000
 """Bounds the time of an analysis, which runs on the event loop."""

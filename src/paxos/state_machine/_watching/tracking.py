@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeVar
 
-from paxos.state_machine._typed.schemas import holds_mutable_heap
+from paxos.state_machine._encoding.schemas import holds_mutable_heap
 from paxos.state_machine._typed.shapes import Shape
 from paxos.state_machine._typed.undo import Changes, Journal, State
 from paxos.state_machine._watching.analysis import Analysis

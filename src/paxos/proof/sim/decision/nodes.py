@@ -9,7 +9,7 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from paxos import durable
-from paxos.codec.decision import decode_state, encode_state
+from paxos.codec._decision import decode_state, encode_state
 from paxos.messages import NOTHING_ACCEPTED, Identity, Proposal
 from paxos.node import DurableState
 from paxos.proof.scenario.abstract_time import at_rest
@@ -56,7 +56,7 @@ class DecisionNodes(Nodes):
 
 
 class StateFile:
-    """A node's open store, which holds its state in the format of `paxos.codec.decision`."""
+    """A node's open store, which holds its state in the format of `paxos.codec._decision`."""
 
     def __init__(self, cluster: ClusterModel, identity: Identity, disk: SimulatedDisk) -> None:
         self.cluster = cluster

@@ -3,10 +3,10 @@
 from itertools import count
 from typing import NamedTuple
 
-from paxos.codec.decoders import msgpack_decoder
-from paxos.engine._client.caller import PendingOperation
-from paxos.engine.rpc import Submit
-from paxos.objects.machine import Objects
+from paxos._engine.client.caller import PendingOperation
+from paxos._wire.rpc import Submit
+from paxos.codec._decoders import msgpack_decoder
+from paxos.objects._machine.machine import Objects
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.key_value import AlarmMachine, Ending, Notice

@@ -7,8 +7,8 @@ records no history: `ClientChecker` and `SessionChecker` check each of its steps
 from dataclasses import replace
 from itertools import count
 
-from paxos.engine._client.caller import PendingOperation, Priority
-from paxos.engine.rpc import Declined, LogCall, Overloaded, Submit, Unclear
+from paxos._engine.client.caller import PendingOperation, Priority
+from paxos._wire.rpc import Declined, LogCall, Overloaded, Submit, Unclear
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.calls import Calls, ClientConnection, ClientTransport
 from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask

@@ -6,11 +6,11 @@ step itself counts as the violation. The checker keeps its own records: the clie
 
 from dataclasses import dataclass
 
-from paxos.engine import rpc
-from paxos.engine._client.caller import PendingOperation, Priority, Problem
+from paxos._engine.client.caller import PendingOperation, Priority, Problem
+from paxos._wire import rpc
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log._session_checker import NOT_APPLIED
-from paxos.state_machine.sessions import ClientRequest, Outcome, SessionID, decode_request
+from paxos.state_machine._calls.sessions import ClientRequest, Outcome, SessionID, decode_request
 
 
 @dataclass(eq=False)

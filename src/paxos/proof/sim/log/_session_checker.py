@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from paxos.log.entries import Commands
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.commands import Applied
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     ANSWER_OVERHEAD,
     ClientRequest,
     CloseSession,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from random import Random
 from typing import ClassVar
 
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.programs import Program

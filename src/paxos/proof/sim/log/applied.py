@@ -2,7 +2,7 @@
 
 from typing import Any, NamedTuple
 
-from paxos.state_machine.sessions import Outcome
+from paxos.state_machine._calls.sessions import Outcome
 
 
 class AppliedCall(NamedTuple):

@@ -17,14 +17,14 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from paxos import __version__
-from paxos.codec.decision import MalformedError
-from paxos.engine._client.caller import Caller, PendingOperation
-from paxos.engine.authentication import Credentials
-from paxos.engine.connection_limit import TOO_MANY, ConnectedClient
-from paxos.engine.handshakes import LogClientHandshake, LogGuestHandshake, LogHandshake
-from paxos.engine.identity import ClusterPin, is_identify
-from paxos.engine.rpc import Answered, Identified, LogCall, LogReply, LogStatus, NotLeader, Unclear
-from paxos.engine.wire_reports import NodeInfo
+from paxos._engine.access.authentication import Credentials
+from paxos._engine.access.connection_limit import TOO_MANY, ConnectedClient
+from paxos._engine.client.caller import Caller, PendingOperation
+from paxos._engine.cluster.identity import ClusterPin, is_identify
+from paxos._wire.handshakes import LogClientHandshake, LogGuestHandshake, LogHandshake
+from paxos._wire.reports import NodeInfo
+from paxos._wire.rpc import Answered, Identified, LogCall, LogReply, LogStatus, NotLeader, Unclear
+from paxos.codec._decision import MalformedError
 from paxos.errors import FaultError
 from paxos.proof.scenario.trace import Crashed, Ended, Heard, Question, Replied
 from paxos.proof.sim.log._client_checker import ClientChecker

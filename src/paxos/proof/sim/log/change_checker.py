@@ -2,7 +2,7 @@
 
 from typing import cast
 
-from paxos.engine import rpc
+from paxos._wire import rpc
 from paxos.log.entries import Change, Configuration
 from paxos.log.messages import AcceptIn, LogMessage
 from paxos.proof.scenario import trace

@@ -9,17 +9,17 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Any, cast
 
+from paxos._engine.events import Restore
+from paxos._wire import rpc as calls
+from paxos._wire.protocol import RefusalKind
 from paxos.durable.errors import StorageError
-from paxos.engine import rpc as calls
-from paxos.engine.events import Restore
-from paxos.engine.wire_protocol import RefusalKind
 from paxos.log.entries import Commands
 from paxos.log.events import EntryChosen, LogEvent, Removed
 from paxos.log.messages import TakeOver
 from paxos.log.slots import LogState
 from paxos.messages import NOTHING_ACCEPTED, HeartbeatAnswer, Identity, LeadershipAcquired, Stopped
-from paxos.objects.combined import MARK
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import MARK
 from paxos.proof.scenario import trace
 from paxos.proof.scenario.cluster import data_dir_of
 from paxos.proof.scenario.log_checker import Witness, too_early
@@ -38,7 +38,7 @@ from paxos.proof.sim.log.state_checker import ReplicaComparer, StateChecker
 from paxos.proof.sim.process import Work
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.service import Save
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     ActivateVersion,
     ClientRequest,
     Origin,
@@ -48,8 +48,14 @@ from paxos.state_machine.sessions import (
     decode_request,
 )
 from paxos.store import LogStore, open_log_store
-from paxos.store.disk_tasks import CloseStore, DiskTask, FinishSnapshot, InstallFetched, OpenFetched
-from paxos.store.snapshot_info import SnapshotInfo
+from paxos.store._disk_tasks import (
+    CloseStore,
+    DiskTask,
+    FinishSnapshot,
+    InstallFetched,
+    OpenFetched,
+)
+from paxos.store._snapshot_info import SnapshotInfo
 from paxos.timing import MAX_LAG
 
 WITNESSED = {

@@ -14,20 +14,20 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 
 from msgspec import UNSET, UnsetType, msgpack
 
-from paxos.engine._client.caller import PendingOperation, Problem
-from paxos.engine.rpc import Answered, Ask, Submit
+from paxos._engine.client.caller import PendingOperation, Problem
+from paxos._wire.rpc import Answered, Ask, Submit
 from paxos.objects._leases.lease_client import priority_of
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.records import Retry
 from paxos.objects._machine.state import ONLY
-from paxos.objects.combined import MARK
-from paxos.objects.machine import Objects
-from paxos.objects.records import Retry
+from paxos.objects._node.combined import MARK
 from paxos.proof.histories.history import Event, Json
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.calls import Calls, ClientTransport
 from paxos.proof.sim.log.histories import Histories
 from paxos.proof.sim.log.key_value import KeyValueAsk, decode_answer, encode_ask
-from paxos.state_machine.application import Call
-from paxos.state_machine.sessions import Outcome, Verdict
+from paxos.state_machine._calls.sessions import Outcome, Verdict
+from paxos.state_machine._classes.application import Call
 
 ASKS = ("put", "put", "get", "get", "get", "get", "append", "cas", "cas", "delete")
 

@@ -15,18 +15,18 @@ from typing import Any, TypeAlias, get_args
 from msgspec import msgpack
 
 from paxos._history.scenario_polls import split_poll
-from paxos.codec.log import MAX_ENTRY_BYTES
-from paxos.engine import rpc as calls
-from paxos.engine.rpc import LogCall
+from paxos._wire import rpc as calls
+from paxos._wire.rpc import LogCall
+from paxos.codec._log import MAX_ENTRY_BYTES
 from paxos.errors import MisuseError
 from paxos.log.entries import Entry
-from paxos.objects.combined import MARK
+from paxos.objects._node.combined import MARK
 from paxos.proof.scenario import commands
 from paxos.proof.scenario.commands import OfLink, OfNode
 from paxos.proof.scenario.syntax import MAX_VALUE_BYTES, parse_node_id, parse_value, text_of_value
 from paxos.proof.scenario.trace import AtNode
 from paxos.proof.sim.log.key_value import KeyValueAsk, decode_ask, encode_ask, is_ask
-from paxos.state_machine import sessions
+from paxos.state_machine._calls import sessions
 
 
 class Arrive(OfLink):

@@ -7,9 +7,10 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from paxos.engine import rpc
-from paxos.engine.access import Grant, Role
-from paxos.engine.connection_limit import ACTIVE_PERIOD
+from paxos._engine.access.connection_limit import ACTIVE_PERIOD
+from paxos._engine.access.policy import Role
+from paxos._wire import rpc
+from paxos._wire.grants import Grant
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.gates import REVOKED_TOKEN, enforces_roles

@@ -8,7 +8,7 @@ from msgspec import msgpack
 from paxos.objects._leases.ephemeral_keys import KeyWrite
 from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects._leases.pending_call import RETRY_DELAY
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import DICT, operation_of

@@ -5,14 +5,14 @@ from typing import Any
 
 from msgspec import msgpack
 
+from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import fingerprint
-from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import operation_of
 from paxos.proof.sim.log.locks import ClockObserver
 from paxos.proof.sim.log.programs import Program
-from paxos.state_machine.application import Call
+from paxos.state_machine._classes.application import Call
 
 SEEN = "seen", "dict[bytes, bytes]"
 

@@ -4,23 +4,24 @@ from collections.abc import Callable
 from typing import Any
 
 from paxos import __version__
+from paxos._engine.access.authentication import Authenticator, Credentials
+from paxos._engine.access.client_gate import ClientGate
+from paxos._engine.access.connection_limit import ConnectionLimit
+from paxos._engine.access.policy import AccessPolicy
+from paxos._engine.cluster.identity import cluster_id_of
+from paxos._engine.cluster.rollback_detection import PeerDisks
+from paxos._engine.log_service import LogService
+from paxos._engine.peers.gate import PeerGate, PeerWorld
 from paxos._history.scenario_stand_ins import LenientGate
-from paxos.engine._peers.gate import PeerGate, PeerWorld
-from paxos.engine.access import AccessPolicy, Grant
-from paxos.engine.authentication import Authenticator, Credentials
-from paxos.engine.client_gate import ClientGate
-from paxos.engine.connection_limit import ConnectionLimit
-from paxos.engine.handshakes import LogHandshake
-from paxos.engine.identity import cluster_id_of
-from paxos.engine.log_service import LogService
-from paxos.engine.rollback_detection import PeerDisks
-from paxos.engine.wire_reports import NodeInfo
+from paxos._wire.grants import Grant
+from paxos._wire.handshakes import LogHandshake
+from paxos._wire.reports import NodeInfo
 from paxos.heartbeat import NEVER
 from paxos.proof.sim.log.cluster import CLUSTER_NAME, LogCluster
 from paxos.proof.sim.plan import rng_for
 from paxos.proof.sim.server import Server
-from paxos.store.disk_tasks import SavePeerPositions
-from paxos.store.log_store import LogStore
+from paxos.store._disk_tasks import SavePeerPositions
+from paxos.store._log_store import LogStore
 
 REVOKED_TOKEN = "revoked-00000000"  # noqa: S105 - the ID of a token is not secret
 

@@ -9,12 +9,12 @@ the history is linearizable. So the check takes one pass, and always reaches a v
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 
-from paxos.engine._client.caller import PendingOperation
-from paxos.engine.rpc import Answered
+from paxos._engine.client.caller import PendingOperation
+from paxos._wire.rpc import Answered
 from paxos.proof.histories.history import Event, Operation, history_of
 from paxos.proof.histories.sequential import MODELS, Hint, Model, State
 from paxos.proof.sim.claims import Verdicts
-from paxos.state_machine.sessions import SessionID
+from paxos.state_machine._calls.sessions import SessionID
 
 Position = tuple[int, float]
 """A slot, and the index of a command in it. A query lies between two indexes."""

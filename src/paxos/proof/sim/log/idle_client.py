@@ -7,7 +7,7 @@ or their lease soon expires. Nothing but the release frees the lock of this proc
 from dataclasses import replace
 
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.locks import LockChecker
 from paxos.proof.sim.log.plan import Sharing

@@ -7,20 +7,20 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from paxos.codec.decoders import json_decoder
-from paxos.objects._effect_host import EffectHost
-from paxos.objects.combined import with_objects
-from paxos.objects.machine import Objects
+from paxos.codec._decoders import json_decoder
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import with_objects
+from paxos.objects._node.effect_host import EffectHost
 from paxos.proof.rules.breakage import Breakage
-from paxos.state_machine._timers import Outbox, Timers
-from paxos.state_machine._typed.versions import version_of
-from paxos.state_machine.application import (
+from paxos.state_machine._classes.application import (
     CommandError,
     MalformedCommandError,
     StateMachine,
     TypedStateMachine,
     command,
 )
+from paxos.state_machine._classes.timers import Outbox, Timers
+from paxos.state_machine._typed.versions import version_of
 
 
 class KeyValueAsk(NamedTuple):

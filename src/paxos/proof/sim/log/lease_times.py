@@ -6,12 +6,12 @@ that. If either half fails, two holders overlap only in the rare run with no mar
 
 from msgspec import msgpack
 
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.locks import ClockObserver
 from paxos.proof.sim.log.programs import Program
-from paxos.state_machine.sessions import Verdict
+from paxos.state_machine._calls.sessions import Verdict
 
 
 class LeaseTimes(Activity, ClockObserver):

@@ -10,13 +10,13 @@ import math
 from collections import defaultdict
 from typing import Protocol
 
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
 from paxos.proof.scenario.commands import SetClock
 from paxos.proof.scenario.trace import Commanded
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.timeline import Timeline
-from paxos.state_machine.sessions import Verdict
+from paxos.state_machine._calls.sessions import Verdict
 
 
 class Holding(Protocol):

@@ -14,10 +14,10 @@ from collections.abc import Sequence
 from itertools import chain, permutations
 from typing import cast
 
-from paxos.codec.decision import MalformedError
-from paxos.engine import rpc as calls
-from paxos.engine.rollback_detection import ANONYMOUS, PeerDisks
-from paxos.engine.wire_peers import DiskPosition, DiskReport
+from paxos._engine.cluster.rollback_detection import ANONYMOUS, PeerDisks
+from paxos._wire import rpc as calls
+from paxos._wire.peers import DiskPosition, DiskReport
+from paxos.codec._decision import MalformedError
 from paxos.errors import MisuseError
 from paxos.log.entries import Configuration, Member
 from paxos.proof.scenario.cluster import has_quorums
@@ -33,8 +33,8 @@ from paxos.proof.sim.log.plan import PUT_BACK, LogPlan
 from paxos.proof.sim.plan import rng_for
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.server import Backup
-from paxos.state_machine.sessions import ActivateVersion, encode_request
-from paxos.store.disk_tasks import SavePeerPositions
+from paxos.state_machine._calls.sessions import ActivateVersion, encode_request
+from paxos.store._disk_tasks import SavePeerPositions
 
 MAX_MEMBERS = 5
 

@@ -5,8 +5,8 @@ from typing import Any, cast
 
 from msgspec import msgpack
 
-from paxos.codec.decision import MalformedError
-from paxos.engine import rpc as calls
+from paxos._wire import rpc as calls
+from paxos.codec._decision import MalformedError
 from paxos.log.entries import Change, NoOp
 from paxos.log.events import EntriesWanted, EntryChosen, LogEvent, ReadReady
 from paxos.log.messages import AcceptedIn, AcceptIn, Decisions, PrepareFrom, PromiseFrom
@@ -17,7 +17,7 @@ from paxos.proof.sim.log.commands import CopyRefused, TookOn, words_of_call, wor
 from paxos.proof.sim.log.key_value import decode_answer
 from paxos.proof.sim.log.nodes import service_of
 from paxos.proof.sim.server import Server
-from paxos.state_machine.sessions import Verdict
+from paxos.state_machine._calls.sessions import Verdict
 
 MAX_WORD_LENGTH = 24
 """The maximum number of characters shown for a value."""

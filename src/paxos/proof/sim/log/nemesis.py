@@ -8,7 +8,7 @@ from collections import defaultdict
 from itertools import count
 from typing import NamedTuple, cast
 
-from paxos.engine import rpc
+from paxos._wire import rpc
 from paxos.log import messages
 from paxos.log.entries import Change
 from paxos.log.events import MembersChanged
@@ -24,8 +24,8 @@ from paxos.proof.sim.log.plan import MEMBER_CHANGES, LogPlan
 from paxos.proof.sim.log.triggers import Disruption, Moment, Trigger
 from paxos.proof.sim.plan import Injection, between, rng_for
 from paxos.proof.sim.run import Run
-from paxos.state_machine.sessions import ClientRequest, OpenSession, encode_request
-from paxos.store.disk_tasks import FinishSnapshot, InstallFetched
+from paxos.state_machine._calls.sessions import ClientRequest, OpenSession, encode_request
+from paxos.store._disk_tasks import FinishSnapshot, InstallFetched
 
 MOMENTS: dict[type, Moment] = {
     messages.PrepareFrom: Moment.PREPARE,

@@ -13,24 +13,24 @@ from typing import Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
+from paxos._engine import events as outbox
+from paxos._engine.access.authentication import Credentials, require_name
+from paxos._engine.capacity.headroom import Free
+from paxos._engine.cluster.identity import new_origin
+from paxos._engine.cluster.rollback_detection import PeerDisks
+from paxos._engine.log_service import LogService
+from paxos._engine.pacing.defaults import LARGEST_COMMAND_BYTES
+from paxos._engine.peers.gate import IncarnationError
+from paxos._engine.replication.catch_up import catch_up
+from paxos._engine.replication.thrifty import Thrifty
 from paxos._history.scenario_stand_ins import fixed_service, with_stand_ins
-from paxos.codec.decision import MalformedError
+from paxos._wire.handshakes import LogPeerHandshake
+from paxos._wire.peers import DiskPosition, DiskReport, Part, Piece
+from paxos._wire.protocol import RefusalKind, refusal_for
+from paxos.codec._decision import MalformedError
 from paxos.durable import Owner
 from paxos.durable.errors import FullError
 from paxos.durable.segments import SECRET_BYTES
-from paxos.engine import events as outbox
-from paxos.engine._capacity.headroom import Free
-from paxos.engine._peers.gate import IncarnationError
-from paxos.engine.authentication import Credentials, require_name
-from paxos.engine.catch_up import catch_up
-from paxos.engine.defaults import LARGEST_COMMAND_BYTES
-from paxos.engine.handshakes import LogPeerHandshake
-from paxos.engine.identity import new_origin
-from paxos.engine.log_service import LogService
-from paxos.engine.rollback_detection import PeerDisks
-from paxos.engine.thrifty import Thrifty
-from paxos.engine.wire_peers import DiskPosition, DiskReport, Part, Piece
-from paxos.engine.wire_protocol import RefusalKind, refusal_for
 from paxos.immutable import Immutable
 from paxos.log.entries import Configurations, Entry, Limits
 from paxos.log.log import Log
@@ -51,18 +51,18 @@ from paxos.proof.sim.log.watched_machine import watched_machine
 from paxos.proof.sim.process import SimulatedProcess
 from paxos.proof.sim.server import NeverSentError, Nodes, Server
 from paxos.proof.sim.simulated_disk import SimulatedDisk
-from paxos.state_machine.replica import Replica, Restored
-from paxos.state_machine.sessions import (
+from paxos.state_machine._calls.sessions import (
     ANSWER_OVERHEAD,
     REQUEST_OVERHEAD,
     Outcome,
     SessionID,
     SessionLimits,
 )
-from paxos.state_machine.snapshots import CHUNK_BYTES
+from paxos.state_machine._replica.replica import Replica, Restored
+from paxos.state_machine._replica.snapshots import CHUNK_BYTES
 from paxos.store import create_log_store, open_log_store
-from paxos.store.archive import PAGE_BYTES, Archive
-from paxos.store.disk_tasks import ReadEntries, ReadSnapshot
+from paxos.store._archive import PAGE_BYTES, Archive
+from paxos.store._disk_tasks import ReadEntries, ReadSnapshot
 
 
 class Sizes(NamedTuple):

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from typing import Any
 
-from paxos.objects.ticking import TICK, Ticker
+from paxos.objects._node.ticking import TICK, Ticker
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.nodes import service_of
 from paxos.proof.sim.plan import rng_for

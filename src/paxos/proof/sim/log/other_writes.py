@@ -2,12 +2,12 @@
 
 from typing import Any
 
+from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import digest_of
-from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.clients import operation_of
 from paxos.proof.sim.log.programs import Program
-from paxos.state_machine.application import Call
+from paxos.state_machine._classes.application import Call
 
 PLACE = "scratch", "dict[int, int]", b"0"
 

@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import lru_cache
 
-from paxos.engine._client.caller import PendingOperation
-from paxos.engine.defaults import DEFAULT_TIMEOUT, SILENCE_TIMEOUTS
-from paxos.engine.rpc import Answered, Submit
+from paxos._engine.client.caller import PendingOperation
+from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT, SILENCE_TIMEOUTS
+from paxos._wire.rpc import Answered, Submit
 from paxos.heartbeat import NEVER
 from paxos.proof.sim.log.calls import Calls, ClientTransport
 from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
@@ -23,7 +23,7 @@ from paxos.proof.sim.log.programs import LockedBlock, Program
 from paxos.proof.sim.log.sharing import WINDOWS_TO_LOCK, SharedObjectsWorkload
 from paxos.proof.sim.plan import CALM, WINDOW, draw_time, rng_for
 from paxos.proof.sim.run import Run
-from paxos.state_machine.sessions import Verdict
+from paxos.state_machine._calls.sessions import Verdict
 
 MIN_GOODPUT = 0.8
 """The share of the capacity that must be acknowledged in time."""

@@ -12,9 +12,9 @@ from typing import Any
 
 from msgspec import msgpack
 
-from paxos.codec.log import MAX_MESSAGE_BYTES, encode_unchecked
-from paxos.engine.link import ENVELOPE, PART, Reassembler, SendQueue
-from paxos.engine.wire_peers import Part
+from paxos._engine.replication.link import ENVELOPE, PART, Reassembler, SendQueue
+from paxos._wire.peers import Part
+from paxos.codec._log import MAX_MESSAGE_BYTES, encode_unchecked
 from paxos.heartbeat import NEVER
 from paxos.proof.scenario.commands import Link
 from paxos.proof.scenario.trace import AnyEnvelope, Commanded

@@ -11,10 +11,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, TypeAlias, TypeVar, get_args, get_type_hints
 
+from paxos._engine.log_service import MAX_WAITING
+from paxos._engine.replication.thrifty import DELAY as THRIFTY_DELAY
 from paxos._history.scenario_behavior import CURRENT_BEHAVIOR
-from paxos.engine.log_service import MAX_WAITING
-from paxos.engine.thrifty import DELAY as THRIFTY_DELAY
-from paxos.engine.wire_peers import Part
+from paxos._wire.peers import Part
 from paxos.errors import MisuseError
 from paxos.log.entries import Limits
 from paxos.log.messages import LOG_MESSAGES
@@ -26,8 +26,8 @@ from paxos.proof.sim.log.cluster import LogCluster, mutants_of_a_log
 from paxos.proof.sim.log.key_value import WITH_OBJECTS, WITH_TIMERS
 from paxos.proof.sim.log.triggers import Trigger
 from paxos.proof.sim.plan import WINDOW
-from paxos.state_machine.sessions import DEFAULT_LIMITS
-from paxos.state_machine.snapshots import CHUNK_BYTES
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
+from paxos.state_machine._replica.snapshots import CHUNK_BYTES
 
 T = TypeVar("T")
 

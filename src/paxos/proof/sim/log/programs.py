@@ -14,16 +14,16 @@ from typing import Any
 
 from msgspec import msgpack
 
-from paxos.engine._client.caller import PendingOperation, Problem
-from paxos.engine.long_poll import when_changed
-from paxos.engine.rpc import Answered, Unchanged
+from paxos._engine.calls.long_poll import when_changed
+from paxos._engine.client.caller import PendingOperation, Problem
+from paxos._wire.rpc import Answered, Unchanged
 from paxos.heartbeat import NEVER
 from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects._leases.lease_requests import LockRequest
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
-from paxos.objects.combined import MARK
-from paxos.objects.machine import Objects
-from paxos.objects.records import PLAIN, Retry, Terms
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.records import PLAIN, Retry, Terms
+from paxos.objects._node.combined import MARK
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.log.calls import Calls, ClientTransport
 from paxos.proof.sim.log.clients import DICT, RETRY, TASKS, operation_of
@@ -31,7 +31,7 @@ from paxos.proof.sim.log.locks import LockChecker
 from paxos.proof.sim.log.plan import ClientProfile, Sharing
 from paxos.proof.sim.plan import rng_for
 from paxos.proof.sim.timeline import Timeline
-from paxos.state_machine.sessions import Verdict
+from paxos.state_machine._calls.sessions import Verdict
 
 MAX_PAUSE = 4.0
 """The longest pause of a process, in seconds. The log expires a 1 s lease after 2 to 3 s."""

@@ -6,8 +6,8 @@ from typing import NamedTuple
 from msgspec import msgpack
 
 from paxos.objects._leases.pending_call import PendingCall
+from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.timers import KEY
-from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import operation_of

@@ -11,7 +11,7 @@ from typing import NamedTuple, cast
 
 from msgspec.structs import replace
 
-from paxos.engine import rpc as calls
+from paxos._wire import rpc as calls
 from paxos.heartbeat import NOBODY
 from paxos.log.entries import Change, Configurations
 from paxos.log.events import Read, ReadReady

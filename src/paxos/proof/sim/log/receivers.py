@@ -8,13 +8,13 @@ from msgspec import msgpack
 from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects._leases.lease_requests import BatchRequest
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall
-from paxos.objects.machine import Objects
-from paxos.objects.records import Retry, Source, Taken
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.records import Retry, Source, Taken
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import operation_of
 from paxos.proof.sim.log.programs import Program
-from paxos.state_machine.sessions import Verdict
+from paxos.state_machine._calls.sessions import Verdict
 
 KIND: Final = "queue[str]"
 DEAD: Final = "dead mail"

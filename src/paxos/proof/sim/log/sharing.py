@@ -9,8 +9,8 @@ from typing import Any
 from msgspec import msgpack
 
 from paxos.log.entries import Commands
-from paxos.objects.combined import MARK
-from paxos.objects.machine import Objects
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import MARK
 from paxos.proof.sim.log._alarms import Alarms
 from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.applied import AppliedCall
@@ -39,7 +39,7 @@ from paxos.proof.sim.log.transfers import Transfers
 from paxos.proof.sim.log.watches import Watches
 from paxos.proof.sim.plan import rng_for
 from paxos.proof.sim.run import Run
-from paxos.state_machine.sessions import ClientRequest, Outcome, Verdict, decode_request
+from paxos.state_machine._calls.sessions import ClientRequest, Outcome, Verdict, decode_request
 
 ACTIVITIES: tuple[type[Activity], ...] = (
     EphemeralKeys,

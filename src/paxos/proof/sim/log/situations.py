@@ -10,7 +10,7 @@ from paxos.node import Phase
 from paxos.proof.scenario import trace
 from paxos.proof.sim.log.watched_machine import ReadBegan
 from paxos.proof.sim.run import Run
-from paxos.store.disk_tasks import InstallFetched
+from paxos.store._disk_tasks import InstallFetched
 
 
 class Situations:

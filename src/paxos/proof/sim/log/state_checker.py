@@ -7,7 +7,7 @@ from paxos.proof.sim.cluster import Stage
 from paxos.proof.sim.log.commands import Applied, TookOn
 from paxos.proof.sim.log.key_value import RecordMachine, carry_out, decode_ask, is_ask
 from paxos.proof.sim.log.nodes import store_of
-from paxos.state_machine.sessions import ClientRequest, Outcome, Verdict, decode_request
+from paxos.state_machine._calls.sessions import ClientRequest, Outcome, Verdict, decode_request
 
 
 class StateChecker:

@@ -7,12 +7,12 @@ from msgspec import msgpack
 
 from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects._leases.pending_call import PendingCall
+from paxos.objects._machine.machine import Objects
 from paxos.objects._transactions.buffer import TransactionBuffer
-from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.programs import Program
-from paxos.state_machine.application import Call
+from paxos.state_machine._classes.application import Call
 
 BANK = "accounts", "dict[int, int]"
 ACCOUNTS = [msgpack.encode(number) for number in range(3)]

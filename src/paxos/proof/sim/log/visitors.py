@@ -9,13 +9,14 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from paxos.codec.decision import MalformedError
-from paxos.engine import rpc
-from paxos.engine._client.caller import PendingOperation, Priority
-from paxos.engine.access import Grant, Role
-from paxos.engine.authentication import Credentials
-from paxos.engine.handshakes import LogHandshake, LogPeerHandshake, LogRelayHandshake
-from paxos.engine.long_poll import when_changed
+from paxos._engine.access.authentication import Credentials
+from paxos._engine.access.policy import Role
+from paxos._engine.calls.long_poll import when_changed
+from paxos._engine.client.caller import PendingOperation, Priority
+from paxos._wire import rpc
+from paxos._wire.grants import Grant
+from paxos._wire.handshakes import LogHandshake, LogPeerHandshake, LogRelayHandshake
+from paxos.codec._decision import MalformedError
 from paxos.log.messages import Learn
 from paxos.messages import Envelope
 from paxos.proof.sim.log.calls import Calls, ClientTransport
@@ -27,7 +28,7 @@ from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.plan import draw_time, rng_for
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.server import Server
-from paxos.state_machine.sessions import ClientRequest, encode_request
+from paxos.state_machine._calls.sessions import ClientRequest, encode_request
 
 SHARE_WITH_VISITORS = 0.6
 """The fraction of the short runs with faults that have visitors."""

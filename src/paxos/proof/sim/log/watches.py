@@ -8,14 +8,14 @@ from msgspec import msgpack
 
 from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects._leases.pending_call import PendingCall
-from paxos.objects.machine import Objects
-from paxos.objects.reader import RETRY_DELAY, Entries, ObjectReader, Step
-from paxos.objects.records import RawChange, Watched
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.records import RawChange, Watched
+from paxos.objects._waiting.reader import RETRY_DELAY, Entries, ObjectReader, Step
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import DICT
 from paxos.proof.sim.log.programs import Program
-from paxos.state_machine.application import Call
+from paxos.state_machine._classes.application import Call
 
 WATCHERS = 2
 NO_CHANGES = msgpack.encode({})

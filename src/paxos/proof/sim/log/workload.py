@@ -7,8 +7,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import cast
 
-from paxos.engine import rpc as calls
-from paxos.engine.rpc import Answered, LogReply
+from paxos._wire import rpc as calls
+from paxos._wire.rpc import Answered, LogReply
 from paxos.errors import MisuseError
 from paxos.log.entries import Limits
 from paxos.log.events import EntryChosen, LogEvent, Removed
@@ -46,8 +46,8 @@ from paxos.proof.sim.log.visitors import Visitors
 from paxos.proof.sim.plan import CALM, Outage, rng_for
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.timeline import Action
-from paxos.state_machine.sessions import ClientRequest, encode_request
-from paxos.store.disk_tasks import AddChunk, AddPiece, InstallFetched, OpenFetched
+from paxos.state_machine._calls.sessions import ClientRequest, encode_request
+from paxos.store._disk_tasks import AddChunk, AddPiece, InstallFetched, OpenFetched
 
 WINDOWS_TO_WRITE = 40.0
 """The time limit for a write after the last fault, no matter which faults came before.

@@ -1,0 +1,236 @@
+"""Compares the members' whole states at a marker in the log, whatever their size.
+
+`paxos status --compare` asks the leader for a marker, and so does a node that has started with
+edited commands. Each member then reads its state there, and its checksums travel like those of a
+scan. The read is not a snapshot: it saves nothing, so the node can still go back to its old code.
+"""
+
+from collections.abc import Callable, Collection, Iterator
+from enum import Enum, auto
+from functools import partial
+from typing import Any, Final, Protocol
+
+from msgspec import UNSET
+
+from paxos._engine.divergence.containment import Containment
+from paxos._engine.divergence.findings import Reading, Stage
+from paxos._engine.divergence.observer import Observer
+from paxos._engine.divergence.record import Sample
+from paxos._engine.events import MarkerWanted, ServiceInput
+from paxos._engine.log_service import LogService
+from paxos.heartbeat import NEVER
+from paxos.state_machine._disk.stored import is_ahead
+from paxos.state_machine._errors import MachineError
+from paxos.state_machine._fingerprints.checksums import Checksummer
+from paxos.state_machine._replica.replica import Replica, read_state, reads_beside_snapshots
+from paxos.state_machine._replica.snapshots import SnapshotStream
+
+FIRST_DELAY: Final = 2.0
+MAX_DELAY: Final = 3600.0
+"""The minimum seconds between two markers for one comparison."""
+
+MIN_PAUSE: Final = 0.001
+MAX_PAUSE: Final = 0.1
+"""Seconds between two chunks of a read in the background."""
+
+
+class Next(Enum):
+    """What a comparison needs: a new marker, more time, or nothing, because it has ended."""
+
+    MARKER = auto()
+    TIME = auto()
+    NOTHING = auto()
+
+
+def next_for(readings: Collection[Reading], since: int) -> Next:
+    """Return what these members need in order to have read their states at one later slot.
+
+    A member misses a marker if it restarts, installs a snapshot, or is unsure of its replay.
+    """
+    newest = max(since, *(reading.marked_below for reading in readings))
+    if any(reading.applied_below < newest for reading in readings):
+        return Next.TIME
+    if newest == since or any(reading.marked_below != newest for reading in readings):
+        return Next.MARKER
+    is_running = any(reading.stage is Stage.RUNNING for reading in readings)
+    return Next.TIME if is_running else Next.NOTHING
+
+
+class Backoff:
+    """Spaces out the markers of one comparison, because each makes all members start over."""
+
+    def __init__(self) -> None:
+        self._due_at = -NEVER
+        self._delay = FIRST_DELAY
+
+    def claim(self, now: float) -> bool:
+        """Return whether another marker may be appended now."""
+        if now < self._due_at:
+            return False
+        self._due_at = now + self._delay
+        self._delay = min(2 * self._delay, MAX_DELAY)
+        return True
+
+
+class MarkerWorld(Protocol):
+    """The I/O that `Markers` needs."""
+
+    def now(self) -> float:
+        """Return the monotonic time, in seconds."""
+        ...
+
+    def call_at(self, when: float, callback: Callable[[], None]) -> None:
+        """Call back at this time, unless the node has stopped."""
+
+    def feed(self, input: ServiceInput) -> None:
+        """Pass an input to the service."""
+
+    def read_exclusively(self, steps: Iterator[None]) -> bool:
+        """Take these steps in place of a snapshot. Return False if one is in the way."""
+        ...
+
+    def error(self, text: str) -> None:
+        """Log an error."""
+
+
+class _Read:
+    """One read of a replica's whole state."""
+
+    def __init__(self, replica: Replica[Any]) -> None:
+        self.marked_below = replica.applied_below
+        self.stage = Stage.RUNNING
+        self.size = 0
+        self.checksummer = Checksummer(replica.machine)
+        self._replica = replica
+        self._chunks: SnapshotStream | None = None
+
+    def step(self) -> None:
+        """Capture the state, or read a chunk. Raises `MachineError`."""
+        if self._chunks is None:
+            self._chunks = read_state(self._replica, self.checksummer)
+        elif chunk := next(self._chunks, b""):
+            self.size += len(chunk)
+        else:
+            self.end(Stage.DONE)
+
+    def end(self, stage: Stage) -> None:
+        """Release what the machine keeps for this read."""
+        self.stage = stage
+        if self._chunks is not None:
+            self._chunks.close()
+            self._chunks = None
+
+
+class Markers:
+    """A node's part in these comparisons: as a member, after an edit, and as the leader."""
+
+    def __init__(
+        self,
+        world: MarkerWorld,
+        service: LogService[Any],
+        observer: Observer,
+        containment: Containment,
+        on_end: Callable[[], None],
+    ) -> None:
+        """`on_end` is called when a read has finished or failed."""
+        self._world = world
+        self._service = service
+        self._comparison = observer.comparison
+        self._trust = observer.replay.trust
+        self._on_end = on_end
+        self._containment = containment
+        self._read: _Read | None = None
+        self._backoff = Backoff()
+
+    @property
+    def reading(self) -> Reading:
+        """How far this node is."""
+        applied_below = self._service.replica.applied_below
+        is_wanted = self._containment.history.wants_marker
+        read = self._read
+        if read is None:
+            return Reading(applied_below, is_wanted)
+        return Reading(applied_below, is_wanted, read.marked_below, read.stage, read.size)
+
+    # As a member.
+
+    def on_marker(self) -> None:
+        """Begin to read the state, in place of any earlier read."""
+        replica = self._service.replica
+        is_old = replica.applied_below <= self._comparison.missed_below
+        if is_old or is_ahead(replica.machine) or not self._trust.may.snapshot:
+            return
+        is_exclusive = not reads_beside_snapshots(replica)
+        if is_exclusive and self.reading.stage is Stage.RUNNING:
+            return  # a user's `snapshot` must run to its end, which would block the event loop
+        self.cancel()
+        read = _Read(replica)
+        if not is_exclusive:
+            self._read = read
+            self._continue(read)
+        elif self._world.read_exclusively(self._steps_of(read)):
+            self._read = read
+
+    def cancel(self) -> None:
+        """Forget the latest read, and stop it if it is running."""
+        if self._read is not None:
+            self._read.end(Stage.IDLE)
+            self._read = None
+
+    def _continue(self, read: _Read) -> None:
+        """Take a step, and then leave as much time for calls."""
+        if read.stage is Stage.RUNNING:
+            started = self._world.now()
+            self._step(read)
+            now = self._world.now()
+            pause = min(now - started, MAX_PAUSE)
+            self._world.call_at(now + max(pause, MIN_PAUSE), partial(self._continue, read))
+
+    def _steps_of(self, read: _Read) -> Iterator[None]:
+        while read.stage is Stage.RUNNING:
+            self._step(read)
+            yield
+
+    def _step(self, read: _Read) -> None:
+        try:
+            read.step()
+        except MachineError as error:
+            read.end(Stage.FAILED)
+            self._world.error(f"{self._service.node.node_id} cannot compare its state: {error}")
+        if read.stage is Stage.DONE:
+            self._comparison.add_scan(Sample(read.marked_below, read.checksummer.completed()))
+        if read.stage is not Stage.RUNNING:  # this may be within a step of the service
+            self._world.call_at(self._world.now(), self._on_end)
+
+    # After an edit.
+
+    def update(self) -> None:
+        """Call this after a comparison with the peers' reports."""
+        if self.reading.is_wanted and self._next(self._readings()) is Next.NOTHING:
+            self._containment.record_comparison()
+
+    def advance(self) -> bool:
+        """As the leader, append a marker if a member wants one. Return whether to call again."""
+        readings = self._readings()
+        step = self._next(readings)
+        if step is Next.NOTHING or not any(reading.is_wanted for reading in readings):
+            self._backoff = Backoff()
+            return False
+        if step is Next.TIME or not self._service.leads or self._service.replica.is_blank:
+            return False
+        if self._backoff.claim(self._world.now()):
+            self._world.feed(MarkerWanted())
+        return True
+
+    def _next(self, readings: Collection[Reading]) -> Next:
+        if len(self._service.node.log.voters) == 1:
+            return Next.NOTHING
+        return Next.TIME if len(readings) == 1 else next_for(readings, since=0)
+
+    def _readings(self) -> list[Reading]:
+        """Return the readings of this node, and of the connected members that take part."""
+        readings = [self.reading]
+        for node_id, report in self._comparison.reports(self._service.node.log.voters).items():
+            if report.reading is not UNSET and self._service.is_connected(node_id):
+                readings.append(report.reading)
+        return readings

@@ -1,0 +1,237 @@
+"""The inputs and outputs of a service."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
+
+import paxos.state_machine
+from paxos._engine.capacity.headroom import Free
+from paxos._wire.peers import Part
+from paxos._wire.protocol import RefusalKind
+from paxos._wire.rpc import LogCall, LogReply
+from paxos.immutable import Immutable
+from paxos.log.events import Append, ChangeMembers, Installed
+from paxos.log.messages import Decisions, LogMessage
+from paxos.machine import Tick
+from paxos.messages import Envelope
+from paxos.state_machine._classes.application import StateMachine
+from paxos.store._disk_tasks import DiskTask
+from paxos.store._snapshot_info import SnapshotInfo
+from paxos.store._task_results import Chunks
+
+if TYPE_CHECKING:  # clients import this module, too. At runtime, the package loads these on demand
+    import paxos.state_machine._replica.replica
+    import paxos.state_machine._replica.snapshots
+
+M = TypeVar("M", bound=StateMachine)
+C = TypeVar("C")
+
+Client: TypeAlias = Any
+"""The driver's own handle for a client. The service returns it with each reply."""
+
+
+class Called(Immutable, Generic[C], gc=True):
+    """Input: a client sent a request."""
+
+    client: Client
+    call: C
+
+
+class CallBatch(Immutable, gc=True):
+    """Input: clients sent these commands and queries. Handling them together is faster."""
+
+    calls: list[Called[LogCall]]
+
+
+class PartReceived(Immutable):
+    """Input: a peer sent a message about a snapshot or a database."""
+
+    sender: str
+    part: Part
+
+
+class PeerConnected(Immutable):
+    """Input: a peer has connected. `version` is the highest command version that it supports."""
+
+    node_id: str
+    version: int
+    incarnation: str = ""
+
+
+class PeerLost(Immutable):
+    """Input: a peer has disconnected."""
+
+    node_id: str
+
+
+class ProbeAcknowledged(Immutable):
+    """Input: a peer has acknowledged the probe that its link sent at `sent_at`."""
+
+    node_id: str
+    sent_at: float
+
+
+class PromiseInTransit(Immutable):
+    """Input: a link has sent or received a fragment of a large promise."""
+
+
+LinkEvent: TypeAlias = ProbeAcknowledged | PromiseInTransit
+
+
+class RefusedByNode(Immutable):
+    """Input: a peer has refused this node's connection."""
+
+    node_id: str
+    kind: RefusalKind
+
+
+class Stop(Immutable):
+    """Input: shut down gracefully. Keep driving the service until `may_stop` is true."""
+
+
+class StepDown(Immutable):
+    """Input: transfer leadership, because new clients cannot connect to this node."""
+
+
+class HostFailed(Immutable):
+    """Input: this node's host could not accept a connection, dial, or open a file."""
+
+    reason: str
+
+
+class ReportedUnreachable(Immutable):
+    """Input: a peer that keeps redirecting clients to this node cannot connect to it."""
+
+    node_id: str
+    last_client_at: float
+    """When a client last connected to this node."""
+
+
+class Measured(Immutable):
+    """Input: the free memory and disk space of this node."""
+
+    free: Free
+
+
+class FilesChanged(Immutable):
+    """Input: the bytes of this node's log and snapshots, and of the one that it is writing."""
+
+    size: int
+    written: int
+
+
+class SnapshotWanted(Immutable):
+    """Input: take a snapshot now, because it replaces a file that was deleted."""
+
+
+class MarkerWanted(Immutable):
+    """Input for a leader: make all members read their whole state at one slot."""
+
+
+class ReplaceState(Immutable):
+    """Input: fetch this peer's state. Repeat it until that is done, or cancel it with no source."""
+
+    source: str
+
+
+class Restore(Immutable, Generic[M], gc=True):
+    """A long-running task that changes neither the log nor the replica.
+
+    It can run concurrently with everything else, preferably on its own thread.
+    """
+
+    replica: paxos.state_machine._replica.replica.Replica[M]
+    description: paxos.state_machine._replica.snapshots.Description
+    chunks: Chunks
+
+    def perform(self) -> paxos.state_machine._replica.replica.Restored[M]:
+        """Load the snapshot into a new machine. Raises `SnapshotError` if that fails."""
+        try:
+            return self.replica.restored(self.description, self.chunks)
+        finally:
+            self.chunks.close()
+
+
+AnyTask: TypeAlias = DiskTask | Restore[Any]
+
+
+class JobDone(Immutable, gc=True):
+    """Input: a disk task has finished with a result or an error."""
+
+    job: AnyTask
+    result: Any = None
+    error: Exception | None = None
+
+
+HostInput: TypeAlias = (
+    HostFailed | ReportedUnreachable | Measured | FilesChanged | SnapshotWanted | MarkerWanted
+)
+
+RareInput: TypeAlias = (
+    PartReceived
+    | PeerConnected
+    | PeerLost
+    | LinkEvent
+    | RefusedByNode
+    | JobDone
+    | Stop
+    | StepDown
+    | HostInput
+    | ReplaceState
+)
+
+ServiceInput: TypeAlias = (
+    Envelope[LogMessage[bytes]] | Called[LogCall] | CallBatch | Tick | RareInput
+)
+
+LogOrder: TypeAlias = ChangeMembers | Installed | Append[bytes]
+"""Inputs for the log's machine that components of the service produce."""
+
+
+CatchUpMessage: TypeAlias = Part | Decisions[bytes]
+"""A message to or from a lagging node: a snapshot message, or old entries."""
+
+
+class Note(NamedTuple):
+    """A message for the node's text log. It is a warning if it has an error."""
+
+    text: str
+    error: Exception | None = None
+
+
+@dataclass(slots=True)
+class Outputs:
+    """Collects the outputs of a service's components until `ready` returns them."""
+
+    orders: list[LogOrder] = field(default_factory=list[LogOrder])
+    replies: list[tuple[Client, LogReply]] = field(default_factory=list[tuple[Client, LogReply]])
+    parts: list[tuple[str, CatchUpMessage]] = field(
+        default_factory=list[tuple[str, CatchUpMessage]]
+    )
+    jobs: list[AnyTask] = field(default_factory=list[AnyTask])
+    notes: list[Note] = field(default_factory=list[Note])
+
+
+class StoreView(Protocol):
+    """The part of a node's store that its service reads."""
+
+    @property
+    def snapshot(self) -> SnapshotInfo | None:
+        """The newest snapshot."""
+        ...
+
+    @property
+    def first_kept(self) -> int:
+        """The first slot whose entry the log still has."""
+        ...
+
+    @property
+    def sync_count(self) -> int:
+        """The number of syncs issued so far."""
+        ...
+
+    @property
+    def log_bytes(self) -> int:
+        """The bytes of log after the snapshot that existed when the store was opened."""
+        ...

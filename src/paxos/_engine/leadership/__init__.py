@@ -1,0 +1,1 @@
+"""Who leads, and what a leader does besides serving calls."""

@@ -1,0 +1,1 @@
+"""How long to wait, and how much to do at a time."""

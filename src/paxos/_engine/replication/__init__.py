@@ -1,0 +1,1 @@
+"""What goes to a peer, and when."""

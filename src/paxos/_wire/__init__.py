@@ -1,0 +1,1 @@
+"""Every message between nodes and clients, and the number of the protocol."""

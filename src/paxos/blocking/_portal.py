@@ -1,0 +1,456 @@
+"""The bridge from threads to one open cluster: it handles calls, `with` blocks and shutdown.
+
+Two rules make this safe against interrupts. First, only a normal exit of a `with` block
+acknowledges an item, and anything else aborts the block. Second, the portal registers every block
+before entering it, so closing also ends the blocks that an interrupt has orphaned.
+
+In a forked child, the first call starts a new thread and reconnects. Blocks that were entered
+before the fork remain the parent's, so leaving them does nothing.
+
+A client that the program no longer refers to closes itself, as soon as it holds nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import logging
+import os
+import sys
+import threading
+import weakref
+from collections.abc import Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
+from contextvars import Context
+from functools import wraps
+from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Final, Generic, Never, ParamSpec, TypeVar
+
+from paxos.blocking._forks import reconnected
+from paxos.blocking._loop_thread import ClosedError, LoopThread
+from paxos.blocking._task_block import TaskBlock
+from paxos.errors import MisuseError
+from paxos.objects._client.cluster import ObjectCluster
+from paxos.objects._client.contexts import OpenBlocks
+from paxos.objects._client.signals import CALLERS_ERROR, recording_stop_signals
+from paxos.objects._leases.holds import CALLING_THREAD
+from paxos.objects._leases.lock_handle import LockLostError
+from paxos.runtime._process.forks import UWSGI_HOOKS, expects_unsafe_forks
+
+P = ParamSpec("P")
+R = TypeVar("R")
+T = TypeVar("T")
+
+IDLE_CHECK_INTERVAL: Final = 0.1
+"""Seconds between checks of whether a client that is no longer referenced can be closed."""
+
+log = logging.getLogger("paxos.objects")
+
+
+class KeepAlive:
+    """Keeps a portal open. Every object through which a program can start a call refers to it.
+
+    The portal itself is never garbage collected, because its thread and `atexit` refer to it.
+    """
+
+    def __init__(self, portal: Portal) -> None:
+        """Only `Portal.keep_alive` calls this."""
+        self.portal = portal
+
+
+class Portal:
+    """Gives threads access to one open cluster."""
+
+    def __init__(
+        self, inner: AbstractAsyncContextManager[ObjectCluster], host: LoopThread | Portal
+    ) -> None:
+        """Prepare to enter `connect` or `join`, on a new thread or on another portal's thread."""
+        self.root = TaskBlock(inner)
+        """The outermost block, which keeps the cluster open."""
+
+        self.is_closing = False
+        self._owns_thread = isinstance(host, LoopThread)
+        self._thread: LoopThread = host if isinstance(host, LoopThread) else host._thread
+        self._cluster: ObjectCluster | None = None
+        self._blocks: dict[TaskBlock[Any], threading.Thread] = {}
+        """The thread that entered each block. Only the loop's thread changes this."""
+
+        self._is_closed = False
+        self._is_exiting = False
+        """Whether the interpreter is exiting, and has closed the cluster for that reason."""
+
+        self._is_deferred = False
+        """Whether the first call has yet to start the thread."""
+
+        self._reconnect_locks: dict[int, threading.Lock] = {}
+        """A lock for each process. The parent's may be held, or predate gevent's patches."""
+
+        self._keep_alive: Callable[[], KeepAlive | None] = lambda: None
+        """A weak reference."""
+
+    @classmethod
+    def deferred(cls, unopened: ObjectCluster) -> Portal:
+        """Return a portal that connects on its first call, as one in a forked child does."""
+        portal = cls(nullcontext(unopened), LoopThread())
+        portal._cluster = unopened
+        portal._is_deferred = True
+        return portal
+
+    def open(self) -> ObjectCluster:
+        """Open the cluster. If this raises, call `abort`."""
+        atexit.register(self._exit)
+        if self._owns_thread:
+            self._thread.kept += [self.root, self._blocks]
+            self._thread.start()
+        self._cluster = self.run(self.root.enter())
+        return self._cluster
+
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Return the result of a coroutine. Raises `ClosedError` once the cluster is closing."""
+        try:
+            thread = self._thread_for(coroutine)
+            cluster = self._cluster
+            if cluster is None or not cluster._awaits_leader:  # pyright: ignore[reportPrivateUsage] - not for applications
+                return thread.run(coroutine, self)
+            # The call may wait without a limit, and the loop's thread cannot observe signals.
+            with recording_stop_signals(cluster._stop_signals):  # pyright: ignore[reportPrivateUsage] - as above
+                return thread.run(coroutine, self)
+        except ClosedError:
+            self.end_thread_at_exit()
+            raise
+
+    async def run_async(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Like `run`, for a task of another event loop."""
+        return await self._thread_for(coroutine).run_async(coroutine, self)
+
+    def _thread_for(self, coroutine: Coroutine[Any, Any, object]) -> LoopThread:
+        """Return this process's thread. If it cannot be started, discard the coroutine."""
+        if self._is_deferred or self._thread.is_forked:
+            try:
+                lock = self._reconnect_locks.setdefault(os.getpid(), threading.Lock())
+                with lock:
+                    Context().run(self._reconnect)  # without context variables, as in `connect`
+            except BaseException:
+                coroutine.close()
+                raise
+        return self._thread
+
+    def _reconnect(self) -> None:
+        """Start this process's thread and client, unless another thread has just done so."""
+        old_thread = self._thread
+        cluster = self._cluster
+        if self.is_closing or cluster is None:
+            return
+        if type(old_thread) is not LoopThread:  # a test cluster exists only in the parent
+            return
+        if not self._is_deferred and not old_thread.is_forked:
+            return
+        if expects_unsafe_forks():
+            log.warning(
+                "the cluster is used before uWSGI forks its workers, which may make them hang: "
+                "start uWSGI with --lazy-apps, or with --enable-threads --%s",
+                UWSGI_HOOKS,
+            )
+        thread = LoopThread()
+        root = TaskBlock(reconnected(cluster, old_thread.kept))
+        try:
+            thread.start()
+            thread.run(root.enter())
+        except BaseException:
+            thread.close()
+            raise
+        self.root = root
+        self._blocks = {}
+        thread.kept += [self.root, self._blocks]
+        # Set these two last, because other threads test them without the lock.
+        self._thread = thread
+        self._is_deferred = False
+        atexit.register(self._exit)  # `multiprocessing` may have dropped the parent's handlers
+
+    def run_cleanup(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Like `run`, but this never reconnects, and still works while the cluster is closing."""
+        return self._thread.run(coroutine)
+
+    def soon(self, coroutine: Coroutine[Any, Any, object]) -> None:
+        """Run cleanup code without waiting for it."""
+        self._thread.soon(coroutine)
+
+    def spawn(self, function: Callable[[], object]) -> None:
+        """Call a function in a new thread. Only the loop's thread may do this."""
+        self._thread.native.spawn(function)
+
+    # Blocks.
+
+    def enter(self, block: TaskBlock[T]) -> T:
+        """Enter a `with` block for this thread. Always call `discard` later, even after errors."""
+        return self.run(self._enter(block, threading.current_thread(), sys.exception()))
+
+    async def _enter(
+        self, block: TaskBlock[T], owner: threading.Thread, callers_error: BaseException | None
+    ) -> T:
+        CALLING_THREAD.set(owner)
+        CALLERS_ERROR.set(callers_error)
+        self._blocks[block] = owner
+        return await block.enter()
+
+    def leave(self, block: TaskBlock[Any], error: BaseException | None) -> bool:
+        """Exit a block as a `with` statement does. Return whether the error is suppressed."""
+        if block.is_inherited:
+            return False
+        forwarded = _forwardable(error)
+        traceback = None if error is None else error.__traceback__
+
+        async def leave_on_loop() -> bool:
+            try:
+                return await block.leave(forwarded)
+            finally:
+                if block.task is None or block.task.done():
+                    self._blocks.pop(block, None)
+
+        try:
+            return self._thread.run(leave_on_loop())
+        except Exception as raised:
+            if error is None:
+                raise
+            if not isinstance(error, Exception):
+                return False  # `LockLostError` must not mask Ctrl-C or `SystemExit`
+            if raised is forwarded or isinstance(raised, ClosedError):
+                return False  # the `with` statement raises the block's own error
+            raise
+        finally:
+            if error is not None:
+                error.__traceback__ = traceback  # omit the frames of the loop's thread
+
+    def discard(self, block: TaskBlock[Any]) -> None:
+        """Abort a block if it is still open. If `close` was waiting only for it, finish closing."""
+        if block.task is None or block in self._blocks:
+            self.soon(self._abort(block))
+        if self.is_closing:
+            self._close(None, _is_alive)
+
+    async def _abort(self, block: TaskBlock[Any]) -> None:
+        await block.abort()
+        self._blocks.pop(block, None)
+
+    # Shutdown.
+
+    def keep_alive(self) -> KeepAlive:
+        """Return the object that keeps the cluster open while it is referenced."""
+        keep_alive = self._keep_alive()
+        if keep_alive is None:
+            keep_alive = KeepAlive(self)
+            if not self.is_closing:
+                self._keep_alive = weakref.ref(keep_alive, self._on_unreferenced)
+        return keep_alive
+
+    def _on_unreferenced(self, _: object) -> None:
+        """Start to close a client. The garbage collector calls this anywhere, so it cannot wait."""
+        cluster = self._cluster
+        if self.is_closing or cluster is None:
+            return
+        is_test_cluster = type(self._thread) is not LoopThread
+        has_node = cluster.server is not None or cluster._shared_node is not None  # pyright: ignore[reportPrivateUsage] - not for applications
+        if not is_test_cluster and not has_node:  # a node still serves others
+            self.soon(self._close_when_unused(cluster))
+
+    async def _close_when_unused(self, cluster: ObjectCluster) -> None:
+        """Close the client once it has no lock, job or ephemeral key, which others may rely on."""
+        while True:
+            # Wait first, because finalizers may still make calls.
+            await asyncio.sleep(IDLE_CHECK_INTERVAL)
+            if cluster.locks.lease.is_idle and not self._thread.calls_of(self):
+                break
+        if self._keep_alive() is None:
+            self._thread.native.spawn_cleanup(self.abort)
+
+    def close(self, error: BaseException | None) -> None:
+        """Close the cluster now, or when the last of the other threads exits its `with` block."""
+        self.note_closing_error(error)
+        closer = threading.current_thread()
+
+        def is_other_live_thread(thread: threading.Thread) -> bool:
+            return thread is not closer and _is_alive(thread)
+
+        try:
+            self._close(error, is_other_live_thread)
+        except (KeyboardInterrupt, SystemExit):  # finish first; a second interrupt ends the wait
+            self._close(error, is_other_live_thread)
+            raise
+
+    def abort(self) -> None:
+        """Close the cluster, and release the locks of all threads: the process is exiting."""
+        is_interactive = hasattr(sys, "ps1")
+        if not is_interactive:
+            self.note_closing_error(getattr(sys, "last_value", None))  # the uncaught exception
+        self._close(None, lambda _: False)
+
+    def _exit(self) -> None:
+        self._is_exiting = True
+        self.abort()
+
+    def end_thread_at_exit(self) -> None:
+        """If the interpreter is exiting, end a daemon thread silently, as Python soon would."""
+        if self._is_exiting and threading.current_thread().daemon:
+            raise SystemExit
+
+    def note_closing_error(self, error: BaseException | None) -> None:
+        """Record the exception, if any, during which the cluster is closed."""
+        if self._cluster is not None:
+            self._cluster.locks.note_closing_error(error)
+
+    def _close(
+        self, error: BaseException | None, is_running: Callable[[threading.Thread], bool]
+    ) -> None:
+        """Close the cluster, unless a thread that `is_running` is still inside a block."""
+        if self._is_closed:
+            return
+        self.is_closing = True
+        self._keep_alive = lambda: None  # Python would ignore a Ctrl-C during its callback
+        with suppress(ClosedError):
+            is_drained = self._thread.run(self._drain(is_running))
+            if not is_drained:
+                return
+        try:
+            with suppress(ClosedError):
+                if self._cluster is None:  # opening did not finish
+                    self._thread.run(self.root.abort())
+                else:
+                    self.leave(self.root, error)
+        except Exception:
+            self._finish()
+            raise
+        self._finish()
+
+    async def _drain(self, is_running: Callable[[threading.Thread], bool]) -> bool:
+        """Cancel all calls, and abort each `with` block unless its thread is still inside it.
+
+        Return True if no block remains open.
+        """
+        await self._thread.cancel_calls(self)
+        if self._cluster is not None:
+            self._cluster.locks.begin_closing()
+        aborts: list[Coroutine[Any, Any, None]] = []
+        for block, owner in self._blocks.items():
+            if block.is_ending or not is_running(owner):
+                aborts.append(self._abort(block))
+        await asyncio.gather(*aborts)
+        return not self._blocks
+
+    def _finish(self) -> None:
+        if self._owns_thread:
+            self._thread.close()
+        self._is_closed = True
+        atexit.unregister(self._exit)
+
+
+class ThreadBlock(AbstractContextManager[T], Generic[T]):
+    """The context manager that `lock`, `lead` and `take` return.
+
+    It is reusable, and several threads can enter it concurrently. A thread cannot be cancelled when
+    its lock or item is lost. Instead, `check` raises `LockLostError`, and so does the exit of the
+    block.
+
+    For a lock, it is also a decorator that holds the lock during each call of a function.
+    """
+
+    def __init__(
+        self, thread: Portal, inner: AbstractAsyncContextManager[T], *, is_job: bool = False
+    ) -> None:
+        """Wrap an asynchronous context manager. Only the library calls this."""
+        self._portal = thread
+        self._keep_alive = thread.keep_alive()
+        self._inner = inner
+        self._is_job = is_job
+        self._entered = OpenBlocks[TaskBlock[T]]()
+
+    def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
+        """Return a function that runs `function` inside this block."""
+        if self._is_job:
+            raise MisuseError("a decorator would drop the job: write `with queue.take() as job:`")
+        if _runs_after_its_call(function):
+            raise MisuseError(
+                "a generator or an async function would run after the lock is released: "
+                "take the lock inside it"
+            )
+
+        @wraps(function)
+        def locked(*args: P.args, **kwargs: P.kwargs) -> R:
+            with self:
+                return function(*args, **kwargs)
+
+        return locked
+
+    def __enter__(self) -> T:
+        block = TaskBlock(self._inner)
+        try:
+            value = self._portal.enter(block)
+            self._entered.add(threading.get_ident(), block)
+            return value
+        except BaseException:
+            self._discard(block)
+            raise
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> bool | None:  # with plain `bool`, type checkers assume that it swallows exceptions
+        block = None
+        try:
+            block = self._entered.innermost(threading.get_ident())
+            self._entered.remove(block)
+            return self._portal.leave(block, error)
+        finally:
+            if block is None:  # an interrupt came first
+                block = self._entered.innermost(threading.get_ident())
+            self._discard(block)
+            self._portal.end_thread_at_exit()
+
+    def _discard(self, block: TaskBlock[T]) -> None:
+        self._entered.remove(block)
+        self._portal.discard(block)
+
+    def check(self) -> None:
+        """Raise `LockLostError` if this thread's block has lost its lock or item."""
+        blocks = self._entered.of(threading.get_ident())
+        if blocks and blocks[-1].is_inherited:  # thread IDs can be reused after a fork
+            raise LockLostError("a forked child does not inherit locks or queue items")
+        for block in blocks:
+            block.check()
+
+    if not TYPE_CHECKING:  # a type checker reports this mistake itself
+
+        def __getattr__(self, name: str) -> Never:
+            inner = vars(self).get("_inner")  # not `self._inner`, which could recurse
+            usage = getattr(inner, "usage", "...")
+            raise AttributeError(
+                f"{name!r} is not available outside the block: write `with {usage}:`"
+            )
+
+
+class BlockEndedError(Exception):
+    """Replaces an exception that would stop the event loop, such as `KeyboardInterrupt`."""
+
+
+def _forwardable(error: BaseException | None) -> BaseException | None:
+    """Return the exception to raise in the loop's task for this exception of a `with` block."""
+    if error is None:
+        return None
+    if isinstance(error, Exception) and not isinstance(error, StopIteration | StopAsyncIteration):
+        return error
+    ended = BlockEndedError(repr(error))
+    ended.__cause__ = error  # `take` checks whether a signal caused it
+    return ended
+
+
+def _runs_after_its_call(function: object) -> bool:
+    is_async = iscoroutinefunction(function) or isasyncgenfunction(function)
+    return is_async or isgeneratorfunction(function)
+
+
+def _is_alive(thread: threading.Thread) -> bool:
+    with suppress(RuntimeError, AssertionError):  # the dummy thread of a finished greenlet
+        return thread.is_alive()
+    return False

@@ -1,1 +1,0 @@
-"""The sans-I/O server and client of a replicated log."""

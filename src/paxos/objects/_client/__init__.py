@@ -1,0 +1,1 @@
+"""`join`, `connect`, and what all calls of a client share."""

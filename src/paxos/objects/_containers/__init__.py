@@ -1,0 +1,1 @@
+"""Dicts, sets and counters, and the base class of all objects."""

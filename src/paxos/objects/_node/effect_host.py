@@ -1,0 +1,124 @@
+"""Applies the effects of a user's `Timers` and `Outbox` to the timers and queues of the objects."""
+
+from collections.abc import Callable
+from datetime import datetime
+from typing import TypeVar
+
+from paxos._history.objects import check_effects_were_allowed
+from paxos.errors import MisuseError
+from paxos.heartbeat import NEVER
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.timers import CALL
+from paxos.objects._values.serializers import coder_for
+from paxos.state_machine._classes.application import TypedStateMachine
+from paxos.state_machine._disk.receipts import checksum_of_effect
+from paxos.state_machine._errors import CommandError, MachineError, words
+from paxos.state_machine._typed.effects import (
+    CancelTimer,
+    Effect,
+    PutJob,
+    SetTimer,
+    effect_attributes,
+    effects_of,
+    in_fixed_order,
+)
+from paxos.state_machine._typed.undo import Changes
+
+A = TypeVar("A")
+R = TypeVar("R")
+
+
+class EffectHost:
+    """Connects one machine with its objects."""
+
+    def __init__(self, own: TypedStateMachine, objects: Objects) -> None:
+        """Raises `MisuseError` if the machine's `__init__` had effects."""
+        effects = effects_of(own)
+        if effects.recorded:
+            raise MisuseError(
+                f"{type(own).__name__}.__init__ uses {effects.recorded[0].attribute}, but it runs "
+                "on each node at each start: do that in a command"
+            )
+        effects.host = self
+        self._recorded = effects.recorded
+        self._journal = effects.journal
+        self._objects = objects
+        self._is_in_command = False
+        self._checksum = 0
+        self.has_timers = False
+        self._queue_kinds: dict[str, str] = {}
+        for attribute in effect_attributes(type(own)):
+            if attribute.jobs is None:
+                self.has_timers = True
+            else:
+                coder = coder_for(attribute.jobs.codec.annotation)
+                self._queue_kinds[attribute.name] = f"queue[{coder.kind}]"
+
+    def now(self) -> datetime:
+        """Return the time that the log has recorded."""
+        if self._is_in_command:
+            check_effects_were_allowed(self._objects)
+        return self._objects.recorded_time()
+
+    def check(self, effect: Effect) -> None:
+        """Raise `MisuseError` if this effect could not be applied after the running command."""
+        name = effect.attribute
+        if not self._is_in_command:
+            raise MisuseError(f"only a command that was sent to the cluster can change {name}")
+        check_effects_were_allowed(self._objects)
+        found = self._objects.objects.get(name) if isinstance(effect, PutJob) else None
+        if found is not None and found.kind != self._queue_kinds[name]:
+            raise MisuseError(
+                f"the shared object {name!r} is a {found.kind}, but the outbox needs a "
+                f"{self._queue_kinds[name]}: correct the clients that use it, and delete it"
+            )
+
+    def run(self, command: Callable[[A], R], argument: A) -> R:
+        """Run a command of the machine, and apply its effects unless it is undone."""
+        if self._journal.disordered:  # `.call(...)` would encode such a dict out of order
+            self._journal.restore_order(NEVER)
+        self._is_in_command = True
+        try:
+            result = command(argument)
+        except CommandError:  # its changes are kept
+            self._apply_recorded()
+            raise
+        else:
+            self._apply_recorded()
+            return result
+        finally:
+            self._is_in_command = False
+            self._recorded.clear()
+
+    def take_checksum(self) -> int:
+        """Return the checksum of the effects that were applied since the previous call."""
+        checksum = self._checksum
+        self._checksum = 0
+        return checksum
+
+    def _apply_recorded(self) -> None:
+        effects = self._recorded
+        if effects and self._journal.has_version_8:
+            effects = in_fixed_order(effects)
+        for effect in effects:
+            change(self._objects, self._apply, effect)
+            self._checksum = checksum_of_effect(effect, self._checksum)
+
+    def _apply(self, effect: Effect) -> None:
+        match effect:
+            case SetTimer(attribute, key, delay_ms, payload):
+                self._objects.set_call((CALL, attribute, key), delay_ms, payload)
+            case CancelTimer(attribute, key):
+                self._objects.cancel_call((CALL, attribute, key))
+            case PutJob(attribute, job):
+                self._objects.append(attribute, self._queue_kinds[attribute], job)
+
+
+def change(objects: Objects, step: Callable[..., R], *arguments: object) -> R:
+    """Change the objects between two commands. Nothing can undo that, so an error is fatal."""
+    changes: Changes = vars(objects)[Changes.KEY]
+    run = changes.run if changes.always_undoes else changes.run_without_undo
+    try:
+        return run(vars(objects), step, arguments)
+    except BaseException as error:
+        raise MachineError(f"a timer or a job was not stored: {words(error)}") from error

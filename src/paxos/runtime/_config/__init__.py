@@ -1,0 +1,1 @@
+"""A cluster's settings: its file, URL, addresses, certificates and tokens."""

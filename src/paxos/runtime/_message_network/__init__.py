@@ -1,0 +1,1 @@
+"""The runtime's connections on a network that passes messages."""

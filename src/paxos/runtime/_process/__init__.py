@@ -1,0 +1,1 @@
+"""What a node needs from its process: the event loop, files and output."""

@@ -1,0 +1,1 @@
+"""A node of a replicated log, assembled from the other rooms."""

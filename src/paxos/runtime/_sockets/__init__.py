@@ -1,0 +1,1 @@
+"""Dialing, listening, and the frames on a connection."""

@@ -1,0 +1,1 @@
+"""Requests and their outcomes: sessions, errors and versions."""

@@ -1,0 +1,154 @@
+"""Describes a subclass of `CommandError` on a node, and rebuilds it in a client.
+
+A description is neither stored nor hashed. So nodes need not agree on it, and an application can
+add or rename its error classes without a new version.
+
+A client only picks among the classes that it has already defined. It imports nothing by a name from
+the network, and calls no `__init__`, whose parameters it could only guess.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import wraps
+from types import NoneType
+from typing import Final, NamedTuple, TypeAlias
+
+from msgspec import Struct, msgpack
+
+from paxos.codec._decision import UNREADABLE
+from paxos.codec._decoders import msgpack_decoder
+from paxos.state_machine._calls.error_attributes import Tagged, rebuild_attribute, tag_attribute
+from paxos.state_machine._errors import CommandError
+
+MAX_DETAILS_BYTES: Final = 1024
+"""The limit of a description. A node keeps one with each cached result."""
+
+_SCRIPTS: Final = ("__main__", "__mp_main__", "own_code.")
+"""The name prefixes of modules that were run as scripts. Other processes use other names."""
+
+_Scalar: TypeAlias = bool | int | float | str | None
+
+
+class _ClassName(NamedTuple):
+    module: str
+    name: str
+
+
+class _Details(Struct, array_like=True):
+    classes: list[_ClassName]
+    """The error's class, and then its bases."""
+
+    args: tuple[_Scalar, ...] | None = None
+    """None stands for the message alone."""
+
+    attributes: dict[str, _Scalar] = {}
+    other_attributes: dict[str, Tagged] = {}
+
+
+def describe_error(error: CommandError, base: type[Exception], message: str) -> bytes:
+    """Encode what a client needs besides the base class and the message. Never fails."""
+    classes = [
+        _ClassName(cls.__module__, cls.__qualname__)
+        for cls in type(error).__mro__
+        if issubclass(cls, base) and cls is not base
+    ]
+    with suppress(Exception):  # such as an integer beyond 64 bits
+        details = _Details(classes)
+        if all(map(_is_scalar, error.args)) and error.args != (message,):
+            details.args = error.args
+        details.attributes = {name: it for name, it in vars(error).items() if _is_scalar(it)}
+        return _encode(_with_other_attributes(details, error))
+    with suppress(Exception):
+        return _encode(_Details(classes))
+    return b""
+
+
+def _with_other_attributes(details: _Details, error: CommandError) -> _Details:
+    """Add each attribute that is no scalar, if it fits."""
+    others: dict[str, Tagged] = {}
+    for name, value in vars(error).items():
+        if _is_scalar(value) or name == "__notes__":
+            continue
+        with suppress(Exception):
+            extended = others | {name: tag_attribute(value, max_items=MAX_DETAILS_BYTES)}
+            candidate = _Details(details.classes, details.args, details.attributes, extended)
+            _encode(candidate)
+            details = candidate
+            others = extended
+    return details
+
+
+def _is_scalar(value: object) -> bool:
+    return type(value) in (bool, int, float, str, NoneType)
+
+
+def _encode(details: _Details) -> bytes:
+    data = msgpack.encode(details)
+    if len(data) > MAX_DETAILS_BYTES:
+        raise OverflowError(len(data))
+    return data
+
+
+def rebuild_error(description: bytes, base: type[Exception], message: str) -> Exception | None:
+    """Return an error of the closest known subclass of `base` that has this message, or None."""
+    try:
+        details: _Details = msgpack_decoder(_Details).decode(description)
+    except UNREADABLE:
+        return None
+    known = list(dict.fromkeys(_subclasses(base)))
+    for name in details.classes:
+        cls = _find(name, known)
+        if cls is None:
+            continue
+        with suppress(Exception):  # `str` and `repr` may need an attribute that was not sent
+            error = cls.__new__(cls)
+            error.args = (message,) if details.args is None else details.args
+            vars(error).update(details.attributes)
+            for attribute, tagged in details.other_attributes.items():
+                with suppress(Exception):
+                    vars(error)[attribute] = rebuild_attribute(cls, attribute, tagged)
+            if str(error) == message:
+                _repair_repr(error)
+                return error
+    return None
+
+
+def _repair_repr(error: Exception) -> None:
+    """The `repr` of a dataclass needs every field. Let it show only the message if one is missing.
+
+    This changes the user's class, because a subclass would break `type(error)` and `pickle`.
+    """
+    cls = type(error)
+    original = cls.__repr__
+
+    @wraps(original)  # fingerprints follow `__wrapped__`
+    def repr_or_message(self: Exception) -> str:
+        try:
+            return original(self)
+        except Exception:  # noqa: BLE001 - it is the user's code
+            return f"{type(self).__name__}({str(self)!r})"
+
+    try:
+        repr(error)
+    except Exception:  # noqa: BLE001 - it is the user's code
+        setattr(cls, "__repr__", repr_or_message)  # noqa: B010 - type checkers forbid the assignment
+
+
+def _subclasses(base: type[Exception]) -> Iterator[type[Exception]]:
+    for cls in base.__subclasses__():
+        yield cls
+        yield from _subclasses(cls)
+
+
+def _find(wanted: _ClassName, known: list[type[Exception]]) -> type[Exception] | None:
+    """Return the class that a node means, or None if it is unknown or ambiguous."""
+    # If a module has defined a class twice, as after a reload, the later one is in use.
+    by_module = {cls.__module__: cls for cls in known if cls.__qualname__ == wanted.name}
+    if wanted.module in by_module:
+        return by_module[wanted.module]
+    candidates = [cls for module, cls in by_module.items() if _may_be_same(module, wanted.module)]
+    return candidates[0] if len(candidates) == 1 else None
+
+
+def _may_be_same(module: str, other: str) -> bool:
+    return module.startswith(_SCRIPTS) or other.startswith(_SCRIPTS)

@@ -1,0 +1,38 @@
+"""Connects a replica with the journal of its machine, if that is typed."""
+
+from paxos._history.rules import select_rules
+from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.sessions import Origin
+from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, changes_of
+from paxos.state_machine._incidents import Incidents
+from paxos.state_machine._typed.inactive import InactiveParts
+from paxos.state_machine._typed.undo import Journal
+
+
+def journal_of(machine: StateMachine) -> Journal | None:
+    """Return the journal of the user's machine, if that is typed."""
+    own = own_machine(machine)
+    return changes_of(own).journal if isinstance(own, TypedStateMachine) else None
+
+
+def incidents_of(machine: StateMachine) -> Incidents:
+    """Return the incidents of a machine's replica, which outlast the machine itself."""
+    journal = journal_of(machine)
+    if journal is None or journal.incidents is None:
+        return Incidents()
+    return journal.incidents
+
+
+def follow_log(
+    machine: StateMachine, origin: Origin | None, incidents: Incidents | None = None
+) -> None:
+    """Give a replica's machine the rules of its log. Call this whenever they may have changed."""
+    own = own_machine(machine)
+    if not isinstance(own, TypedStateMachine):
+        return
+    changes = changes_of(own)
+    journal = changes.journal
+    select_rules(journal, machine, origin)
+    journal.incidents = incidents or Incidents()
+    inactive = InactiveParts(changes.attributes, vars(own))
+    journal.reset_inactive = inactive.reset if inactive.exist else None

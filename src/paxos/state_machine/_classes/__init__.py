@@ -1,0 +1,1 @@
+"""The base classes and attributes from which users build a machine."""

@@ -1,0 +1,146 @@
+"""`Timers` and `Outbox`, as commands use them. `_effects` describes how they work."""
+
+from datetime import UTC, datetime, timedelta
+from typing import Any, Generic, TypeVar, cast
+
+from msgspec import msgpack
+
+from paxos.errors import MisuseError
+from paxos.state_machine._classes.application import Call
+from paxos.state_machine._classes.durations import milliseconds
+from paxos.state_machine._errors import CommandError, shown
+from paxos.state_machine._typed.effects import CancelTimer, EffectHandle, PutJob, SetTimer
+from paxos.state_machine._typed.shapes import Shape
+from paxos.state_machine._typed.undo import NEWEST
+
+T = TypeVar("T")
+
+
+class Timers(EffectHandle):
+    """A replicated clock, and commands that run after a delay.
+
+    Declare it in a `TypedStateMachine` as `timers: Timers`, without a value. `set` and `cancel` are
+    kept or undone with the other changes of their command.
+    """
+
+    def now(self) -> datetime:
+        """Return the leader's UTC time, as the log recorded it for the latest write.
+
+        It is the same on all nodes and in a replay, and never decreases. In a command, it is
+        normally less than a second old. In a query of an idle cluster, it can be much older.
+        """
+        host = self._effects.host
+        if self._is_dropped() or host is None:
+            return self._effects.log_time()
+        return host.now()
+
+    def set(self, key: str | int, seconds: float | timedelta, call: Call[Any]) -> None:
+        """Run a command once, after a delay. This replaces the key's timer, if it has one.
+
+        Args:
+            key: Identifies the timer within this attribute.
+            seconds: The minimum delay. Time without a leader does not count.
+            call: A command of this class, such as `Rentals.overdue.call(bike)`.
+
+        Raises:
+            MisuseError: An argument is invalid, or the key and the call exceed 256 KiB. A plain
+                instance also raises it if the call needs a version that is not active.
+        """
+        if self._is_dropped():
+            return
+        encoded_key = _encode_key(key)
+        delay_ms = milliseconds("seconds", seconds, may_be_zero=True)
+        try:
+            method, arguments = self._machine._commands.decode(call.payload, NEWEST)
+        except (AttributeError, CommandError):
+            owner = type(self._machine).__name__
+            raise MisuseError(
+                f"a timer needs the call of a command, as in `{owner}.my_command.call(...)`, "
+                f"not {shown(call)}"
+            ) from None
+        # `.call(5)` converts 5 to a float only in code that has newer parameters. After decoding,
+        # the bytes are the same in every version.
+        payload = method._arguments.encode_for_all(arguments)
+        journal = self._effects.journal
+        if not method.is_known(payload, journal.version):
+            if not (journal.may_drop and journal.has_revised_rules):
+                raise MisuseError(
+                    f"this timer's call of {method.name} needs version {method.newest}: run "
+                    f"`paxos activate {method.newest}` first, or set the timer only if "
+                    f"`self.active_version >= {method.newest}`"
+                )
+            if method.since > journal.version:
+                journal.drop(f"a timer for {method.name}", method.since)
+                return
+            older = journal.without_inactive(method._arguments, arguments)
+            payload = method._arguments.encode_for_all(method._arguments.decode(older))
+        self._check_size("timer", len(encoded_key) + len(payload))
+        self._effects.record(SetTimer(self._name, encoded_key, delay_ms, payload, call))
+
+    def cancel(self, key: str | int) -> None:
+        """Cancel the key's timer, if it has one. Its command does not run, even if it is due."""
+        if self._is_dropped():
+            return
+        self._effects.record(CancelTimer(self._name, _encode_key(key)))
+
+    def recorded(self) -> dict[str | int, tuple[float, Call[Any]]]:
+        """In a unit test, return the seconds and the call of each timer that is set, by key."""
+        self._check_in_test("recorded")
+        timers: dict[str | int, tuple[float, Call[Any]]] = {}
+        for effect in self._effects.recorded:
+            if isinstance(effect, PutJob) or effect.attribute != self._name:
+                continue
+            key = msgpack.decode(effect.key)
+            timers.pop(key, None)
+            if isinstance(effect, SetTimer):
+                timers[key] = effect.delay_ms / 1000, cast("Call[Any]", effect.call)
+        return timers
+
+    def set_now(self, now: datetime) -> None:
+        """In a unit test, set the result of `now`, which starts in 1970. This fires no timer."""
+        self._check_in_test("set_now")
+        if getattr(now, "tzinfo", None) is None:
+            raise MisuseError(f"`now` must be a datetime with a time zone, not {shown(now)}")
+        self._effects.test_time = now.astimezone(UTC)
+
+
+class Outbox(EffectHandle, Generic[T]):
+    """Passes jobs from commands to workers, through the shared queue that has the attribute's name.
+
+    Declare it in a `TypedStateMachine` as `mail: Outbox[str]`, without a value. Workers then use
+    `cluster.queue[str]("mail")`. A job can have any type that the state can hold.
+    """
+
+    @property
+    def _jobs(self) -> Shape:
+        return cast("Shape", self._attribute.jobs)
+
+    def put(self, job: T) -> None:
+        """Append a copy of a job to the queue, unless the command is undone.
+
+        Raises:
+            MisuseError: The job has the wrong type or exceeds 256 KiB, or an object of another type
+                has the queue's name.
+        """
+        if self._is_dropped():
+            return
+        journal = self._effects.journal
+        checked = self._jobs.check(job, journal)
+        encoded = self._jobs.codec.encode(checked, journal.version)
+        self._check_size("job", len(encoded))
+        self._effects.record(PutJob(self._name, encoded))
+
+    def recorded(self) -> list[T]:
+        """In a unit test, return the jobs that have been put, oldest first."""
+        self._check_in_test("recorded")
+        return [
+            self._jobs.codec.decode(effect.job)
+            for effect in self._effects.recorded
+            if isinstance(effect, PutJob) and effect.attribute == self._name
+        ]
+
+
+def _encode_key(key: object) -> bytes:
+    if not isinstance(key, str | int) or isinstance(key, bool):
+        raise MisuseError(f"the key of a timer must be a str or an int, not {shown(key)}")
+    return msgpack.encode(key)

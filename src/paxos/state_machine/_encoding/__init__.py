@@ -1,0 +1,1 @@
+"""The schemas of a typed machine, and the encoding of its state in parts."""

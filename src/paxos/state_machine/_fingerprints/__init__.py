@@ -1,0 +1,1 @@
+"""Checksums of states, types and code, which nodes and deploys compare."""

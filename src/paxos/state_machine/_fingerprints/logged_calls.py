@@ -1,0 +1,136 @@
+"""Looks at the calls in a log without running them."""
+
+from contextlib import suppress
+
+import msgspec
+
+from paxos.codec._decision import UNREADABLE
+from paxos.log.entries import Commands, Entry
+from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.sessions import ClientRequest, decode_requests
+from paxos.state_machine._classes.application import (
+    AnyMethod,
+    MachineMethod,
+    StateMachine,
+    TypedStateMachine,
+    changes_of,
+    command_table_of,
+    traits_of,
+)
+from paxos.state_machine._disk.machine import DiskStateMachine
+from paxos.state_machine._errors import CommandError
+from paxos.state_machine._fingerprints.type_checksums import signature_of
+from paxos.state_machine._typed.versions import OBJECTS_MARK
+from paxos.state_machine._watching.analysis import Analysis
+from paxos.state_machine._watching.known_code import Behavior
+
+MAX_NAME_LENGTH = 100
+
+
+def calls_in(entry: Entry[bytes]) -> dict[int, bytes]:
+    """Return the commands of an entry that are meant for the state machine, by their index."""
+    if not isinstance(entry, Commands):
+        return {}
+    requests = enumerate(decode_requests(entry.commands))
+    return {
+        index: request.command for index, request in requests if isinstance(request, ClientRequest)
+    }
+
+
+def names_in(entry: Entry[bytes]) -> dict[int, str]:
+    """Return the names of an entry's calls by index, without the leader's `record_time`."""
+    names: dict[int, str] = {}
+    for index, call in calls_in(entry).items():
+        name = name_of_call(call)
+        if name != "record_time" or not call.startswith(OBJECTS_MARK):
+            names[index] = name
+    return names
+
+
+def name_of_call(call: bytes) -> str:
+    """Return the name of a typed call, or else its first bytes."""
+    return typed_name_of(call) or repr(call[:40])
+
+
+def typed_name_of(call: bytes) -> str:
+    """Return the name of a typed call, or else ""."""
+    with suppress(*UNREADABLE):
+        match msgspec.msgpack.decode(call.removeprefix(OBJECTS_MARK)):
+            case [str(name), *_] if name.isprintable():
+                return name[:MAX_NAME_LENGTH]
+            case _:
+                pass
+    return ""
+
+
+def commands_of(machine: StateMachine) -> list[AnyMethod]:
+    """Return the commands of the user's class. An untyped machine declares none."""
+    typed = _typed(machine)
+    return [] if typed is None else list(command_table_of(typed))
+
+
+def marked_commands(machine: StateMachine) -> list[AnyMethod]:
+    """Return the commands of the user's class that have `adds_data`."""
+    return [method for method in commands_of(machine) if traits_of(method).adds_data]
+
+
+def is_marked(machine: StateMachine, call: bytes) -> bool:
+    """Whether this is a call of one of the `marked_commands`. It runs none of the user's code."""
+    if call.startswith(OBJECTS_MARK):
+        return False
+    return name_of_call(call) in {method.name for method in marked_commands(machine)}
+
+
+def signatures_of(machine: StateMachine) -> dict[str, int]:
+    """Return a checksum of the parameters of each command."""
+    version = own_machine(machine).version
+    return {method.name: signature_of(method.arguments, version) for method in commands_of(machine)}
+
+
+def versions_of(machine: StateMachine) -> dict[str, int]:
+    """Return the version that last changed the parameters of each command."""
+    return {method.name: method.newest for method in commands_of(machine)}
+
+
+def may_decode(machine: StateMachine, call: bytes) -> bool:
+    """Return False if no version of the user's class can decode this command."""
+    typed = _typed(machine)
+    if typed is None or call.startswith(OBJECTS_MARK):
+        return True
+    try:
+        command_table_of(typed).decode(call, typed.version)
+    except CommandError:
+        return False
+    except Exception:  # noqa: BLE001 - a bug in a `__post_init__`, which becomes the result
+        return True
+    return True
+
+
+def why_slow(machine: StateMachine, call: bytes) -> str:
+    """Return what the library adds to the cost of a user's query, or an empty string."""
+    typed = _typed(machine)
+    if typed is None or call.startswith(OBJECTS_MARK):
+        return ""
+    method: AnyMethod | None = getattr(type(typed), name_of_call(call), None)
+    if not isinstance(method, MachineMethod) or method.kind != "query":
+        return ""
+    traits = traits_of(method)
+    cls = type(typed)
+    analysis = traits.analyses.get(cls) or Analysis(cls, changes_of(typed).attributes, method)
+    if traits.is_read_only or not analysis.has_nested_values:
+        return ""
+    if analysis.behavior() is not Behavior.UNKNOWN:
+        return ""
+    return (
+        f"It saves each record that it reads for undo, because it uses {analysis.cause}. If it "
+        "changes nothing, mark it with @query(read_only=True)"
+    )
+
+
+def _typed(machine: StateMachine) -> TypedStateMachine | None:
+    """Return the user's machine, if the library decodes its commands."""
+    own = own_machine(machine)
+    library_methods = (TypedStateMachine.apply, DiskStateMachine.apply)
+    if isinstance(own, TypedStateMachine) and type(own).apply in library_methods:
+        return own
+    return None

@@ -1,0 +1,1 @@
+"""Reads the source and the bytecode of a user's class."""
