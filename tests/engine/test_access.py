@@ -4,9 +4,9 @@ from itertools import product
 
 import pytest
 
-from paxos._engine.access.policy import STARTUP_PERIOD, AccessPolicy, Role, requirement_of
+from paxos._engine.access.policy import STARTUP_PERIOD, AccessPolicy, requirement_of
 from paxos._wire import rpc
-from paxos._wire.grants import Grant
+from paxos._wire.grants import Grant, Role
 from paxos.state_machine._typed.versions import (
     ADDED,
     BOOTSTRAP,

@@ -17,13 +17,13 @@ from paxos._engine.access.connection_limit import (
     ConnectedClient,
     ConnectionLimit,
 )
-from paxos._engine.access.policy import AccessPolicy, Role
+from paxos._engine.access.policy import AccessPolicy
 from paxos._engine.client.caller import Caller, PendingOperation, Problem
 from paxos._engine.cluster.identity import ClusterPin
 from paxos._engine.cluster.rollback_detection import SAVE_INTERVAL, PeerDisks
 from paxos._engine.peers.gate import PeerGate, PeerWorld
 from paxos._wire import rpc
-from paxos._wire.grants import Grant
+from paxos._wire.grants import Grant, Role
 from paxos._wire.handshakes import (
     LogClientHandshake,
     LogRelayHandshake,

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from paxos._engine.access.policy import Role
 from paxos._engine.cluster.bootstrap import BootstrapPlan, BootstrapRecord
 from paxos._wire import peers, rpc
-from paxos._wire.grants import Grant
+from paxos._wire.grants import Grant, Role
 from paxos._wire.protocol import RefusalKind, Refused
 from paxos._wire.reports import ClassReport, Load, MemoryReport, NodeInfo, NodeMetrics, Trust
 from paxos.log.entries import Configuration, Member

@@ -12,9 +12,8 @@ from typing import get_args
 import pytest
 import uvloop
 
-from paxos._engine.access.policy import Role
 from paxos._wire import rpc
-from paxos._wire.grants import Grant
+from paxos._wire.grants import Grant, Role
 from paxos._wire.protocol import Refused
 from paxos.cli.client import change_members
 from paxos.codec._decision import MalformedError

@@ -10,8 +10,8 @@ import secrets
 from dataclasses import asdict
 from pathlib import Path
 
-from paxos._engine.access.policy import TOKEN_ID, Role
-from paxos._wire.grants import Grant
+from paxos._engine.access.policy import TOKEN_ID
+from paxos._wire.grants import Grant, Role
 from paxos.cli.output import OK, Answer, Output, write_line
 from paxos.cli.token_records import (
     Issuer,

@@ -9,10 +9,10 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from paxos._engine.access.authentication import Authenticator, Credentials
-from paxos._engine.access.policy import AccessPolicy, Role
+from paxos._engine.access.policy import AccessPolicy
 from paxos._engine.events import PeerConnected
 from paxos._engine.peers.gate import PeerGate
-from paxos._wire.grants import Grant
+from paxos._wire.grants import Grant, Role
 from paxos._wire.handshakes import (
     AnyPeerHandshake,
     LogClientHandshake,

@@ -21,10 +21,10 @@ from typing import Final
 
 import msgspec
 
-from paxos._engine.access.policy import TOKEN_ID, Role
+from paxos._engine.access.policy import TOKEN_ID
 from paxos._forks import delaying_forks, fork_lock
 from paxos._redaction import TOKEN_PREFIX
-from paxos._wire.grants import Grant
+from paxos._wire.grants import Grant, Role
 from paxos.codec._decision import UNREADABLE, MalformedError
 from paxos.errors import MisuseError
 from paxos.runtime._config.tls import (

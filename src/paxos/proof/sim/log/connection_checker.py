@@ -8,9 +8,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from paxos._engine.access.connection_limit import ACTIVE_PERIOD
-from paxos._engine.access.policy import Role
 from paxos._wire import rpc
-from paxos._wire.grants import Grant
+from paxos._wire.grants import Grant, Role
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.gates import REVOKED_TOKEN, enforces_roles

@@ -10,11 +10,10 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from paxos._engine.access.authentication import Credentials
-from paxos._engine.access.policy import Role
 from paxos._engine.calls.long_poll import when_changed
 from paxos._engine.client.caller import PendingOperation, Priority
 from paxos._wire import rpc
-from paxos._wire.grants import Grant
+from paxos._wire.grants import Grant, Role
 from paxos._wire.handshakes import LogHandshake, LogPeerHandshake, LogRelayHandshake
 from paxos.codec._decision import MalformedError
 from paxos.log.messages import Learn
