@@ -14,8 +14,7 @@ from pathlib import Path
 import uvloop
 
 from paxos.durable.disk import Disk, PosixDisk, real_disk
-from paxos.objects import with_objects
-from paxos.objects._node import ticking
+from paxos.objects import ticking, with_objects
 from paxos.runtime import read_cluster_file, serve_log
 from paxos.state_machine import TypedStateMachine, command
 

@@ -12,8 +12,7 @@ from contextlib import asynccontextmanager
 from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse
 
-from paxos.errors import FaultError
-from paxos.objects import connect
+from paxos.objects import FaultError, connect
 
 
 @asynccontextmanager

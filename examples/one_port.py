@@ -33,8 +33,7 @@ from fastapi.responses import JSONResponse
 from websockets import WebSocketException
 from websockets.asyncio.client import connect
 
-from paxos.errors import FaultError
-from paxos.objects import ObjectCluster, join
+from paxos.objects import FaultError, ObjectCluster, join
 from paxos.runtime import MessageNetwork
 
 NODE = os.environ["NODE"]

@@ -6,8 +6,7 @@ Run `python worker.py` with `PAXOS_CLUSTER` set to the URL of a cluster.
 import asyncio
 import logging
 
-from paxos.errors import FaultError
-from paxos.objects import connect
+from paxos.objects import FaultError, connect
 
 
 async def send_mail(address: str, text: str) -> None:

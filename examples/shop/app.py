@@ -16,8 +16,7 @@ from dataclasses import dataclass
 from fastapi import FastAPI, HTTPException, Request
 from fastapi.responses import JSONResponse
 
-from paxos.errors import PaxosError
-from paxos.objects import ObjectCluster, join
+from paxos.objects import ObjectCluster, PaxosError, join
 
 logging.basicConfig(format="%(asctime)s [%(process)d] %(levelname)s %(message)s")
 log = logging.getLogger("shop")

@@ -69,7 +69,7 @@ def test_a_forked_child_checks_the_node_but_takes_over_only_if_it_joins(cluster_
 
 
 def test_the_node_outlives_the_last_reference_to_its_cluster(cluster_file, monkeypatch):
-    monkeypatch.setattr(blocking.portal, "IDLE_CHECK_INTERVAL", 0)
+    monkeypatch.setattr(blocking._portal, "IDLE_CHECK_INTERVAL", 0)
     portal = blocking.join(cluster_file, "A", shared=True)._portal
     try:
         gc.collect()

@@ -9,8 +9,7 @@ import pytest
 
 from cli.test_members import log_of
 from paxos.cli import main
-from paxos.objects import with_objects
-from paxos.objects._node import ticking
+from paxos.objects import ticking, with_objects
 from paxos.runtime import LogClient, find_cluster, serve_log
 from paxos.state_machine import Since, Timers, TypedStateMachine, command
 from runtime.event_loop import until, with_threads

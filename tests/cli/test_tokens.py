@@ -12,14 +12,13 @@ import pytest
 from msgspec import structs
 
 from paxos import MisuseError, blocking
-from paxos._wire.reports import AccessStatus, NodeInfo
+from paxos._wire.reports import AccessStatus
 from paxos.cli import main
 from paxos.cli._status.access import summarize_access
-from paxos.objects import connect
-from paxos.runtime import find_cluster, read_cluster_file, write_cluster_file
+from paxos.objects import AccessDeniedError, connect
+from paxos.runtime import NodeInfo, find_cluster, read_cluster_file, write_cluster_file
 from paxos.runtime._config.tls import TokenContext
 from paxos.runtime._config.tokens import read_revoked
-from paxos.runtime._errors import AccessDeniedError
 from runtime.access_kit import Secured
 from runtime.log_loopback import log_loopback
 from support.command_line import Capture

@@ -364,7 +364,16 @@ CLUSTER_FILE_SECTIONS = """
 def structs():
     """Return every struct of the packages that send or store something."""
     found = []
-    for name in ("codec", "engine", "log", "objects", "runtime", "state_machine", "store"):
+    for name in (
+        "_engine",
+        "_wire",
+        "codec",
+        "log",
+        "objects",
+        "runtime",
+        "state_machine",
+        "store",
+    ):
         for module in walk_packages([str(SOURCE / name)], f"paxos.{name}."):
             members = vars(import_module(module.name)).values()
             found += [it for it in members if isinstance(it, type(msgspec.Struct))]

@@ -17,7 +17,7 @@ from objects.local import programs
 from objects.test_slow_networks import links, run
 from paxos import FaultError, MisuseError
 from paxos.contrib.limits import AsyncPaxosStorage, PaxosStorage
-from paxos.runtime._errors import UnreachableError
+from paxos.objects import UnreachableError
 
 __all__ = ["links"]
 

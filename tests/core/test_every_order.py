@@ -24,6 +24,7 @@ from paxos import (
     ConflictError,
     Learner,
     Nack,
+    Phase,
     Prepare,
     Promise,
     Proposal,
@@ -32,7 +33,6 @@ from paxos import (
     Quorums,
 )
 from paxos.messages import NO_VALUE, NothingAccepted
-from paxos.node import Phase
 from variants import first_quick
 
 pytestmark = pytest.mark.no_cover

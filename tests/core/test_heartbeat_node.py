@@ -29,6 +29,7 @@ from paxos import (
     LeadershipLost,
     Machine,
     Nack,
+    Phase,
     Prepare,
     Promise,
     Proposal,
@@ -45,7 +46,6 @@ from paxos import (
 from paxos.heartbeat import Stance
 from paxos.machine import PersistBegan, PersistEnded, PersistFailed
 from paxos.messages import NO_VALUE, Heartbeat, HeartbeatAnswer
-from paxos.node import Phase
 
 AnyNode: TypeAlias = HeartbeatNode[Any]
 AnyStep: TypeAlias = Step[AnyNode, Any]

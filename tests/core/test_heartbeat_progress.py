@@ -21,6 +21,7 @@ from paxos import (
     LeadershipAcquired,
     LeadershipLost,
     Nack,
+    Phase,
     Prepare,
     Promise,
     ProposalID,
@@ -29,7 +30,6 @@ from paxos import (
 )
 from paxos.heartbeat import Stance
 from paxos.messages import Heartbeat, HeartbeatAnswer
-from paxos.node import Phase
 
 pytestmark = [pytest.mark.no_cover, pytest.mark.long]
 

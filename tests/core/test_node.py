@@ -38,6 +38,7 @@ from paxos import (
     MisuseError,
     Nack,
     Node,
+    Phase,
     Prepare,
     Proposal,
     ProposalID,
@@ -49,7 +50,6 @@ from paxos import (
     ValueChosen,
 )
 from paxos.machine import Input, PersistBegan, PersistEnded, PersistFailed
-from paxos.node import Phase
 
 CHOSEN: Proposal[Value] = Proposal(B1, "chosen")
 

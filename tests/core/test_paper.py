@@ -30,13 +30,13 @@ from paxos import (
     Acceptor,
     Learner,
     Nack,
+    Phase,
     Prepare,
     Promise,
     Proposal,
     ProposalID,
     Quorums,
 )
-from paxos.node import Phase
 
 # 2.1  The problem. --------------------------------------------------------------------------
 

@@ -42,6 +42,7 @@ from paxos import (
     MisuseError,
     Nack,
     Node,
+    Phase,
     Prepare,
     Promise,
     Proposal,
@@ -49,7 +50,6 @@ from paxos import (
     Proposer,
 )
 from paxos.messages import NO_VALUE, NothingAccepted
-from paxos.node import Phase
 
 Accepting: TypeAlias = Proposal[Value] | NothingAccepted
 NOTHING: Accepting = NOTHING_ACCEPTED

@@ -19,8 +19,7 @@ from divergence.banks import (
     without_room_for_copies,
 )
 from paxos._engine.divergence.replay import LostCommandError
-from paxos.objects import with_objects
-from paxos.objects._node import ticking
+from paxos.objects import ticking, with_objects
 from paxos.runtime import create_backup_from_dir
 from paxos.runtime._data_dir import results
 from paxos.state_machine import (

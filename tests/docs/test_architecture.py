@@ -36,7 +36,7 @@ def test_the_totals_are_right_within_a_tenth():
         r"^So consensus and its storage.*?\n\n", text, re.DOTALL | re.MULTILINE
     )
     consensus = [*CORE_FILES, "log", "durable", "codec", "store"]
-    node = [*consensus, "state_machine", "engine", "runtime", "objects"]
+    node = [*consensus, "state_machine", "_wire", "_engine", "runtime", "objects"]
     sizes = [count_lines(names) for names in (consensus, node, ["proof", "lab", "workbench"])]
     stated = [number_in(text) for text in re.findall(r"\d+,\d+", paragraph)]
     assert stated == pytest.approx(sizes, rel=0.1)

@@ -76,7 +76,7 @@ def test_all_tests_of_the_newest_change_are_required_whatever_they_cost():
         assert matches(file, RULES.only_in_all) or not matches(file, ["tests/log/*", "tests/sim/*"])
 
 
-@pytest.mark.parametrize("package", ["durable", "engine", "log", "store"])
+@pytest.mark.parametrize("package", ["durable", "_engine", "log", "store"])
 def test_a_change_to_the_log_or_its_storage_requires_the_simulator(package):
     batches = plan(RULES, TIMES, [[f"src/paxos/{package}/__init__.py"]], 0)
     assert "tests/sim/test_log_run.py" in files_of(batches, Stage.NEWEST)

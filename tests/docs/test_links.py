@@ -54,7 +54,8 @@ def test_paths_in_the_text_exist(page: Path) -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_modules_in_the_text_exist(page: Path) -> None:
-    for name in set(MODULE.findall(page.read_text())):
+    without_removed = re.sub(r"(?ms)^### Removed names$.*?^## ", "", page.read_text())
+    for name in set(MODULE.findall(without_removed)):
         path = ROOT / "src" / name.replace(".", "/")
         inner = (
             path.parent / "__init__.py" if path.parent.is_dir() else path.parent.with_suffix(".py")

@@ -23,6 +23,7 @@ INTERNAL = [
     r"(AcquiredLock|ReceivedJob|Transaction|LogServer|NodeServer|(Log)?Result|Restored)\.__init__",
     r"(Database|Mirror|Store|LogStore|SnapshotReader)\.__init__",
     r"LogClient\.(heard|lost|other_protocol|snapshot_part)|(Log)?Result\.by|DiskState\.with_file",
+    r"Stats\.observe",
     r"Player\.(__init__|delivery_of|opening|servers)",
     r"\w+Suite\.(crashes|failing|network|open|some)",
 ]

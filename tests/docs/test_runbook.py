@@ -37,6 +37,7 @@ ROOMS = (
     "runtime/**/*.py",
     "_engine/**/*.py",
     "_wire/*.py",
+    "_history/*.py",
     "state_machine/**/*.py",
     "objects/**/*.py",
     "cli/logs.py",
@@ -110,7 +111,7 @@ def said_in(node: ast.AST) -> Iterator[str]:
         case ast.Call(ast.Attribute(attr=name) | ast.Name(name), arguments):
             if name.endswith("Error") or name == "__init__":
                 yield from map(text_of, arguments)
-        case ast.Yield(value) | ast.Return(value):
+        case ast.Yield(value) | ast.Return(value) | ast.Lambda(_, value):
             yield text_of(value)
         case ast.Assign([ast.Attribute(attr="_problem")], value):
             yield text_of(value)

@@ -23,6 +23,7 @@ from durable.stores import (
 )
 from paxos import durable
 from paxos.durable import Answer, write_ahead_log
+from paxos.durable.errors import DiskError
 from paxos.durable.state_file import with_checksum
 from paxos.durable.write_ahead_log import WriteAheadLog
 from paxos.proof.sim.disk_state import DiskState, crash_states, old
@@ -140,7 +141,7 @@ def test_an_upgrade_is_repeated_after_a_failed_sync(nth: int) -> None:
     disk = SimulatedDisk(OLD_STORE)
     store = durable.open(DIRECTORY, disk=disk)
     disk.fault = FailingCall(nth, errno.EIO, ["sync"])
-    with pytest.raises(durable.DiskError):
+    with pytest.raises(DiskError):
         store.upgrade_format()
     with pytest.raises(durable.BrokenError):
         store.save(b"third")
@@ -153,7 +154,7 @@ def test_a_short_write_of_the_header_is_no_damage(written: int) -> None:
     store = durable.open(DIRECTORY, disk=disk)
     disk.fault = FailingCall(0, errno.EIO, ["write_at"])
     disk.taken_by_a_failing_write = written
-    with pytest.raises(durable.DiskError):
+    with pytest.raises(DiskError):
         store.upgrade_format()
     assert_can_be_finished(disk.state)
 

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import aclosing
 
 from load.run import PROMPT, Activity, may_time_out, now
-from paxos.runtime._errors import UnknownOutcomeError
+from paxos.objects import UnknownOutcomeError
 
 
 class EphemeralKeys(Activity):

@@ -4,10 +4,8 @@ import asyncio
 from contextlib import AsyncExitStack, contextmanager, suppress
 
 from load.run import PROMPT, Activity, WorkError, may_time_out, now
-from paxos.objects import LockLostError
+from paxos.objects import CommandError, LockLostError, OverloadedError
 from paxos.objects._leases import locks
-from paxos.runtime._errors import OverloadedError
-from paxos.state_machine._errors import CommandError
 
 
 def is_held(held):

@@ -9,11 +9,8 @@ from typing import Annotated
 from msgspec import Meta
 
 from load.run import PROMPT, Activity, WorkError, may_time_out, now
-from paxos.errors import MisuseError
-from paxos.objects import LockLostError
+from paxos.objects import DecodeError, LockLostError, MisuseError, UnknownOutcomeError
 from paxos.objects._leases import locks
-from paxos.objects._values.decoding import DecodeError
-from paxos.runtime._errors import UnknownOutcomeError
 
 Readable = Annotated[int, Meta(ge=0)]
 """Workers cannot decode negative items."""

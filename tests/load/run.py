@@ -10,8 +10,7 @@ import random
 from collections import Counter
 from contextlib import asynccontextmanager, contextmanager, suppress
 
-from paxos.errors import FaultError, MisuseError
-from paxos.runtime._errors import ClusterFullError
+from paxos.objects import ClusterFullError, FaultError, MisuseError
 
 SESSION_TTL = 2.0
 RECOVERY = 6.0

@@ -18,10 +18,9 @@ from load.keys import EphemeralKeys, Transfers, Watches
 from load.locks import Contention, OwnLock
 from load.queues import Jobs, OwnQueues, Pops
 from load.run import PROMPT, Load
-from paxos.errors import FaultError
+from paxos.objects import ClusterFullError, FaultError
 from paxos.objects._leases import locks
 from paxos.objects._waiting import waits as waits_module
-from paxos.runtime._errors import ClusterFullError
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from runtime.event_loop import other_tasks
 from runtime.faulty_network import Faults, FaultyCluster

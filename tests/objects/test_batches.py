@@ -12,8 +12,7 @@ import pytest
 
 from objects.direct import DirectCluster, without_nodes
 from objects.test_job_machine import JOBS, TWICE, elapse, ready, with_jobs
-from paxos.errors import MisuseError
-from paxos.objects import QueueStats
+from paxos.objects import MisuseError, QueueStats
 from paxos.objects._machine import queues
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.queue_admin import checksum_of

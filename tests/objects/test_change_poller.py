@@ -6,11 +6,10 @@ import asyncio
 
 import pytest
 
-from paxos.errors import MisuseError
+from paxos.objects import MisuseError, UnreachableError
 from paxos.objects._machine.records import RawChange, Watched
 from paxos.objects._waiting import watch
 from paxos.objects._waiting.watch import MAX_POLLS, OVERHEAD_BYTES, ChangePoller, Changes
-from paxos.runtime._errors import UnreachableError
 from runtime.event_loop import in_event_loop, turns
 
 CHANGES = [RawChange(1, "a", b"key", b"1")]

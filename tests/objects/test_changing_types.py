@@ -16,11 +16,9 @@ from msgspec import Meta, Struct, defstruct
 
 from objects.local import on_local_nodes
 from paxos import MisuseError
-from paxos.objects import Changed, Dict, Queue, Set
-from paxos.objects._values.decoding import DecodeError
+from paxos.objects import Changed, CommandError, DecodeError, Dict, Queue, Set
 from paxos.objects._values.serializers import Coder
 from paxos.objects._values.unknown_fields import UnknownFields
-from paxos.state_machine._errors import CommandError
 from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 
 

@@ -9,9 +9,8 @@ from typing import Any
 import pytest
 
 from objects.local import on_local_nodes
-from paxos.objects import LockLostError, ObjectCluster
+from paxos.objects import LockLostError, ObjectCluster, OverloadedError
 from paxos.objects._leases import locks
-from paxos.runtime._errors import OverloadedError
 from paxos.testing import AsyncLocalCluster
 
 BLOCKS = {

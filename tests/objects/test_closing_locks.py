@@ -9,8 +9,7 @@ import pytest
 
 from objects.direct import DirectCluster, without_nodes
 from objects.local import until
-from paxos.errors import MisuseError
-from paxos.objects import LockLostError
+from paxos.objects import LockLostError, MisuseError
 from paxos.objects._leases import locks
 
 

@@ -17,8 +17,7 @@ from paxos.cli.key_values import KeyValues
 from paxos.cli.logs import LoggedOutput
 from paxos.errors import PaxosError
 from paxos.log.entries import Member
-from paxos.objects import connect, join, with_objects
-from paxos.objects._node import ticking
+from paxos.objects import connect, join, ticking, with_objects
 from paxos.runtime import (
     Cluster,
     ClusterMismatchError,

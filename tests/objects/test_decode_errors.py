@@ -7,14 +7,8 @@ from msgspec import ValidationError, msgpack
 
 from objects.local import in_virtual_time
 from paxos import MisuseError
-from paxos.objects._values.decoding import (
-    DecodeError,
-    decode_item,
-    decode_key,
-    decode_value,
-    readable,
-    report,
-)
+from paxos.objects import DecodeError
+from paxos.objects._values.decoding import decode_item, decode_key, decode_value, readable, report
 from paxos.objects._values.serializers import Coder
 
 INTEGERS = Coder(int)

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from objects.local import on_local_nodes
-from paxos.runtime._errors import UnknownOutcomeError, UnreachableError
+from paxos.objects import UnknownOutcomeError, UnreachableError
 from paxos.testing import AsyncLocalCluster
 from paxos.testing._virtual_network import LATENCY
 

@@ -11,8 +11,8 @@ from objects.local import in_virtual_time
 from objects.test_cancellation import MOMENTS, Run
 from objects.test_lapsed_keys import expire
 from paxos._history.objects import KEEPS_REWRITTEN
+from paxos.objects import DecodeError
 from paxos.objects._machine.machine import Objects
-from paxos.objects._values.decoding import DecodeError
 from paxos.testing import AsyncLocalCluster
 
 

@@ -11,11 +11,11 @@ import pytest
 from paxos._engine.client.caller import Caller
 from paxos._wire.rpc import Unclear
 from paxos.cli.periods import Period
+from paxos.objects import ClusterFullError
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node import memory as _memory
 from paxos.runtime._capacity.memory_report import describe_memory
 from paxos.runtime._client.inquiries import ask_metrics
-from paxos.runtime._errors import ClusterFullError
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop
 from variants import first_quick

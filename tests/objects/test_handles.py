@@ -10,12 +10,17 @@ import pytest
 
 from objects.direct import DirectCluster, without_nodes
 from objects.local import on_local_nodes, programs, until
-from paxos.errors import MisuseError
-from paxos.objects import HeldLock, LockLostError, QueueStats, UnavailableError
+from paxos.objects import (
+    CommandError,
+    HeldLock,
+    LockLostError,
+    MisuseError,
+    OverloadedError,
+    QueueStats,
+    UnavailableError,
+)
 from paxos.objects._leases import locks
 from paxos.objects._machine.machine import Objects
-from paxos.runtime._errors import OverloadedError
-from paxos.state_machine._errors import CommandError
 from paxos.testing import AsyncLocalCluster
 
 RETRIED = {"max_attempts": 2, "retry_delay": 5, "dead_letters": "failed"}

@@ -15,10 +15,8 @@ from msgspec.msgpack import decode, encode
 from objects.direct import DirectCluster, DirectLog
 from objects.local import in_virtual_time
 from objects.test_cancellation import MOMENTS, Run
-from paxos.objects import Queue
+from paxos.objects import DecodeError, Queue, UnreachableError
 from paxos.objects._queues.queue_hints import MIN_READY_STREAK
-from paxos.objects._values.decoding import DecodeError
-from paxos.runtime._errors import UnreachableError
 
 KIND = "queue[int]"
 RETRIED = {"max_attempts": 2, "dead_letters": "dead"}

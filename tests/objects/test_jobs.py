@@ -15,8 +15,7 @@ import pytest
 from objects.local import on_local_nodes
 from objects.test_cancellation import MOMENTS, Run, at_every_point
 from paxos import MisuseError, blocking
-from paxos.objects import ObjectCluster, Queue, QueueStats, UnavailableError
-from paxos.state_machine._errors import CommandError
+from paxos.objects import CommandError, ObjectCluster, Queue, QueueStats, UnavailableError
 from paxos.testing import AsyncLocalCluster, LocalCluster
 
 ONCE = {"max_attempts": 1, "dead_letters": "failed"}

@@ -9,11 +9,15 @@ import pytest
 
 from objects.direct import DirectCluster, without_nodes
 from objects.local import logged
-from paxos.errors import MisuseError
-from paxos.objects import UnavailableError
+from paxos.objects import (
+    CommandError,
+    MisuseError,
+    OverloadedError,
+    UnavailableError,
+    UnknownOutcomeError,
+    UnreachableError,
+)
 from paxos.runtime import RefusedError
-from paxos.runtime._errors import OverloadedError, UnknownOutcomeError, UnreachableError
-from paxos.state_machine._errors import CommandError
 from runtime.event_loop import other_tasks
 
 # Ephemeral keys.

@@ -12,9 +12,14 @@ from typing import Any
 import pytest
 
 from objects.local import on_local_nodes
-from paxos.objects import LockLostError, ObjectCluster
+from paxos.objects import (
+    LockLostError,
+    ObjectCluster,
+    OverloadedError,
+    UnknownOutcomeError,
+    UnreachableError,
+)
 from paxos.objects._machine.machine import Objects
-from paxos.runtime._errors import OverloadedError, UnknownOutcomeError, UnreachableError
 from paxos.testing import AsyncLocalCluster
 from paxos.testing._virtual_network import LATENCY
 

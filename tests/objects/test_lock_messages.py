@@ -10,9 +10,7 @@ import pytest
 
 from objects.direct import DirectCluster, without_nodes
 from objects.local import logged
-from paxos.errors import MisuseError
-from paxos.objects import LockLostError
-from paxos.runtime._errors import UnreachableError
+from paxos.objects import LockLostError, MisuseError, UnreachableError
 from paxos.testing import LocalCluster
 
 BLOCKS = {

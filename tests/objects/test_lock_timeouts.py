@@ -8,9 +8,8 @@ import pytest
 
 from objects.direct import DirectCluster, without_nodes
 from objects.local import until
-from paxos.objects import LockLostError, UnavailableError
+from paxos.objects import LockLostError, OverloadedError, UnavailableError
 from paxos.objects._leases import locks
-from paxos.runtime._errors import OverloadedError
 
 
 @without_nodes

@@ -5,11 +5,10 @@ from contextlib import suppress
 import pytest
 
 from paxos import MisuseError, Quorums, Timing
-from paxos.objects import join, with_objects
+from paxos.objects import CommandError, join, with_objects
 from paxos.runtime import Cluster, create_backup_from_dir
 from paxos.state_machine import TypedStateMachine, command, query
 from paxos.state_machine._classes import key_values
-from paxos.state_machine._errors import CommandError
 from runtime.event_loop import in_event_loop
 from runtime.loopback import free_addresses
 

@@ -12,17 +12,14 @@ from datetime import timedelta
 import pytest
 
 from objects.local import in_virtual_time, logged, on_local_nodes, programs, until
-from paxos.errors import MisuseError
+from paxos.objects import CommandError, DecodeError, MisuseError, UnreachableError
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import RawChange, Watched
 from paxos.objects._machine.state import ITEM_BYTES
 from paxos.objects._mirror.entries import LocalEntries
-from paxos.objects._values.decoding import DecodeError
 from paxos.objects._waiting import reader
 from paxos.objects._waiting.reader import MissedError, ObjectReader
-from paxos.runtime._errors import UnreachableError
 from paxos.state_machine import Call
-from paxos.state_machine._errors import CommandError
 from paxos.testing import AsyncLocalCluster, LocalCluster
 
 

@@ -9,7 +9,7 @@ from uuid import UUID
 import pytest
 
 from objects.local import in_virtual_time
-from paxos.errors import MisuseError
+from paxos.objects import MisuseError
 from paxos.testing import AsyncLocalCluster
 
 NAMES = [

@@ -13,17 +13,22 @@ from objects.direct import LATENCY, SETTINGS, TIMEOUT, DirectCluster, Request, w
 from objects.local import logged
 from objects.test_timers import elapse
 from paxos._engine.client.operations import Priority
-from paxos.errors import MisuseError
-from paxos.objects import ObjectCluster, join
+from paxos.objects import (
+    MisuseError,
+    ObjectCluster,
+    RefusedError,
+    UnknownCommandError,
+    UnknownOutcomeError,
+    UnreachableError,
+    join,
+)
 from paxos.objects._client import cluster as cluster_module
 from paxos.objects._client.client import RETRY_DELAY, WARN_AFTER
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import MARK
 from paxos.runtime._client.log_client import DEFAULT_TIMEOUT
 from paxos.runtime._config.cluster_file import LARGEST_COMMAND_BYTES
-from paxos.runtime._errors import RefusedError, UnknownOutcomeError, UnreachableError
 from paxos.state_machine import Call
-from paxos.state_machine._errors import UnknownCommandError
 from paxos.state_machine._typed.versions import parts_of
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, LogLoopback

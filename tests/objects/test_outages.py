@@ -14,10 +14,14 @@ import pytest
 
 from objects.local import on_local_nodes
 from paxos import blocking, objects
-from paxos.errors import FaultError
-from paxos.objects import LockLostError, UnavailableError
+from paxos.objects import (
+    FaultError,
+    LockLostError,
+    UnavailableError,
+    UnknownOutcomeError,
+    UnreachableError,
+)
 from paxos.objects._machine.records import Claim
-from paxos.runtime._errors import UnknownOutcomeError, UnreachableError
 from paxos.state_machine import TypedStateMachine, command, query
 from paxos.testing import AsyncLocalCluster, LocalCluster
 from variants import first_quick

@@ -9,9 +9,7 @@ import pytest
 from msgspec.msgpack import decode, encode
 
 from objects.direct import TIMEOUT, DirectCluster, without_nodes
-from paxos.objects import Queue
-from paxos.objects._values.decoding import DecodeError
-from paxos.runtime._errors import UnknownOutcomeError
+from paxos.objects import DecodeError, Queue, UnknownOutcomeError
 
 JOBS = "jobs", "queue[int]"
 

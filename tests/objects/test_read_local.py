@@ -2,8 +2,7 @@
 
 import pytest
 
-from paxos.errors import MisuseError
-from paxos.runtime._errors import UnreachableError
+from paxos.objects import MisuseError, UnreachableError
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.testing import LocalCluster
 from runtime.log_loopback import Ledger

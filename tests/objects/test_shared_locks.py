@@ -18,10 +18,8 @@ import pytest
 
 from objects.local import on_local_nodes, programs
 from paxos import blocking
-from paxos.errors import MisuseError
-from paxos.objects import LockLostError, connect, join
+from paxos.objects import CommandError, LockLostError, MisuseError, connect, join
 from paxos.objects._machine.machine import Objects
-from paxos.state_machine._errors import CommandError
 from paxos.testing import AsyncLocalCluster, LocalCluster
 from runtime.log_loopback import LogLoopback
 from variants import first_quick

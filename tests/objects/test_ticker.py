@@ -11,12 +11,10 @@ import pytest
 from objects.local import in_virtual_time
 from objects.test_timers import DAY, SEEN, elapse, has_key, with_key
 from paxos._wire.rpc import Submit
-from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
-from paxos.objects import with_objects
+from paxos.objects import MisuseError, ticking, with_objects
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.timers import LONGEST_TICK, RESOLUTION
-from paxos.objects._node import ticking
 from paxos.objects._node.ticking import (
     BUSY_TICK,
     MAX_SAMPLES,

@@ -14,12 +14,10 @@ from msgspec.msgpack import encode
 
 from objects.local import on_local_nodes, programs
 from paxos import MisuseError
-from paxos.objects import Transaction
+from paxos.objects import CommandError, Transaction, UnknownOutcomeError, UnreachableError
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._transactions.buffer import MAX_OPERATIONS
-from paxos.runtime._errors import UnknownOutcomeError, UnreachableError
-from paxos.state_machine._errors import CommandError
 from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 
 on_one_node = lambda test: on_local_nodes(test, nodes="A")  # noqa: E731 - a decorator

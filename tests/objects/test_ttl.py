@@ -10,12 +10,9 @@ from typing import Literal
 import pytest
 
 from objects.local import on_local_nodes
-from paxos.errors import MisuseError
-from paxos.objects import Changed
+from paxos.objects import Changed, CommandError, MisuseError, ObjectInfo
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import ObjectInfo
 from paxos.objects._values.serializers import milliseconds
-from paxos.state_machine._errors import CommandError
 from paxos.testing import AsyncLocalCluster, LocalCluster
 
 DAY = 86_400

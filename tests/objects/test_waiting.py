@@ -9,8 +9,14 @@ import pytest
 
 from objects.local import in_virtual_time
 from paxos._engine.calls import long_poll
-from paxos.errors import FaultError, MisuseError
-from paxos.objects import LockLostError, UnavailableError, connect
+from paxos.objects import (
+    CommandError,
+    FaultError,
+    LockLostError,
+    MisuseError,
+    UnavailableError,
+    connect,
+)
 from paxos.objects._machine.records import Watched
 from paxos.objects._waiting import query_polls as query_polls_module
 from paxos.objects._waiting import waits as waits_module
@@ -18,7 +24,6 @@ from paxos.objects._waiting import watch
 from paxos.objects._waiting.semaphore import FifoSemaphore
 from paxos.runtime._net import connection
 from paxos.state_machine import TypedStateMachine, command, query
-from paxos.state_machine._errors import CommandError
 from paxos.testing import AsyncLocalCluster
 from variants import first_quick
 

@@ -12,9 +12,9 @@ from paxos._engine.events import SnapshotWanted
 from paxos._engine.log_service import LogService
 from paxos._engine.storage.snapshot_taking import SnapshotTaking
 from paxos.log.messages import AcceptedIn
+from paxos.objects import ClusterFullError
 from paxos.runtime._capacity.memory_report import describe_memory
 from paxos.runtime._client.inquiries import ask_metrics
-from paxos.runtime._errors import ClusterFullError
 from paxos.runtime._monitors import headroom_driver
 from paxos.state_machine import TypedStateMachine, command
 from paxos.testing import AsyncLocalCluster

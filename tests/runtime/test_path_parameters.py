@@ -20,7 +20,7 @@ from runtime.log_loopback import Ledger, log_loopback
 from runtime.loopback import loopback
 
 OWNER = durable.Owner("shop", "A", "1")
-PACKAGES = "blocking", "durable", "engine", "objects", "proof", "runtime", "store", "testing"
+PACKAGES = "blocking", "durable", "objects", "proof", "runtime", "store", "testing"
 
 
 def enter(context) -> None:

@@ -6,8 +6,7 @@ import pytest
 
 from objects.rentals import Rentals
 from paxos import MisuseError
-from paxos.objects import join, with_objects
-from paxos.objects._node import ticking
+from paxos.objects import join, ticking, with_objects
 from paxos.runtime import serve_log
 from runtime.event_loop import in_event_loop
 from runtime.test_health import get, one

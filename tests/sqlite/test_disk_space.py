@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from paxos._engine.capacity import headroom, quota, snapshot_schedule
-from paxos.runtime._errors import ClusterFullError
+from paxos.objects import ClusterFullError
 from paxos.runtime._monitors import headroom_driver
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import command

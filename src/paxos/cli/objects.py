@@ -26,13 +26,12 @@ from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, plural, write_line
 from paxos.cli.values import parse_json, value_of
 from paxos.errors import MisuseError
-from paxos.objects import Dict, ObjectCluster, connect
+from paxos.objects import CommandError, Dict, ObjectCluster, connect
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._containers.base import SharedObject
 from paxos.objects._machine.machine import Objects
 from paxos.objects._queues.job_list import cancel_call, move_items, read_claims, read_jobs
 from paxos.objects._values.serializers import Coder
-from paxos.state_machine._errors import CommandError
 
 _SCALARS = str, int, float, bool, bytes
 _CONTAINERS = list, dict, tuple, set, frozenset

@@ -21,8 +21,7 @@ from operations.swarm.ledger import state_of
 from operations.swarm.libraries import older_library_of
 from paxos import PaxosError, Timing
 from paxos.log.reads import Lease
-from paxos.objects import with_objects
-from paxos.objects._node import ticking
+from paxos.objects import ticking, with_objects
 from paxos.runtime import serve_log
 from paxos.runtime._sockets import dial
 from paxos.testing._virtual_network import HOST, current_host

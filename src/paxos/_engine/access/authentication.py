@@ -40,8 +40,9 @@ def require_name(certificate_name: str, node_id: str) -> None:
 def require_cluster(name: str, handshake: AnyHandshake) -> None:
     """Raise `RefusalError` unless the handshake names this cluster."""
     if handshake.cluster != name:
-        reason = f"this is cluster {name}, not {handshake.cluster}"
-        raise RefusalError(reason, RefusalKind.OTHER_NAME, cluster=name)
+        raise RefusalError(
+            f"this is cluster {name}, not {handshake.cluster}", RefusalKind.OTHER_NAME, cluster=name
+        )
 
 
 class Authenticator:
