@@ -128,7 +128,7 @@ style:
 	@$(BIN)/python tools/check_source.py src tests tools examples apps $(wildcard benchmarks)
 
 # The tests that depend on other libraries, or on details of the interpreter.
-INTEGRATION_TESTS = tests/contrib tests/objects/test_pydantic.py tests/blocking/test_hosts.py \
+INTEGRATION_TESTS = tests/contrib tests/objects/values/test_pydantic.py tests/blocking/test_hosts.py \
     tests/blocking/test_greenlets.py $(wildcard apps/etcd/tests/test_import*.py)
 NEWEST_PYTHON ?= python3.14
 

@@ -152,8 +152,8 @@ SEQUENCES = {
 
 SWEEP_SEEDS = 150
 SWEPT_TESTS = (
-    "tests/engine/test_tracked_queries.py::test_generated_machines_miss_no_change",
-    "tests/objects/test_lease_client.py::test_a_lock_has_one_holder_for_more_seeds",
+    "tests/engine/calls/test_tracked_queries.py::test_generated_machines_miss_no_change",
+    "tests/objects/leases/test_lease_client.py::test_a_lock_has_one_holder_for_more_seeds",
     "tests/objects/test_storms.py::test_the_load_sees_no_violation",
 )
 """Seeded tests of which `make test-long` runs only the first seeds."""

@@ -15,11 +15,11 @@ from paxos.cli.key_values import KeyValues
 from paxos.objects._node.combined import with_objects
 from paxos.runtime import LogClient, serve_log, write_cluster_file
 from paxos.runtime._backup.format import write_backup
+from runtime.backup.test_backup_file import ABOUT
+from runtime.backup.test_backup_warnings import JOBS, run_schedule
+from runtime.backup.test_rescue import damage, entry, run_log, write_votes
 from runtime.event_loop import with_threads
 from runtime.log_loopback import Ledger, LogLoopback, log_loopback
-from runtime.test_backup_file import ABOUT
-from runtime.test_backup_warnings import JOBS, run_schedule
-from runtime.test_rescue import damage, entry, run_log, write_votes
 from support.command_line import Capture, told, told_error
 
 

@@ -22,9 +22,9 @@ from paxos.runtime import (
 from paxos.runtime._sockets.listen import free_addresses
 from paxos.runtime._sockets.protocol import ConnectionClosedError
 from runtime import loopback
+from runtime.client.test_log_client import cluster_at, node_that
 from runtime.event_loop import in_event_loop, until, with_threads
 from runtime.log_loopback import Ledger, log_loopback
-from runtime.test_log_client import cluster_at, node_that
 from support.command_line import Capture, told, told_error
 from support.hosts import ADMIN, Hosts, poll
 

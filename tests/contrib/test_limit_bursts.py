@@ -13,8 +13,8 @@ from limits import parse, strategies
 from limits.aio import strategies as async_strategies
 
 from contrib.test_limits import THREE, each_strategy, follow_clock
+from objects.client.test_slow_networks import links, run
 from objects.local import programs
-from objects.test_slow_networks import links, run
 from paxos import FaultError, MisuseError
 from paxos.contrib.limits import AsyncPaxosStorage, PaxosStorage
 from paxos.objects import UnreachableError

@@ -18,8 +18,8 @@ from limits.aio import strategies as async_strategies
 from limits.errors import StorageError
 from limits.storage import storage_from_string
 
+from objects.clusters.test_cluster import joined
 from objects.local import on_local_nodes, programs
-from objects.test_cluster import joined
 from paxos import MisuseError
 from paxos.contrib import limits
 from paxos.contrib.limits import AsyncPaxosStorage, PaxosStorage

@@ -20,8 +20,8 @@ from paxos.objects._node.combined import with_objects
 from paxos.runtime import Cluster, write_cluster_file
 from paxos.runtime._backup.format import write_backup
 from paxos.state_machine._classes.application import name_of
+from runtime.backup.test_backup_file import ABOUT
 from runtime.loopback import free_addresses
-from runtime.test_backup_file import ABOUT
 
 VALUES = ["x" * 40_000] * 512 + ["x" * 1000] * 64_000
 """The large ones are one part of a snapshot. So no piece is small by chance."""

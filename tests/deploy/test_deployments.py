@@ -33,7 +33,7 @@ from paxos.runtime import read_cluster_file, write_cluster_file
 from runtime.event_loop import until, with_threads
 from runtime.log_loopback import log_loopback
 from runtime.loopback import free_addresses
-from runtime.test_health import BESIDE
+from runtime.metrics.test_health import BESIDE
 
 DEPLOY = ROOT / "deploy"
 CONTAINERFILE = (DEPLOY / "container" / "Containerfile").read_text()

@@ -17,7 +17,7 @@ from docs.manual import blocks_of
 from docs.pages import ROOT, code_in, tables
 from runtime.event_loop import until, with_threads
 from runtime.log_loopback import log_loopback
-from runtime.test_health import BESIDE, get
+from runtime.metrics.test_health import BESIDE, get
 
 DIRECTORY = ROOT / "deploy" / "prometheus"
 

@@ -32,8 +32,8 @@ from paxos.runtime import (
 )
 from runtime.event_loop import in_real_time
 from runtime.loopback import free_addresses
+from runtime.metrics.test_health import BESIDE
 from runtime.object_load import object_load
-from runtime.test_health import BESIDE
 
 LONGEST_WAIT = 2.0
 """The maximum latency of a write in seconds, whatever the operator does."""

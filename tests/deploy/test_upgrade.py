@@ -21,7 +21,7 @@ from releases import LATEST, RELEASES, source_of
 from runtime.event_loop import in_real_time
 from runtime.loopback import free_addresses
 from runtime.object_load import client_of, object_load
-from runtime.test_log_processes import keys_of, until_equal
+from runtime.server.test_log_processes import keys_of, until_equal
 from support.hosts import TIMEOUT, Hosts, Settings, poll
 
 pytestmark = pytest.mark.long

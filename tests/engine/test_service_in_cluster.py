@@ -6,7 +6,7 @@ from typing import ClassVar
 
 import pytest
 
-from engine.cluster import COUNT, TIMING, Cluster, add, members
+from engine.service_cluster import COUNT, TIMING, Cluster, add, members
 from paxos import Envelope, FaultError, Tick
 from paxos._engine.events import (
     Called,

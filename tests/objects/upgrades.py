@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec.msgpack import encode
 
-from objects.test_cluster import joined
+from objects.clusters.test_cluster import joined
 from paxos.log.entries import Member
 from paxos.objects import ObjectCluster
 from paxos.objects._machine.keys import TRANSIENT

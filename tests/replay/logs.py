@@ -6,7 +6,7 @@ from random import Random
 from msgspec.msgpack import encode
 
 from objects.commands import LEASES, random_calls
-from objects.test_validates_first import crashing_workers, distorted
+from objects.machine.test_validates_first import crashing_workers, distorted
 from paxos.log import Commands
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import Retry

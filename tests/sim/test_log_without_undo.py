@@ -2,7 +2,7 @@
 
 import pytest
 
-from objects.test_validates_first import declared
+from objects.machine.test_validates_first import declared
 from paxos.objects._machine.machine import Objects
 from paxos.proof.sim.log.other_writes import OtherWrites
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan

@@ -1,6 +1,6 @@
 """Real nodes hand a full-text index between releases of SQLite on both sides of 3.44.
 
-These hand over a file and a copy. `runtime/test_sqlite_releases.py` has all other ways.
+These hand over a file and a copy. `runtime/data_dir/test_sqlite_releases.py` has all other ways.
 """
 
 import pytest

@@ -12,8 +12,8 @@ from paxos import Identity
 from paxos.runtime import TLS, Address
 from paxos.testing import Endpoint, TransportSuite
 from paxos.testing.transport import Hear
+from runtime.config.test_tls import Certificate
 from runtime.loopback import free_addresses
-from runtime.test_tls import Certificate
 from testing.runtime_transport import runtime_transport
 
 

@@ -1,7 +1,7 @@
 """The only code that uses private attributes of asyncio, where it has no public API.
 
 Each function still works, with less information, on a loop such as uvloop's that lacks them.
-tests/runtime/test_asyncio_internals.py fails if a release of Python changes them.
+tests/runtime/process/test_asyncio_internals.py fails if a release of Python changes them.
 """
 
 import asyncio
