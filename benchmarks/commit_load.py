@@ -19,9 +19,11 @@ import msgspec
 import uvloop
 
 from paxos._wire import rpc as calls
+from paxos._wire.handshakes import LogClientHandshake
 from paxos.objects import connect
 from paxos.objects._node.combined import MARK
 from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets import protocol
 from paxos.runtime._sockets.protocol import frame
 from paxos.state_machine._calls.sessions import (
     REQUEST_VERSION,
@@ -124,7 +126,7 @@ class RawClient(Client):
         self.transport = cast("asyncio.Transport", transport)
         request = encode_request(OpenSession(time.time_ns()))
         self.transport.write(
-            wire.encode(wire.LogClientHandshake(CLUSTER)) + wire.encode(calls.Submit(0, request))
+            protocol.encode(LogClientHandshake(CLUSTER)) + protocol.encode(calls.Submit(0, request))
         )
 
     def write(self, key: bytes, value: bytes) -> bytes:

@@ -10,8 +10,8 @@ import signal
 import sys
 from pathlib import Path
 
-from paxos.cli.key_values import KeyValues
 from paxos.objects import join
+from paxos.state_machine._classes.key_values import KeyValues
 
 
 async def main(data_dir: Path, cluster_file: Path) -> None:

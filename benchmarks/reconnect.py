@@ -28,10 +28,10 @@ from commits import find_leader, start_node
 from expiry import ballots
 
 from paxos import Quorums
-from paxos.cli.key_values import KeyValues
 from paxos.errors import FaultError
 from paxos.runtime import Cluster, LogClient, create_store, read_cluster_file, write_cluster_file
 from paxos.runtime._sockets.listen import free_addresses
+from paxos.state_machine._classes.key_values import KeyValues
 
 NAMES = "ABC"
 CLIENT_PROCESSES = 2

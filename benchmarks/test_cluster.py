@@ -23,12 +23,12 @@ import commits
 from commit_load import DICT, DICT_TYPE, VALUE
 from report import against
 
-from paxos.cli.key_values import KeyValues
 from paxos.errors import FaultError
 from paxos.objects import connect, with_objects
 from paxos.runtime import Cluster, log_status, read_cluster_file
 from paxos.runtime._recovery.recover import Recovered, recover
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
+from paxos.state_machine._classes.key_values import KeyValues
 
 KEYS = 100_000
 KILLS = 20

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from paxos.proof.scenario.cluster import ClusterModel
-from paxos.proof.verify import Bounds, Plan, Progress, explore, separate_roles
+from paxos.proof.verify import Bounds, Progress, SearchPlan, explore, separate_roles
 from verify.published import explore as explore_published
 
 STATES = 100_000
@@ -38,7 +38,7 @@ def test_plain_python(benchmark: Any) -> None:
 
 @pytest.mark.long
 def test_separate_roles(benchmark: Any) -> None:
-    plan = Plan(symmetry=False, watch=enough)
+    plan = SearchPlan(symmetry=False, watch=enough)
     states = benchmark(lambda: explore(SEPARATE_ROLES, plan).progress.states)
     benchmark.extra_info.update(count=states, wanted_rate=100_000)
 
@@ -46,12 +46,12 @@ def test_separate_roles(benchmark: Any) -> None:
 @pytest.mark.long
 def test_separate_roles_with_symmetry(benchmark: Any) -> None:
     """Each state represents up to six states, one for each permutation of the three acceptors."""
-    states = benchmark(lambda: explore(SEPARATE_ROLES, Plan(watch=enough)).progress.states)
+    states = benchmark(lambda: explore(SEPARATE_ROLES, SearchPlan(watch=enough)).progress.states)
     benchmark.extra_info["count"] = states
 
 
 @pytest.mark.long
 def test_nodes(benchmark: Any) -> None:
     """Most of the time goes into transitions that are not cached yet."""
-    states = benchmark(lambda: explore(NODES, Plan(watch=enough)).progress.states)
+    states = benchmark(lambda: explore(NODES, SearchPlan(watch=enough)).progress.states)
     benchmark.extra_info["count"] = states

@@ -19,9 +19,9 @@ import commits
 from object_watchers import name_of
 from report import Row, against
 
-from paxos.cli.key_values import KeyValues
 from paxos.objects import ObjectCluster, connect
 from paxos.runtime import log_status, read_cluster_file
+from paxos.state_machine._classes.key_values import KeyValues
 
 TASKS = 64
 """The number of concurrent writer tasks in one client."""

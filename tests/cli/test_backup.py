@@ -11,10 +11,10 @@ import pytest
 from msgspec import structs
 
 from paxos.cli import main
-from paxos.cli.key_values import KeyValues
 from paxos.objects._node.combined import with_objects
 from paxos.runtime import LogClient, serve_log, write_cluster_file
 from paxos.runtime._backup.format import write_backup
+from paxos.state_machine._classes.key_values import KeyValues
 from runtime.backup.test_backup_file import ABOUT
 from runtime.backup.test_backup_warnings import JOBS, run_schedule
 from runtime.backup.test_rescue import damage, entry, run_log, write_votes

@@ -16,7 +16,7 @@ from dataclasses import replace
 import pytest
 
 from cli.test_tokens import PATIENT, URL, secured
-from paxos._wire.reports import IDS_PER_PAGE, Trust
+from paxos._wire.reports import IDS_PER_PAGE, TrustStatus
 from paxos.cli import main
 from paxos.cli._status import watch as status_watch
 from paxos.cli.status import Details, problems_in_details
@@ -129,13 +129,13 @@ async def test_status_claims_that_nodes_trust_the_cas_of_the_host_that_signs(sec
     ("changes", "complaint"),
     [
         ({"info": NodeInfo("2")}, "the cluster IDs differ"),
-        ({"trust": Trust(frozenset("ab"), frozenset("t"))}, "(A: a, B: a and b)"),
-        ({"trust": Trust(frozenset("a"), frozenset("u"))}, "the CAs for tokens differ"),
+        ({"trust": TrustStatus(frozenset("ab"), frozenset("t"))}, "(A: a, B: a and b)"),
+        ({"trust": TrustStatus(frozenset("a"), frozenset("u"))}, "the CAs for tokens differ"),
         ({"has_answered": False}, "B stopped answering"),
     ],
 )
 def test_status_claims_that_all_nodes_were_compared_and_agree(changes, complaint):
-    first = Details(NodeInfo("1"), True, Trust(frozenset("a"), frozenset("t")))
+    first = Details(NodeInfo("1"), True, TrustStatus(frozenset("a"), frozenset("t")))
     details = {"A": first, "B": replace(first, **changes)}
     (problem,) = problems_in_details(find_cluster(URL), "AB", details)
     assert complaint in problem

@@ -15,7 +15,7 @@ from paxos.proof.rules.rule import FoundBy, Rule
 from paxos.proof.rules.table import RULES
 from paxos.proof.sim.campaign import make_options
 from paxos.proof.sim.outcome import simulate
-from paxos.proof.verify import Plan
+from paxos.proof.verify import SearchPlan
 
 Capture = pytest.CaptureFixture[str]
 
@@ -59,7 +59,9 @@ def test_a_bug_is_shown_with_its_line_and_the_steps_before_it(
 @pytest.mark.long
 @pytest.mark.parametrize("rule", FINDABLE, ids=lambda rule: rule.id)
 def test_the_default_searches_find_the_mutant_of_each_rule(rule: Rule) -> None:
-    plan = Plan(watch=lambda so_far: "enough" if so_far.states > MAX_STATES_PER_SEARCH else None)
+    plan = SearchPlan(
+        watch=lambda so_far: "enough" if so_far.states > MAX_STATES_PER_SEARCH else None
+    )
     searches = standard_searches(None, rule.id)
     lines = sorted(searches, key=lambda line: rule.id not in TRY_FIRST.get(line, ()))
     assert any(searches[line](plan).violation is not None for line in lines)

@@ -12,10 +12,11 @@ from pathlib import Path
 import pytest
 
 from paxos.cli import main
-from paxos.cli.key_values import KeyValues, all_keys
+from paxos.cli.key_values import all_keys
 from paxos.runtime import serve_log, write_cluster_file
 from paxos.state_machine import Call
 from paxos.state_machine._classes import key_values
+from paxos.state_machine._classes.key_values import KeyValues
 from runtime.event_loop import with_threads
 from runtime.log_loopback import LogLoopback, log_loopback
 from support.command_line import Capture, told, told_error

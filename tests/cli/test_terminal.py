@@ -11,11 +11,12 @@ from contextlib import suppress
 
 import pytest
 
+from paxos._printable import printable
 from paxos.cli import main
-from paxos.cli.key_values import KeyValues
 from paxos.cli.output import encode_json
-from paxos.cli.terminal import PrintableFormatter, printable
+from paxos.cli.terminal import PrintableFormatter
 from paxos.runtime import serve_log, write_cluster_file
+from paxos.state_machine._classes.key_values import KeyValues
 from runtime.event_loop import with_threads
 from runtime.log_loopback import log_loopback
 

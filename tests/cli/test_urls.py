@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from paxos.cli import main
-from paxos.cli.key_values import KeyValues
 from paxos.runtime import read_cluster_file, serve, serve_log, write_cluster_file
+from paxos.state_machine._classes.key_values import KeyValues
 from runtime.event_loop import with_threads
 from runtime.log_loopback import log_loopback
 from runtime.loopback import loopback

@@ -25,7 +25,6 @@ from paxos import (
     ProposalID,
     Request,
 )
-from paxos.codec._decision import MAX_NAME_LENGTH, MAX_NUMBER
 from paxos.log.entries import NO_OP, C, Change, Commands, Configuration, Entry, Member
 from paxos.log.messages import (
     AcceptedIn,
@@ -45,7 +44,17 @@ from paxos.log.messages import (
     TakeOver,
 )
 from paxos.log.slots import ChosenRecord, PromiseRecord, Record, VoteRecord
-from paxos.messages import Heartbeat, HeartbeatAnswer, IDOrNone, NothingAccepted, Number, Seconds, V
+from paxos.messages import (
+    MAX_NAME_LENGTH,
+    MAX_NUMBER,
+    Heartbeat,
+    HeartbeatAnswer,
+    IDOrNone,
+    NothingAccepted,
+    Number,
+    Seconds,
+    V,
+)
 
 AnyMessage: TypeAlias = Message[bytes]
 AnyEnvelope: TypeAlias = Envelope[AnyMessage]

@@ -35,15 +35,8 @@ from paxos.codec import (
     encode_envelope,
     encode_state,
 )
-from paxos.codec._decision import (
-    ENVELOPE_OVERHEAD,
-    MAX_NAME_LENGTH,
-    MAX_NUMBER,
-    MAX_VALUE_BYTES,
-    STATE_VERSION,
-    decode_state,
-)
-from paxos.messages import Heartbeat, HeartbeatAnswer
+from paxos.codec._decision import ENVELOPE_OVERHEAD, MAX_VALUE_BYTES, STATE_VERSION, decode_state
+from paxos.messages import MAX_NAME_LENGTH, MAX_NUMBER, Heartbeat, HeartbeatAnswer
 
 A1 = ProposalID(1, "A")
 LONGEST_NAME = "\N{SNAKE}" * MAX_NAME_LENGTH  # four bytes a character: UTF-8 has no longer ones

@@ -24,22 +24,21 @@ from codec.samples import (
 from codec.test_every_format import one_record
 from paxos import NO_PROPOSAL, Envelope, MisuseError, Proposal, ProposalID, codec
 from paxos.codec import MalformedError
-from paxos.codec._decision import MAX_NAME_LENGTH, MAX_NUMBER
-from paxos.codec._log import (
+from paxos.codec._log import VOTE_OF_CHANGE, Encoder, decode_envelope, record_headers
+from paxos.codec._log_limits import MAX_ENTRY_BYTES, MAX_MESSAGE_BYTES
+from paxos.log.entries import (
     MAX_ADDRESS_LENGTH,
     MAX_COMMANDS,
-    MAX_ENTRY_BYTES,
     MAX_MEMBERS,
-    MAX_MESSAGE_BYTES,
-    MAX_PAGE,
-    VOTE_OF_CHANGE,
-    Encoder,
-    decode_envelope,
-    record_headers,
+    Change,
+    Commands,
+    Configuration,
+    Entry,
+    Member,
 )
-from paxos.log.entries import Change, Commands, Configuration, Entry, Member
 from paxos.log.messages import LOG_MESSAGES as MESSAGE_TYPES
 from paxos.log.messages import (
+    MAX_PAGE,
     MAX_READS,
     AcceptedIn,
     AcceptIn,
@@ -54,7 +53,14 @@ from paxos.log.messages import (
     TakeOver,
 )
 from paxos.log.slots import ChosenRecord, PromiseRecord, Record, VoteRecord
-from paxos.messages import CheckedEnvelope, Heartbeat, HeartbeatAnswer, flaw_in
+from paxos.messages import (
+    MAX_NAME_LENGTH,
+    MAX_NUMBER,
+    CheckedEnvelope,
+    Heartbeat,
+    HeartbeatAnswer,
+    flaw_in,
+)
 
 FROZEN: dict[str, str] = json.loads(
     (Path(__file__).parent / "fixtures" / "log-format-1.json").read_text(encoding="utf-8")

@@ -17,7 +17,6 @@ import msgspec
 import pytest
 
 import paxos
-from paxos.cli.key_values import KeyValues
 from paxos.log.entries import Commands
 from paxos.objects import Counter, Dict, Queue, Set
 from paxos.objects._machine.machine import Objects
@@ -34,6 +33,7 @@ from paxos.state_machine._calls.sessions import (
     encode_request,
 )
 from paxos.state_machine._classes.application import name_of
+from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._replica.replica import Replica
 
 SOURCE = Path(paxos.__file__).parent
@@ -41,8 +41,8 @@ SOURCE = Path(paxos.__file__).parent
 CONSTANTS = {
     # Prefixes and keys in commands, frames and the replicated state.
     "state_machine._calls.sessions.REQUEST_VERSION": b"\x01",
-    "runtime._sockets.log_protocol.ENVELOPE": b"\0",
-    "runtime._sockets.log_protocol.PIECE": b"\1",
+    "_engine.replication.link.ENVELOPE": b"\0",
+    "_engine.replication.link.PART": b"\1",
     "state_machine._calls.markers.ACKNOWLEDGMENT": b"\0acknowledge all differences",
     "state_machine._calls.markers.COMPARISON": b"\0compare all states",
     "state_machine._fingerprints.checksums.OBJECTS": "the shared objects",

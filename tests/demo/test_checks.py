@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from paxos import DurableState, FaultError, Proposal, ProposalID, durable
+from paxos._engine.decision_service import ChosenOutcome, Status
 from paxos.cli.demo.decision import DecisionDemo, RestartedNode
 from paxos.cli.output import Output
 from paxos.codec import encode_state
-from paxos.runtime._sockets import protocol
 
-CHOSEN = protocol.ChosenOutcome(1, "A", b"tea")
+CHOSEN = ChosenOutcome(1, "A", b"tea")
 ACCEPTED = DurableState(1, ProposalID(1, "A"), Proposal(ProposalID(1, "A"), b"tea"))
 
 
@@ -24,7 +24,7 @@ def story(tmp_path: Path) -> DecisionDemo:
     story = DecisionDemo(Output(quiet=True), tmp_path, 3, [b"tea", b"coffee"], seed=1)
     for node_id, node in story.nodes.items():
         save(story, node_id, ACCEPTED)
-        story.statuses[node_id] = protocol.Status(
+        story.statuses[node_id] = Status(
             node_id, incarnation(node.data_dir), "1.A", node_id == "A", "1.A", "1.A", CHOSEN
         )
         story.exit_codes[node_id] = 0
@@ -42,9 +42,9 @@ def save(story: DecisionDemo, node_id: str, state: DurableState[bytes]) -> None:
         store.save(encode_state(state))
 
 
-def say(story: DecisionDemo, node_id: str, chosen: protocol.ChosenOutcome | None) -> None:
+def say(story: DecisionDemo, node_id: str, chosen: ChosenOutcome | None) -> None:
     status = story.statuses[node_id]
-    story.statuses[node_id] = protocol.Status(
+    story.statuses[node_id] = Status(
         node_id, status.incarnation, status.leader, status.leads, "1.A", "1.A", chosen
     )
 
@@ -58,7 +58,7 @@ def test_a_correct_final_state_passes(story: DecisionDemo) -> None:
 
 
 def test_two_values_break_agreement(story: DecisionDemo) -> None:
-    say(story, "C", protocol.ChosenOutcome(2, "B", b"coffee"))
+    say(story, "C", ChosenOutcome(2, "B", b"coffee"))
     assert "agreement" in broken(story)
 
 

@@ -15,11 +15,11 @@ from msgspec.structs import replace
 
 from deploy.test_deployments import TIMEOUT, wait_for
 from paxos import Quorums
-from paxos.cli.key_values import KeyValues
 from paxos.objects._node.combined import with_objects
 from paxos.runtime import Cluster, write_cluster_file
 from paxos.runtime._backup.format import write_backup
 from paxos.state_machine._classes.application import name_of
+from paxos.state_machine._classes.key_values import KeyValues
 from runtime.backup.test_backup_file import ABOUT
 from runtime.loopback import free_addresses
 

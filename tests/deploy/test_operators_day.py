@@ -21,7 +21,6 @@ import pytest
 
 from deploy.test_deployments import BIN, TIMEOUT, is_ready, named, of_systemd, wait_for
 from paxos import Quorums
-from paxos.cli.key_values import KeyValues
 from paxos.runtime import (
     Address,
     Cluster,
@@ -30,6 +29,7 @@ from paxos.runtime import (
     read_cluster_file,
     write_cluster_file,
 )
+from paxos.state_machine._classes.key_values import KeyValues
 from runtime.event_loop import in_real_time
 from runtime.loopback import free_addresses
 from runtime.metrics.test_health import BESIDE

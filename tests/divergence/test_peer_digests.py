@@ -16,7 +16,7 @@ from paxos._engine.divergence.comparison import (
 from paxos._engine.divergence.findings import MAX_LISTED, MAX_NAMES, Difference, Divergence, Span
 from paxos._engine.divergence.record import Sample
 from paxos._engine.divergence.verdict import RESULTS, NodeHistory, QuorumVerdict, Run
-from paxos.codec._decision import MAX_NUMBER
+from paxos.messages import MAX_NUMBER
 from paxos.state_machine._calls.composite import OBJECTS
 from paxos.state_machine._fingerprints.checksums import Key
 

@@ -24,7 +24,7 @@ INTERNAL = [
     r"(Database|Mirror|Store|LogStore|SnapshotReader)\.__init__",
     r"LogClient\.(heard|lost|other_protocol|snapshot_part)|(Log)?Result\.by|DiskState\.with_file",
     r"Stats\.observe",
-    r"Player\.(__init__|delivery_of|opening|servers)",
+    r"Player\.(__init__|delivery_of|servers)",
     r"\w+Suite\.(crashes|failing|network|open|some)",
 ]
 """The members that only the library calls, such as the constructors of what it returns."""

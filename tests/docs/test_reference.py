@@ -9,10 +9,10 @@ import pytest
 
 from docs.pages import ROOT, code_in, tables
 from paxos import Quorums
+from paxos._wire.rpc import LogStatus
 from paxos.proof.scenario import commands, header, syntax
 from paxos.runtime import Address, Cluster, LogClient, LogServer
 from paxos.runtime._config import cluster_file
-from paxos.runtime._sockets.log_protocol import LogStatus
 
 SECTIONS = {
     "Top-level options": cluster_file._File,

@@ -11,7 +11,7 @@ from durable.stores import DIRECTORY, OWNER, SLOTS, STATE, filling, reopened, st
 from paxos import durable
 from paxos.durable.errors import DeniedError, DiskError, ForeignError, ReadOnlyError
 from paxos.proof.sim.disk_state import DiskState
-from paxos.proof.sim.simulated_disk import SimulatedDisk, nth_call_fails
+from paxos.proof.sim.simulated_disk import FailingCall, SimulatedDisk
 
 OLD, NEW, TORN = filling("o"), filling("n"), filling("t")
 
@@ -50,7 +50,7 @@ def calls_of(state: DiskState, action: Callable[[SimulatedDisk], object]) -> int
 def disk_that_fails_once(state: DiskState, failing: int, error: int) -> SimulatedDisk:
     """Return a disk whose n-th call fails, counted from 0."""
     disk = SimulatedDisk(state)
-    disk.fault = nth_call_fails(failing, error)
+    disk.fault = FailingCall(failing, error)
     return disk
 
 

@@ -20,11 +20,11 @@ from objects.local import in_virtual_time
 from paxos import Quorums
 from paxos._engine.client.operations import Priority
 from paxos._engine.cluster.identity import NodeInfo
+from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT
 from paxos.objects import ObjectCluster, UnknownOutcomeError, with_objects
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import MARK, EmptyMachine
 from paxos.runtime import Address, Cluster
-from paxos.runtime._client.log_client import DEFAULT_TIMEOUT
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._typed.versions import version_of
 from runtime.event_loop import other_tasks

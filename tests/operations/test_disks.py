@@ -11,7 +11,8 @@ from paxos import Quorums
 from paxos.proof.rules.breakage import UNBROKEN
 from paxos.proof.sim.disk_state import SECTOR_BYTES, TORN, Mixture, new, old
 from paxos.runtime import Address, Cluster, read_backup, restore
-from paxos.runtime._backup.format import LogBackup, sync_directory, write_backup
+from paxos.runtime._backup.format import sync_directory, write_backup
+from paxos.runtime._backup.metadata import LogBackup
 from paxos.runtime._bootstrap.first_start import BOOTSTRAP_DIR, inspect_bootstrap
 from paxos.runtime._bootstrap.from_backup import BACKUP
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS

@@ -12,10 +12,11 @@ from pathlib import Path
 from typing import Any
 
 from paxos._wire import rpc
+from paxos._wire.handshakes import LogHandshake
 from paxos.cli import main
 from paxos.runtime import Cluster, LogClient, LogServer, TLSFiles, find_cluster, write_cluster_file
 from paxos.runtime._config.tokens import Access
-from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets import protocol
 from paxos.runtime._sockets.dial import close, open_streams
 from runtime.event_loop import until
 from runtime.log_loopback import LogLoopback, Speaker
@@ -68,13 +69,13 @@ class Secured:
 
     @asynccontextmanager
     async def speaking(
-        self, token: Issued, node_id: str, handshake: wire.LogHandshake, *calls: rpc.LogCall
+        self, token: Issued, node_id: str, handshake: LogHandshake, *calls: rpc.LogCall
     ) -> AsyncGenerator[Speaker]:
         """A bare connection with this token, which has sent a handshake and these calls."""
         settings = self.settings(token)
         reader, writer = await open_streams(settings.addresses[node_id], settings.load_client_tls())
         try:
-            writer.write(b"".join(map(wire.encode, [handshake, *calls])))
+            writer.write(b"".join(map(protocol.encode, [handshake, *calls])))
             yield Speaker(reader, writer)
         finally:
             await close(writer)

@@ -5,11 +5,20 @@ from __future__ import annotations
 from paxos._engine.cluster.bootstrap import BootstrapPlan, BootstrapRecord
 from paxos._wire import peers, rpc
 from paxos._wire.grants import Grant, Role
+from paxos._wire.handshakes import (
+    LogClientHandshake,
+    LogGuestHandshake,
+    LogHandshake,
+    LogPeerHandshake,
+    LogRelayHandshake,
+    SharedSettings,
+)
 from paxos._wire.protocol import RefusalKind, Refused
-from paxos._wire.reports import ClassReport, Load, MemoryReport, NodeInfo, NodeMetrics, Trust
+from paxos._wire.reports import ClassReport, Load, MemoryReport, NodeInfo, NodeMetrics, TrustStatus
 from paxos.log.entries import Configuration, Member
 from paxos.runtime._bootstrap.protocol import AskForRecord
 from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets import protocol
 from paxos.runtime._sockets.protocol import FRAME
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, Outcome, SessionID, Verdict
 
@@ -25,23 +34,23 @@ METRICS = NodeMetrics(
     user_class=ClassReport({}, 0, 0.0),
 )
 
-HANDSHAKES: dict[str, wire.LogHandshake] = {
-    "log peer": wire.LogPeerHandshake(
+HANDSHAKES: dict[str, LogHandshake] = {
+    "log peer": LogPeerHandshake(
         "shop",
         "A",
         "of A",
         "127.0.0.1:7001",
         "B",
-        wire.SharedSettings.of("Ledger", 64, DEFAULT_LIMITS),
+        SharedSettings.of("Ledger", 64, DEFAULT_LIMITS),
         2,
         enforces_roles=True,
         cluster_id="00000000000000ab",
         is_id_chosen=True,
         members=(("A", "of A"),),
     ),
-    "log client": wire.LogClientHandshake("shop"),
-    "log guest": wire.LogGuestHandshake("shop"),
-    "log relay": wire.LogRelayHandshake("shop", Grant("web-00000000", Role.ADMIN)),
+    "log client": LogClientHandshake("shop"),
+    "log guest": LogGuestHandshake("shop"),
+    "log relay": LogRelayHandshake("shop", Grant("web-00000000", Role.ADMIN)),
 }
 
 CALLS: dict[str, rpc.LogCall] = {
@@ -71,7 +80,7 @@ REPLIES: dict[str, rpc.LogReply | Refused] = {
     "identified": rpc.Identified(0, NodeInfo("00000000000000ab", "1.0", "Ledger")),
     "metrics": rpc.MetricsReport(5, METRICS),
     "findings": rpc.FindingsReport(5, b"findings"),
-    "trust": rpc.TrustReport(5, Trust(revoked=("web-00000000",))),
+    "trust": rpc.TrustReport(5, TrustStatus(revoked=("web-00000000",))),
     "cluster full": rpc.ClusterFull(1, "no"),
     "migration failed": rpc.MigrationFailed(6, "no"),
     "done": rpc.Done(3),
@@ -120,7 +129,7 @@ BOOTSTRAP = {
 def written() -> dict[str, bytes]:
     """Each as a frame."""
     spoken = HANDSHAKES | CALLS | REPLIES | BOOTSTRAP
-    frames = {name: wire.encode(each) for name, each in spoken.items()}
+    frames = {name: protocol.encode(each) for name, each in spoken.items()}
     return frames | {name: wire.encode_part(each) for name, each in PARTS.items()}
 
 

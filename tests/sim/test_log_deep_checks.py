@@ -4,7 +4,7 @@ from itertools import islice
 
 import pytest
 
-from paxos._engine.client.caller import PendingOperation, Priority, Problem
+from paxos._engine.client.operations import PendingOperation, Priority, Problem
 from paxos._wire.rpc import Answered, Overloaded, Submit, Unclear
 from paxos.log.events import LogStep
 from paxos.log.log import Log

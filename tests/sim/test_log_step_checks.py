@@ -6,7 +6,7 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 
-from paxos._engine.client.caller import PendingOperation
+from paxos._engine.client.operations import PendingOperation
 from paxos._engine.log_service import LogService
 from paxos._wire.rpc import AskForMembers, Done, Submit
 from paxos.log.events import MembersChanged, Removed

@@ -12,7 +12,7 @@ import pytest
 from paxos import MisuseError, durable
 from paxos.durable.disk import LOCK_FILE, Disk, PosixDisk
 from paxos.proof.sim.disk_state import SECTOR_BYTES, TORN, DiskState, Drawn, Mixture, new, old
-from paxos.proof.sim.simulated_disk import DiskCall, SimulatedDisk, nth_call_fails
+from paxos.proof.sim.simulated_disk import DiskCall, FailingCall, SimulatedDisk
 
 FILE = Path("/file")
 OLD, NEW = b"o" * SECTOR_BYTES, b"n" * SECTOR_BYTES
@@ -191,7 +191,7 @@ def test_a_fault_precedes_the_call_and_a_failed_sync_is_not_retried() -> None:
     disk = with_file()
     file = disk.open_file(FILE, writable=True)
     disk.write_at(file, 0, NEW)
-    disk.fault = nth_call_fails(0, errno.EIO)
+    disk.fault = FailingCall(0, errno.EIO)
     with pytest.raises(OSError, match="Input/output error"):
         disk.sync(file)
     disk.sync(file)  # succeeds, and brings nothing to the disk
@@ -202,7 +202,7 @@ def test_a_failed_directory_sync_is_not_retried_either() -> None:
     disk = SimulatedDisk()
     folder = disk.open_dir(Path("/"))
     disk.create_file(FILE)
-    disk.fault = nth_call_fails(0, errno.EIO)
+    disk.fault = FailingCall(0, errno.EIO)
     with pytest.raises(OSError, match="Input/output error"):
         disk.sync_dir(folder)
     disk.sync_dir(folder)
@@ -222,7 +222,7 @@ def test_writes_and_reads_may_be_short() -> None:
 def test_a_write_that_fails_may_have_written_something() -> None:
     disk = with_file()
     file = disk.open_file(FILE, writable=True)
-    disk.fault = nth_call_fails(0, errno.ENOSPC)
+    disk.fault = FailingCall(0, errno.ENOSPC)
     disk.taken_by_a_failing_write = 2
     with pytest.raises(OSError, match="No space"):
         disk.write_at(file, 0, b"1234")
@@ -230,7 +230,7 @@ def test_a_write_that_fails_may_have_written_something() -> None:
 
 
 def test_only_one_call_fails_and_each_is_counted() -> None:
-    fault = nth_call_fails(2, errno.EIO)
+    fault = FailingCall(2, errno.EIO)
     assert [fault("sync") for _ in range(5)] == [None, None, errno.EIO, None, None]
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from paxos._engine.events import Outputs
 from paxos._engine.storage.database_checks import MAX_CHECKS, REPORT_INTERVAL, DatabaseChecks
-from paxos._engine.storage.migration_trials import MAX_REASON_LENGTH
 from paxos._wire.peers import CheckScripts
+from paxos._wire.protocol import MAX_REASON_LENGTH
 from paxos._wire.rpc import Answered, AskToActivate, MigrationFailed, Overloaded
 from paxos.state_machine import ActivateVersion
 from paxos.state_machine._calls.sessions import Migrate, Verdict, decode_request

@@ -14,7 +14,7 @@ from paxos.state_machine._disk.migrations import (
     try_activation,
     try_migrations,
 )
-from paxos.state_machine._replica.replica import OutdatedError
+from paxos.state_machine._replica.executor import OutdatedError
 from sqlite.solo import App, Solo, app
 from state_machine.replicas import run, submit
 

@@ -16,7 +16,7 @@ from paxos.durable.snapshot_files import digest_of_stream
 from paxos.log.entries import Change, Commands, Configurations, Entry
 from paxos.log.slots import LogState, records_since
 from paxos.proof.sim.disk_state import DiskState, Drawn
-from paxos.proof.sim.simulated_disk import SimulatedDisk, nth_call_fails
+from paxos.proof.sim.simulated_disk import FailingCall, SimulatedDisk
 from paxos.store._anchor import SnapshotInfo
 from paxos.store._log_store import LogStore
 from store.stores import Account, at, made, members, opened, proposal
@@ -153,7 +153,7 @@ def lived(seed: int) -> None:
             before = account.copy()
             if dice.random() < 0.1:
                 error = dice.choice([errno.EIO, errno.ENOSPC])
-                disk.fault = nth_call_fails(dice.randrange(20), error)
+                disk.fault = FailingCall(dice.randrange(20), error)
             with disk.recorded() as record:
                 try:
                     life.step()(store, account)

@@ -10,12 +10,13 @@ import pytest
 
 from durable.stores import SECRET
 from paxos import NOTHING_ACCEPTED
-from paxos.codec._log import MAX_PAGE, Encoder
+from paxos.codec._log import Encoder
 from paxos.durable import Answer, CorruptError, FullError, LostError, write_ahead_log
 from paxos.durable.errors import DiskError, ForeignError
 from paxos.durable.store import StoreExistsError
 from paxos.errors import MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations
+from paxos.log.messages import MAX_PAGE
 from paxos.log.slots import LogState, records_since
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.store import SnapshotRefusedError, create_log_store, open_log_store

@@ -11,8 +11,7 @@ from contextlib import suppress
 import pytest
 
 from durable.stores import SECRET
-from paxos.codec._log import MAX_ADDRESS_LENGTH, MAX_MEMBERS
-from paxos.log.entries import Configuration, Configurations, Member
+from paxos.log.entries import MAX_ADDRESS_LENGTH, MAX_MEMBERS, Configuration, Configurations, Member
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
 from paxos.state_machine._replica.snapshots import Description, digest_of, encode_description

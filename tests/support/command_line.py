@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from paxos.cli import main
-from paxos.cli.key_values import KeyValues
 from paxos.objects import with_objects
 from paxos.runtime import read_cluster_file, serve, serve_log
+from paxos.state_machine._classes.key_values import KeyValues
 
 Capture = pytest.CaptureFixture[str]
 Run = Callable[..., Coroutine[Any, Any, int]]

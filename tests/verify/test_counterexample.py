@@ -10,7 +10,7 @@ from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.commands import Crash, Deliver, Hang, Persist, ProposeValue
 from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.player import play
-from paxos.proof.verify import Bounds, Counterexample, Plan, explore
+from paxos.proof.verify import Bounds, Counterexample, SearchPlan, explore
 from variants import first_quick
 
 ONE = ("A",)
@@ -28,7 +28,7 @@ FOUND = {  # rule: where, what breaks, and in how many steps
 def found(rule: str) -> Counterexample:
     members, proposals, crashes, invariant, _ = FOUND[rule]
     bounds = Bounds(ClusterModel(members, breaks=rule), proposals, ballots=2, crashes=crashes)
-    counterexample = explore(bounds, Plan(only=invariant)).counterexample
+    counterexample = explore(bounds, SearchPlan(only=invariant)).counterexample
     assert counterexample is not None
     return counterexample
 
@@ -48,7 +48,7 @@ def test_a_search_may_start_from_a_noninitial_state(rule: str, done: int) -> Non
     whole, (members, proposals, crashes, invariant, steps) = found(rule), FOUND[rule]
     after = tuple(c for c in whole.commands if isinstance(c, ProposeValue | Deliver))[:done]
     bounds = Bounds(ClusterModel(members, breaks=rule), proposals, ballots=2, crashes=crashes)
-    rest = explore(bounds, Plan(only=invariant, after=after)).counterexample
+    rest = explore(bounds, SearchPlan(only=invariant, after=after)).counterexample
     assert rest is not None
     played = play(write(rest.opening, [*after, *rest.commands]))
     assert rest.violation.sentence in {broke.sentence for broke in played.broken}

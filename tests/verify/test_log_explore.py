@@ -10,7 +10,7 @@ import pytest
 
 from paxos.errors import MisuseError
 from paxos.proof.verify.encoding import LOCAL_MASK
-from paxos.proof.verify.explore import Plan, explore_log
+from paxos.proof.verify.explore import SearchPlan, explore_log
 from paxos.proof.verify.log_bounds import LogBounds
 from paxos.proof.verify.log_model import LogModel, log_of
 from paxos.proof.verify.model import Down
@@ -71,7 +71,7 @@ def test_a_state_is_quiet_although_duplicates_lead_a_node_in_a_cycle() -> None:
 
 
 def test_a_stopped_search_is_not_reported_as_a_proof() -> None:
-    result = explore_log(ALONE, Plan(watch=lambda _: "enough"))
+    result = explore_log(ALONE, SearchPlan(watch=lambda _: "enough"))
     assert not result.exhausted
     assert result.stopped == "enough"
 

@@ -15,7 +15,7 @@ from paxos.proof.rules.mutants import LOG_MUTANTS
 from paxos.proof.rules.rule import Rule
 from paxos.proof.rules.table import RULES
 from paxos.proof.verify.counterexample import text_of_action
-from paxos.proof.verify.explore import Plan, explore_log
+from paxos.proof.verify.explore import SearchPlan, explore_log
 from paxos.proof.verify.log_bounds import LogBounds, LogRules
 from paxos.proof.verify.log_scenario import LogReplay, scenario_of
 
@@ -38,7 +38,7 @@ def without(rule: str, bounds: LogBounds) -> LogBounds:
 def test_a_broken_rule_leads_to_two_entries_in_one_slot(
     rule: str, bounds: LogBounds, steps: int
 ) -> None:
-    found = explore_log(without(rule, bounds), Plan(only="agreement")).counterexample
+    found = explore_log(without(rule, bounds), SearchPlan(only="agreement")).counterexample
     assert found is not None
     assert found.steps == steps
 
@@ -90,7 +90,7 @@ def test_the_counterexample_in_a_rules_text_is_the_shortest_one(rule: Rule) -> N
     bounds = without(rule.id, LogBounds(**rule.bounds))
     found = explore_log(bounds).counterexample
     if found is not None and found.violation.invariant != way.broken:  # another one breaks before
-        found = explore_log(bounds, Plan(only=way.broken)).counterexample
+        found = explore_log(bounds, SearchPlan(only=way.broken)).counterexample
     assert found is not None
     assert tuple(map(text_of_action, found.actions)) == way.steps
     assert found.violation == (way.broken, way.sentence)

@@ -9,7 +9,7 @@ import pytest
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.player import play
-from paxos.proof.verify import Bounds, Plan, explore, separate_roles
+from paxos.proof.verify import Bounds, SearchPlan, explore, separate_roles
 from paxos.proof.verify.verdicts import DECIDES
 from verify.searches import without
 
@@ -34,7 +34,7 @@ FOUND = {  # rule: where its mutant is found, and in how many steps
 @pytest.mark.parametrize("rule", FOUND)
 def test_a_mutant_that_keeps_the_others_from_deciding_is_found(rule: str) -> None:
     bounds, steps = FOUND[rule]
-    result = explore(without(rule, bounds), Plan(only=DECIDES))
+    result = explore(without(rule, bounds), SearchPlan(only=DECIDES))
     assert result.violation is not None
     assert result.violation.invariant == DECIDES
     assert result.counterexample is not None
@@ -45,7 +45,7 @@ def test_a_mutant_that_keeps_the_others_from_deciding_is_found(rule: str) -> Non
 @pytest.mark.long
 @pytest.mark.parametrize("bounds", [SEPARATE, WITHOUT_ONE, DUEL_OF_TWO], ids=["1", "2", "3"])
 def test_the_library_decides_within_the_same_bounds(bounds: Bounds) -> None:
-    result = explore(bounds, Plan(only=DECIDES))
+    result = explore(bounds, SearchPlan(only=DECIDES))
     assert result.exhausted
     assert result.progress.quiet > 0
 
@@ -56,7 +56,7 @@ def test_without_hints_a_node_need_not_announce_the_decision() -> None:
 
 @pytest.mark.long
 def test_a_duel_is_decided_with_one_acceptor_permanently_down() -> None:
-    assert explore(DUEL_WITHOUT_ONE, Plan(only=DECIDES)).exhausted
+    assert explore(DUEL_WITHOUT_ONE, SearchPlan(only=DECIDES)).exhausted
 
 
 @pytest.mark.parametrize(
@@ -71,10 +71,10 @@ def test_a_duel_is_decided_with_one_acceptor_permanently_down() -> None:
     ids=["a proposer that crashes", "crash and refusals", "no hints"],
 )
 def test_a_ballot_that_ended_with_a_crash_may_stay_undecided(bounds: Bounds) -> None:
-    assert explore(bounds, Plan(only=DECIDES)).exhausted
+    assert explore(bounds, SearchPlan(only=DECIDES)).exhausted
 
 
 @pytest.mark.long
 def test_liveness_is_not_required_when_a_quorum_is_permanently_down() -> None:
     """With two of three down, nothing is decided, and nothing is wrong."""
-    assert explore(replace(WITHOUT_ONE, crashes=2), Plan(only=DECIDES)).exhausted
+    assert explore(replace(WITHOUT_ONE, crashes=2), SearchPlan(only=DECIDES)).exhausted

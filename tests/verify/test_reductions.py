@@ -15,7 +15,7 @@ from paxos.node import Node
 from paxos.proof.rules import mutants
 from paxos.proof.rules.breakage import Breakage
 from paxos.proof.scenario.cluster import ClusterModel, Kind, plain_node
-from paxos.proof.verify import Bounds, Plan, explore, separate_roles
+from paxos.proof.verify import Bounds, SearchPlan, explore, separate_roles
 from paxos.proof.verify.model import Down
 from paxos.proof.verify.search import Search
 from paxos.proof.verify.table import Table
@@ -122,8 +122,8 @@ def two_values_under_one_id(sent: frozenset[Any]) -> bool:
 def test_both_explorers_give_the_same_verdict(rule: str | None) -> None:
     bounds = Bounds(ClusterModel(("A",), breaks=rule), (("A", "x"), ("A", "y")), 2, crashes=1)
     worlds = plain(bounds).explore()
-    agreement = explore(bounds, Plan(only="agreement")).violation
-    one_value = explore(bounds, Plan(only="one-value-an-id")).violation
+    agreement = explore(bounds, SearchPlan(only="agreement")).violation
+    one_value = explore(bounds, SearchPlan(only="one-value-an-id")).violation
     assert (agreement is not None) == any(two_values_chosen(w.sent) for w in worlds)
     assert (one_value is not None) == any(two_values_under_one_id(w.sent) for w in worlds)
 
@@ -175,7 +175,7 @@ MUTANTS = ["quorum-of-promises", "quorum-of-votes", "adopts-a-vote", "promise-te
 @pytest.mark.parametrize("rule", [*MUTANTS, None])
 def test_mutants_are_found_with_and_without_reductions(rule: str | None) -> None:
     bounds = separate_roles(3, 2, 2) if rule is None else without(rule, separate_roles(3, 2, 2))
-    plan = Plan(only="agreement", symmetry=False)
+    plan = SearchPlan(only="agreement", symmetry=False)
     found = explore(bounds, plan).counterexample
     for other in (replace(bounds, every_step=True), replace(bounds, slow_disks=True)):
         also = explore(other, plan).counterexample
@@ -343,7 +343,7 @@ def test_mistaking_a_vote_for_a_decision_is_found_with_or_without_hints(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     bounds = with_node(mutant, replace(CLAIMS, hints=hints, **more), monkeypatch)
-    result = explore(bounds, Plan(only="learns-what-is-chosen"))
+    result = explore(bounds, SearchPlan(only="learns-what-is-chosen"))
     assert result.violation is not None
     assert result.violation.invariant == "learns-what-is-chosen"
     assert result.counterexample is not None
@@ -358,6 +358,6 @@ def test_learning_or_announcing_a_wrong_value_is_found(
     mutant: type[Node[str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bounds = with_node(mutant, replace(CLAIMS, hints=True), monkeypatch)
-    violation = explore(bounds, Plan(only="learns-what-is-chosen")).violation
+    violation = explore(bounds, SearchPlan(only="learns-what-is-chosen")).violation
     assert violation is not None
     assert violation.invariant == "learns-what-is-chosen"

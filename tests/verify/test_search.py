@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import pytest
 
-from paxos.proof.verify import Bounds, Plan, explore
+from paxos.proof.verify import Bounds, SearchPlan, explore
 from paxos.proof.verify.counterexample import path_to
 from paxos.proof.verify.search import Progress
 from verify.searches import ALL, CRASHING, DUELLING, SEPARATE, searched
@@ -45,7 +45,7 @@ def test_a_path_leads_step_by_step_from_the_start() -> None:
 
 
 def test_a_stopped_search_is_not_exhaustive() -> None:
-    result = explore(SEPARATE, Plan(watch=lambda _: "enough"))
+    result = explore(SEPARATE, SearchPlan(watch=lambda _: "enough"))
     assert result.stopped == "enough"
     assert not result.exhausted
 

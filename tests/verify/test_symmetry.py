@@ -13,7 +13,7 @@ from paxos.proof.rules.breakage import Breakage
 from paxos.proof.scenario.cluster import ClusterModel, Kind
 from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.player import play
-from paxos.proof.verify import Bounds, Plan, explore, separate_roles
+from paxos.proof.verify import Bounds, SearchPlan, explore, separate_roles
 from paxos.proof.verify.decision_model import DecisionModel
 from paxos.proof.verify.explore import explore_log
 from paxos.proof.verify.log_bounds import LogBounds, LogRules
@@ -132,7 +132,7 @@ def test_an_asymmetric_log_is_explored_without_symmetry() -> None:
 @pytest.mark.parametrize("rule", ["quorum-of-promises", "adopts-a-vote", "quorum-of-votes"])
 def test_a_counterexample_found_by_symmetry_is_a_run_of_real_nodes(rule: str) -> None:
     bounds = without(rule, separate_roles(3, 2, 2))
-    plan = Plan(only="agreement")
+    plan = SearchPlan(only="agreement")
     result = explore(bounds, plan)
     plain = explore(bounds, replace(plan, symmetry=False))
     assert result.renamings == 6

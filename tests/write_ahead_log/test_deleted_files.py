@@ -11,7 +11,7 @@ from paxos.durable import segment_files, write_ahead_log
 from paxos.durable._restoration import UNFINISHED_COPY
 from paxos.durable.errors import CorruptError, LostError, StorageError
 from paxos.proof.sim.disk_state import Drawn
-from paxos.proof.sim.simulated_disk import SimulatedDisk, nth_call_fails
+from paxos.proof.sim.simulated_disk import FailingCall, SimulatedDisk
 
 OPEN_FILES = ["state", "segment-00000001", "segment-00000002"]
 
@@ -86,7 +86,7 @@ def test_a_log_that_survives_a_failed_restoration_loses_nothing_in_a_power_cut(n
     log = new_log("/log", disk)
     disk.remove_file(log._directory.path / "segment-00000001")
     healthy = disk.fault
-    disk.fault = nth_call_fails(nth, errno.EIO)
+    disk.fault = FailingCall(nth, errno.EIO)
     with suppress(StorageError):
         log.restore_files()
     disk.fault = healthy

@@ -21,7 +21,7 @@ from paxos.durable.snapshot_files import (
 from paxos.durable.write_ahead_log import WriteAheadLog
 from paxos.errors import MisuseError
 from paxos.proof.sim.disk_state import DiskState, Drawn
-from paxos.proof.sim.simulated_disk import SimulatedDisk, nth_call_fails
+from paxos.proof.sim.simulated_disk import FailingCall, SimulatedDisk
 from write_ahead_log.test_write_ahead_log import DIRECTORY, made, opened
 
 STREAM = bytes(range(250)) * 600  # three blocks, the last one not full
@@ -157,7 +157,7 @@ def test_any_failure_leaves_the_old_or_the_new_snapshot(error: int) -> None:
     for nth in range(calls):
         disk = SimulatedDisk(before)
         log, _ = opened(disk)
-        disk.fault = nth_call_fails(nth, error)
+        disk.fault = FailingCall(nth, error)
         failed = False
         try:
             log.commit(b"newer", snapshot=written(log, NEW))

@@ -10,7 +10,8 @@ from typing import Final, TypeVar
 
 from paxos._history.rules import objects_version_of
 from paxos.state_machine._calls.sessions import Origin
-from paxos.state_machine._classes.application import MachineError, StateMachine
+from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._errors import MachineError
 from paxos.state_machine._typed.undo import Changes, Journal
 
 M = TypeVar("M", bound=StateMachine)

@@ -19,7 +19,8 @@ from paxos.runtime._driver.loading import (
     replay,
     restored,
 )
-from paxos.state_machine._classes.application import MachineError, StateMachine
+from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._errors import MachineError
 from paxos.state_machine._replica.replica import Make, Replica
 from paxos.state_machine._replica.snapshots import (
     CHUNK_BYTES,

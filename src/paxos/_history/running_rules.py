@@ -34,7 +34,7 @@ def check_may_rebuild() -> None:
     if is_under_earlier_rules():
         raise TypeError(
             "before version 7 of the shared objects is active, a command cannot call the class of "
-            "a dict or list of the state, as `asdict` does. Upgrade all members, and write to "
+            "a dict or list of the state, as `asdict` does. Write to "
             "any shared object to activate it. Or use `copy.deepcopy` in a new command"
         )
 

@@ -9,8 +9,8 @@ from msgspec import Meta
 
 from paxos._wire import rpc
 from paxos._wire.grants import Grant
-from paxos.codec._decision import MalformedError, Name, Number, Wire
-from paxos.messages import Envelope
+from paxos.codec._decision import MalformedError, Wire
+from paxos.messages import Envelope, Name, Number
 from paxos.state_machine._calls.sessions import SessionLimits
 
 

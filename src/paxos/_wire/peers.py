@@ -6,7 +6,8 @@ from typing import Annotated, TypeAlias
 
 from msgspec import Meta, field
 
-from paxos.codec._decision import Number, Value, Wire
+from paxos.codec._decision import Value, Wire
+from paxos.messages import Number
 
 # Snapshots, for a node that catches up.
 

@@ -5,7 +5,8 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
-from paxos.codec._decision import MAX_NAME_LENGTH, MalformedError, Wire
+from paxos.codec._decision import MalformedError, Wire
+from paxos.messages import MAX_NAME_LENGTH
 
 PROTOCOL: Final = 2
 """Every frame carries this number, starting with the handshake. Both sides must have the same.

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 IDS_PER_PAGE: Final = 1000
-"""How many revoked IDs one `Trust` lists."""
+"""How many revoked IDs one `TrustStatus` lists."""
 
 
 class AccessStatus(Struct, frozen=True):
@@ -43,7 +43,7 @@ class NodeInfo(Struct, frozen=True):
     has_tls: bool = False
 
 
-class Trust(Struct, frozen=True):
+class TrustStatus(Struct, frozen=True):
     """The CAs that a node accepts, as SHA-256 fingerprints, and the tokens that it does not."""
 
     authorities: frozenset[str] = frozenset()

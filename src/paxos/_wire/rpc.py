@@ -10,9 +10,11 @@ from typing import TYPE_CHECKING, Annotated, Final, TypeAlias
 
 from msgspec import Meta
 
-from paxos._wire.reports import NodeInfo, NodeMetrics, Trust
-from paxos.codec._decision import MAX_NAME_LENGTH, Name, Number, Value, Wire
+from paxos._wire.protocol import MAX_REASON_LENGTH
+from paxos._wire.reports import NodeInfo, NodeMetrics, TrustStatus
+from paxos.codec._decision import Value, Wire
 from paxos.log.entries import MAX_ADDRESS_LENGTH, MAX_MEMBERS
+from paxos.messages import MAX_NAME_LENGTH, Name, Number
 from paxos.state_machine._calls.sessions import DetailedOutcome, Outcome
 
 # A node sends an outcome with or without the details of an error. A client decodes both as one.
@@ -25,7 +27,7 @@ DIGEST_BYTES: Final = 16
 
 Address = Annotated[str, Meta(max_length=MAX_ADDRESS_LENGTH)]
 Incarnation = Annotated[str, Meta(max_length=MAX_NAME_LENGTH)]
-Reason = Annotated[str, Meta(max_length=1000)]
+Reason = Annotated[str, Meta(max_length=MAX_REASON_LENGTH)]
 
 MemberFields: TypeAlias = tuple[Name, Incarnation, Address]
 """Node ID, incarnation (empty if it is not known), address."""
@@ -213,7 +215,7 @@ class TrustReport(Wire, tag="trust", frozen=True):
     """Reply to `AskForTrust`."""
 
     number: int
-    trust: Trust
+    trust: TrustStatus
 
 
 class Done(Wire, tag="done", frozen=True):

@@ -25,6 +25,7 @@ from inspect import iscoroutine
 from pathlib import Path
 from typing import TypeVar
 
+from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT
 from paxos.blocking._base import Blocking, Connected
 from paxos.blocking._containers import (
     Counter,
@@ -50,7 +51,7 @@ from paxos.objects._client import client
 from paxos.objects._client import cluster as async_cluster
 from paxos.objects._client.cached import cached_property
 from paxos.objects._client.first_start import recording_for_another_thread
-from paxos.objects._containers.dicts import Changed
+from paxos.objects._containers.changed import Changed
 from paxos.objects._errors import (
     AccessDeniedError,
     AddressTakenError,
@@ -84,7 +85,6 @@ from paxos.objects._node.combined import EmptyMachine
 from paxos.objects._queues.job_list import JobInfo
 from paxos.objects._transactions.driver import Attempt
 from paxos.objects._values.serializers import Timeout
-from paxos.runtime._client.log_client import DEFAULT_TIMEOUT
 from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._message_network.network import MessageNetwork
 from paxos.runtime._process.forks import expects_unsafe_forks

@@ -24,12 +24,13 @@ from paxos.objects._client.cached import cached_property
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.contexts import timed
 from paxos.objects._containers import base as async_base
-from paxos.objects._containers import dicts as containers
-from paxos.objects._containers.dicts import Changed
+from paxos.objects._containers import counters, dicts, sets
+from paxos.objects._containers.changed import Changed
 from paxos.objects._leases.lock_handle import HeldLock
 from paxos.objects._machine.records import QueueStats
 from paxos.objects._mirror.mapping import Mirror
 from paxos.objects._queues.job_list import JobInfo, JobState
+from paxos.objects._queues.queues import Queue as AsyncQueue
 from paxos.objects._queues.queues import QueueOptions
 from paxos.objects._values.decoding import DecodeError, OnError, report
 from paxos.objects._values.serializers import Timeout
@@ -122,8 +123,8 @@ class SharedObject(Named[async_base.SharedObject]):
 class Counter(SharedObject):
     """A replicated 64-bit integer that starts at 0. Get one with `cluster.counter("hits")`."""
 
-    asynchronous = containers.Counter
-    _inner: containers.Counter
+    asynchronous = counters.Counter
+    _inner: counters.Counter
 
     def add(
         self,
@@ -170,8 +171,8 @@ class DictMaker(BlockingMaker[async_cluster.DictMaker]):
 class Dict(SharedObject, Generic[K, V]):
     """A replicated dict. Get one with `cluster.dict[str, int]("stock")`."""
 
-    asynchronous = containers.Dict
-    _inner: containers.Dict[K, V]
+    asynchronous = dicts.Dict
+    _inner: dicts.Dict[K, V]
 
     @overload
     def get(self, key: K, default: None = None, *, stale: bool = False) -> V | None: ...
@@ -338,8 +339,8 @@ class SetMaker(BlockingMaker[async_cluster.SetMaker]):
 class Set(SharedObject, Generic[V]):
     """A replicated set. Get one with `cluster.set[str]("seen")`."""
 
-    asynchronous = containers.Set
-    _inner: containers.Set[V]
+    asynchronous = sets.Set
+    _inner: sets.Set[V]
 
     def add(
         self,
@@ -408,8 +409,8 @@ class QueueMaker(BlockingMaker[async_cluster.QueueMaker]):
 class Queue(SharedObject, Generic[V]):
     """A replicated first-in, first-out queue. Get one with `cluster.queue[str]("jobs")`."""
 
-    asynchronous = containers.Queue
-    _inner: containers.Queue[V]
+    asynchronous = AsyncQueue
+    _inner: AsyncQueue[V]
 
     def __init__(
         self, cluster: Blocking[ObjectClient], name: str, **options: Unpack[QueueOptions]
@@ -471,12 +472,12 @@ class Queue(SharedObject, Generic[V]):
         return self._wait(self._inner.delete_if_empty())
 
 
-def unwrap_queues(queues: Iterable[Queue[V]]) -> list[containers.Queue[V]]:
+def unwrap_queues(queues: Iterable[Queue[V]]) -> list[AsyncQueue[V]]:
     """Return the asynchronous queues for `receive`. Raises `MisuseError` for anything else."""
     usage = '`receive` takes a list of queues, as in [cluster.queue[str]("jobs")]'
     if not isinstance(cast("object", queues), Iterable):
         raise MisuseError(f"{usage}, not {queues!r:.100}")
-    unwrapped: list[containers.Queue[V]] = []
+    unwrapped: list[AsyncQueue[V]] = []
     for queue in queues:
         if not isinstance(cast("object", queue), Queue):
             raise MisuseError(f"{usage}, but it contains {queue!r:.100}")

@@ -25,7 +25,8 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from paxos._redaction import MISPLACED_TOKEN, contains_token
-from paxos.cli.arguments import files_on_stdout, program
+from paxos.cli.argument_types import files_on_stdout
+from paxos.cli.arguments import program
 from paxos.cli.output import (
     FAILED,
     MISUSED,

@@ -50,7 +50,7 @@ async def _list(client: ObjectClient, keys: list[bytes] | None, out: Output) -> 
     query = client.marked(Objects.list_failed.call(keys))
     try:
         failed = await client.client.ask(query, timeout=client.timeout)
-    except UnknownCommandError:  # none are kept before its version, which a list must not activate
+    except UnknownCommandError:  # the log has no objects yet
         failed = []
     for timer in failed:
         out.print(f"{timer.attribute}[{timer.key}]  {timer.call}  {timer.reason}")

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, NoReturn, Protocol
 
 import paxos
+from paxos._printable import printable
 from paxos._redaction import MISPLACED_TOKEN, contains_token
 from paxos.cli.argument_types import (
     directory_to_write,
@@ -23,18 +24,12 @@ from paxos.cli.argument_types import (
     file_to_read,
     file_to_write,
     files_on_stdout,
-    name_in,
     node_range,
     number_list,
     positive_duration,
-    positive_number,
     url_or_file,
     whole_number,
 )
-from paxos.cli.terminal import printable
-
-__all__ = ["Command", "files_on_stdout", "name_in", "positive_number", "program", "whole_number"]
-
 
 JSON_HELP = "print JSON instead of text"
 TIMEOUT_HELP = "how long to wait for a reply (default: 10)"

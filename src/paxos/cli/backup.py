@@ -9,7 +9,6 @@ from typing import Any
 
 from paxos.cli._machine_class import load_for_node
 from paxos.cli._temporary import temporary_files
-from paxos.cli.key_values import KeyValues
 from paxos.cli.output import OK, Answer, Output, name_of_file
 from paxos.cli.status import cluster_of, with_node_ids
 from paxos.errors import MisuseError
@@ -17,16 +16,17 @@ from paxos.runtime._backup.create import create_backup, machine_in, rescue
 from paxos.runtime._backup.format import (
     IMPORTED_CLUSTER,
     File,
-    LogBackup,
     read_backup,
     read_if_sound,
     regular_path,
 )
 from paxos.runtime._backup.keep import kept_of_other_clusters
+from paxos.runtime._backup.metadata import LogBackup
 from paxos.runtime._bootstrap.restore import restore
 from paxos.runtime._config.cluster_file import read_cluster_file
 from paxos.runtime._message_network.settings import on_network
 from paxos.state_machine._classes.application import StateMachine, name_of
+from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._replica.replica import Make
 from paxos.state_machine._typed.versions import version_text
 

@@ -10,12 +10,14 @@ from functools import partial
 from itertools import combinations
 from typing import TypeVar
 
+from paxos._engine.decision_service import ChosenOutcome
 from paxos._engine.pacing.timeouts import IdleTimeout, stretched
 from paxos._engine.peers.affiliation import Affiliation
 from paxos._engine.peers.rules import Pair, Relation, relation_of
 from paxos._engine.peers.succession import PeerStatus
 from paxos._engine.reports.advice import NEEDS_QUORUM, TWO_MEMBERS
-from paxos.cli.key_values import KeyValues, all_keys
+from paxos._wire.rpc import LogStatus
+from paxos.cli.key_values import all_keys
 from paxos.cli.output import (
     FAILED,
     OK,
@@ -55,11 +57,10 @@ from paxos.runtime._config.cluster_file import warn_of_unreachable
 from paxos.runtime._config.typos import typo_in
 from paxos.runtime._decision import client
 from paxos.runtime._errors import OtherNodeError
-from paxos.runtime._sockets import protocol
 from paxos.runtime._sockets.dial import CONNECT_TIMEOUT
-from paxos.runtime._sockets.log_protocol import LogStatus
 from paxos.runtime._sockets.protocol import text
-from paxos.state_machine._classes.application import MalformedCommandError, UnknownCommandError
+from paxos.state_machine._classes.key_values import KeyValues
+from paxos.state_machine._errors import MalformedCommandError, UnknownCommandError
 
 R = TypeVar("R")
 
@@ -105,7 +106,7 @@ def decide(options: argparse.Namespace, out: Output) -> Answer:
 
 async def _decide_at(
     cluster: Cluster, nodes: Sequence[str], value: bytes, seconds: float
-) -> protocol.ChosenOutcome:
+) -> ChosenOutcome:
     """Propose to the first reachable node. Retrying on another node would be safe too."""
     problems: list[str] = []
     try:

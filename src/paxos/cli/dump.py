@@ -27,10 +27,11 @@ from paxos.objects._machine.keys import THERE, TRANSIENT
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import LARGEST, ONLY
 from paxos.objects._queues.job_list import read_jobs
-from paxos.objects._values.serializers import check_integer, milliseconds
+from paxos.objects._values.serializers import check_integer
 from paxos.runtime._backup.format import sync_directory
 from paxos.runtime._process.private_files import for_owner_only
 from paxos.state_machine._classes.application import Call
+from paxos.state_machine._classes.durations import milliseconds
 
 WRITES_PER_COMMAND: Final = 200
 

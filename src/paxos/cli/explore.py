@@ -42,7 +42,7 @@ from paxos.cli.rules import rule_named
 from paxos.proof.rules.rule import FoundBy, Rule
 from paxos.proof.scenario.invariants import INVARIANTS
 from paxos.proof.scenario.transcript import lab_command, write
-from paxos.proof.verify import Counterexample, Plan, Result, Sometimes, specification
+from paxos.proof.verify import Counterexample, Result, SearchPlan, Sometimes, specification
 from paxos.proof.verify.counterexample import LogCounterexample
 from paxos.proof.verify.explore import LogResult, invariant_of
 from paxos.proof.verify.lamport import EXACT_COUNT
@@ -88,7 +88,7 @@ def explore(options: argparse.Namespace, out: Output) -> Answer:
     with ProgressLine(out) as progress_line:
         only_invariant = _invariant_to_break(options, rule) if rule else None
         watch = watch_search(options, progress_line)
-        plan = Plan(only_invariant, symmetry=not options.no_symmetry, watch=watch)
+        plan = SearchPlan(only_invariant, symmetry=not options.no_symmetry, watch=watch)
         results = _run_searches(searches, plan, out)
         unfinished: list[str] = []
         if has_default_limit and results[-1].violation is None:
@@ -118,7 +118,7 @@ def _invariant_to_break(options: argparse.Namespace, rule: Rule) -> str | None:
     return rule.way.broken if rule.way and bounding_log_rule(options) else None
 
 
-def _run_searches(searches: dict[str, Search], plan: Plan, out: Output) -> list[AnyResult]:
+def _run_searches(searches: dict[str, Search], plan: SearchPlan, out: Output) -> list[AnyResult]:
     """Search until an invariant breaks, then go on to look for a run that chooses two values.
 
     Two chosen values are easier to understand than the bug that causes them.
@@ -149,7 +149,7 @@ def _run_searches(searches: dict[str, Search], plan: Plan, out: Output) -> list[
 
 
 def _with_smaller_searches(
-    results: dict[str, AnyResult], plan: Plan, out: Output
+    results: dict[str, AnyResult], plan: SearchPlan, out: Output
 ) -> tuple[list[AnyResult], list[str]]:
     """Replace the searches that were too large with their substitutes, and name the former."""
     kept: list[AnyResult] = []

@@ -21,12 +21,12 @@ from paxos.proof.rules.own_code import PARTS, adopt
 from paxos.proof.rules.rule import Rule
 from paxos.proof.scenario.cluster import QUORUMS_MEET, ClusterModel, Kind
 from paxos.proof.sim.log.cluster import mutants_of_a_log
-from paxos.proof.verify import Bounds, Plan, Result, bounds_of, explore, separate_roles
+from paxos.proof.verify import Bounds, Result, SearchPlan, bounds_of, explore, separate_roles
 from paxos.proof.verify.explore import LogResult, explore_log
 from paxos.proof.verify.lamport import compare_with_specification
 from paxos.proof.verify.log_bounds import NOBODY, LogBounds, LogRules, parse_nodes
 
-Search: TypeAlias = Callable[[Plan], Result | LogResult]
+Search: TypeAlias = Callable[[SearchPlan], Result | LogResult]
 
 NUMBERS = {
     "nodes": "number of nodes (default: 3)",

@@ -4,9 +4,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from paxos.state_machine._classes.application import Call
-from paxos.state_machine._classes.key_values import PAGE_BYTES, PAGE_KEYS, KeyValues
-
-__all__ = ["PAGE_BYTES", "PAGE_KEYS", "KeyValues", "all_keys"]
+from paxos.state_machine._classes.key_values import KeyValues
 
 
 async def all_keys(ask: Callable[[Call[Any]], Awaitable[Any]]) -> list[str]:

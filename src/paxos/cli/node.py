@@ -10,9 +10,10 @@ from pathlib import Path
 
 from paxos import durable
 from paxos._engine.cluster.bootstrap import BootstrapRecord
+from paxos._engine.decision_service import Status
+from paxos._wire.rpc import LogStatus
 from paxos.cli._entries import show_entries
 from paxos.cli._machine_class import load_for_node
-from paxos.cli.key_values import KeyValues
 from paxos.cli.logs import LoggedOutput, begin_log
 from paxos.cli.output import FAILED, OK, Answer, Output, json_value, plural
 from paxos.cli.signals import stop_on_signal
@@ -43,10 +44,9 @@ from paxos.runtime._driver.disk_thread import InlineDisk
 from paxos.runtime._message_network.settings import on_network
 from paxos.runtime._process.event_loop import new_event_loop
 from paxos.runtime._recovery.recover import OtherMachineError
-from paxos.runtime._sockets import protocol
-from paxos.runtime._sockets.log_protocol import LogStatus
 from paxos.runtime._sockets.protocol import text
 from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._classes.key_values import KeyValues
 
 DESCRIPTOR_DIRS = Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd")
 """Directories of file descriptors, such as /dev/stdin. A data directory cannot go there."""
@@ -170,7 +170,7 @@ async def _serve_until_signal(
     data_dir: Path,
     out: Output,
     machine: type[StateMachine] | None = None,
-) -> protocol.Status | LogStatus:
+) -> Status | LogStatus:
     """Serve a single decision, or a log with this state machine or the built-in one."""
     stop = asyncio.Event()
     if not cluster.is_log:

@@ -9,7 +9,7 @@ from msgspec.structs import asdict
 
 from paxos.cli import output
 from paxos.cli._log_diagram import write_log_diagram
-from paxos.cli.arguments import name_in
+from paxos.cli.argument_types import name_in
 from paxos.cli.output import FAILED, OK, Answer, Output, plural, print_transcript
 from paxos.errors import FaultError, MisuseError
 from paxos.proof.rules.own_code import with_own_code

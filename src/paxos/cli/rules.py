@@ -4,7 +4,7 @@ import argparse
 import sys
 from typing import Any
 
-from paxos.cli.arguments import name_in
+from paxos.cli.argument_types import name_in
 from paxos.cli.output import OK, Answer, Output
 from paxos.proof.rules.rule import OUTCOMES, Rule
 from paxos.proof.rules.table import RULES, rule_of, rules_as_json

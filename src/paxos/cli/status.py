@@ -10,6 +10,7 @@ from dataclasses import asdict, dataclass, field, replace
 from itertools import combinations
 from typing import TypeAlias, TypeVar
 
+from paxos._engine.decision_service import Status
 from paxos._engine.divergence.findings import (
     Divergence,
     Findings,
@@ -21,7 +22,8 @@ from paxos._engine.divergence.findings import (
 from paxos._engine.pacing.timeouts import stretched
 from paxos._engine.reports.advice import RESTORE
 from paxos._wire import rpc
-from paxos._wire.reports import Load, NodeInfo, NodeMetrics, Trust
+from paxos._wire.reports import Load, NodeInfo, NodeMetrics, TrustStatus
+from paxos._wire.rpc import LogStatus
 from paxos.cli._status.access import AccessSummary, summarize_access
 from paxos.cli._status.trust import authority_problems, read_trust
 from paxos.cli.output import json_value
@@ -43,9 +45,7 @@ from paxos.runtime._config.cluster_url import find_settings
 from paxos.runtime._decision import client
 from paxos.runtime._errors import OtherNodeError
 from paxos.runtime._message_network.settings import on_network
-from paxos.runtime._sockets import protocol
 from paxos.runtime._sockets.dial import CONNECT_TIMEOUT
-from paxos.runtime._sockets.log_protocol import LogStatus
 from paxos.state_machine._fingerprints.checksums import differing_names
 from paxos.state_machine._typed.versions import parts_of
 
@@ -70,7 +70,7 @@ class NoStatus:
         return self.message
 
 
-Described: TypeAlias = protocol.Status | LogStatus | NoStatus
+Described: TypeAlias = Status | LogStatus | NoStatus
 
 
 @dataclass
@@ -79,7 +79,7 @@ class Details:
 
     info: NodeInfo = field(default_factory=NodeInfo)
     has_answered: bool = False
-    trust: Trust | None = None
+    trust: TrustStatus | None = None
     metrics: NodeMetrics | None = None
     findings: Findings | None = None
 
@@ -139,7 +139,7 @@ def _makes_one_decision(cluster: Cluster, statuses: Mapping[str, Described]) -> 
         if isinstance(status, NoStatus) and status.is_silent
     ]
     replies = asyncio.run(statuses_of(replace(cluster, is_log=False), silent))
-    return any(isinstance(reply, protocol.Status) for reply in replies.values())
+    return any(isinstance(reply, Status) for reply in replies.values())
 
 
 def problems_in_details(
@@ -214,7 +214,7 @@ def access_in(
     return summarize_access(cluster, members, infos, _trusts_in(details))
 
 
-def _trusts_in(details: Mapping[str, Details]) -> dict[str, Trust]:
+def _trusts_in(details: Mapping[str, Details]) -> dict[str, TrustStatus]:
     return {node_id: node.trust for node_id, node in details.items() if node.trust is not None}
 
 
@@ -322,7 +322,7 @@ async def find_newest(
 
 async def status_of(
     cluster: Cluster, node_id: str, seconds: float = CONNECT_TIMEOUT
-) -> protocol.Status | LogStatus:
+) -> Status | LogStatus:
     """Ask a node for its status. Raises `UnreachableError` or another `FaultError`."""
     if cluster.is_log:
         return await log_status(cluster, node_id, timeout=seconds)
@@ -452,7 +452,7 @@ async def read_findings(node: LogClient, seconds: float) -> Findings:
         raise MalformedError(f"the node's findings are invalid: {error}") from error
 
 
-def status_as_json(status: protocol.Status | LogStatus) -> dict[str, object]:
+def status_as_json(status: Status | LogStatus) -> dict[str, object]:
     """Convert a node's status for `--json`."""
     described: dict[str, object] = {
         "incarnation": status.incarnation,

@@ -5,8 +5,6 @@ import re
 
 from paxos._printable import escape_record, printable
 
-__all__ = ["PrintableFormatter", "printable", "with_indented_lines"]
-
 
 def with_indented_lines(text: str) -> str:
     """Escape each newline that would begin an unindented line. An error may quote indented code."""

@@ -19,8 +19,6 @@ from paxos.codec._decoders import json_decoder, msgpack_decoder
 from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
 from paxos.messages import (
-    MAX_NAME_LENGTH,
-    MAX_NUMBER,
     NO_PROPOSAL,
     NOTHING_ACCEPTED,
     Accept,
@@ -43,8 +41,6 @@ from paxos.messages import (
     Request,
 )
 from paxos.node import DurableState
-
-__all__ = ["MAX_NAME_LENGTH", "MAX_NUMBER", "Name", "Number"]
 
 MAX_VALUE_BYTES = 1 << 20
 """The largest value size that a cluster can allow. Every save and every vote includes the value."""

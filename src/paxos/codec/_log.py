@@ -25,19 +25,10 @@ from paxos.codec._decision import (
 from paxos.codec._decoders import msgpack_decoder
 from paxos.codec._log_limits import MAX_ENTRY_BYTES, MAX_MESSAGE_BYTES
 from paxos.errors import MisuseError
-from paxos.log.entries import MAX_ADDRESS_LENGTH, MAX_COMMANDS, MAX_MEMBERS, Change, Commands, Entry
-from paxos.log.messages import MAX_PAGE, AcceptIn, Decisions, LogMessage, PromiseFrom
+from paxos.log.entries import Change, Commands, Entry
+from paxos.log.messages import AcceptIn, Decisions, LogMessage, PromiseFrom
 from paxos.log.slots import PromiseRecord, Record, VoteRecord
 from paxos.messages import MAX_NUMBER, Envelope, Proposal, ProposalID
-
-__all__ = [
-    "MAX_ADDRESS_LENGTH",
-    "MAX_COMMANDS",
-    "MAX_ENTRY_BYTES",
-    "MAX_MEMBERS",
-    "MAX_MESSAGE_BYTES",
-    "MAX_PAGE",
-]
 
 Command = Annotated[bytes, Meta(max_length=MAX_ENTRY_BYTES)]
 

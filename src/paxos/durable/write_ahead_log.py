@@ -74,8 +74,6 @@ from paxos.durable.state_file import BLOCK_BYTES, SECTOR_BYTES, Owner
 from paxos.durable.store import Answer
 from paxos.errors import MisuseError
 
-__all__ = ["LogReport", "Replay", "WriteAheadLog", "init", "inspect", "open"]
-
 SEGMENT_BYTES = 16 << 20
 """The default segment size. Larger segments are trimmed later; smaller ones rotate more often."""
 

@@ -35,12 +35,16 @@ from paxos.objects._node.ticking import ticking
 
 if TYPE_CHECKING:
     from paxos.objects._client.cluster import ObjectCluster, Transaction, connect, join
-    from paxos.objects._containers.dicts import Changed, Counter, Dict, Queue, Set
+    from paxos.objects._containers.changed import Changed
+    from paxos.objects._containers.counters import Counter
+    from paxos.objects._containers.dicts import Dict
+    from paxos.objects._containers.sets import Set
     from paxos.objects._errors import *
     from paxos.objects._leases.handles import AcquiredLock, ReceivedJob
     from paxos.objects._leases.named_locks import Election, ReadWriteLock
     from paxos.objects._mirror.mapping import Mirror
     from paxos.objects._queues.job_list import JobInfo
+    from paxos.objects._queues.queues import Queue
 else:  # these import the network code, which the simulator does not need
     __getattr__ = lazy_exports(
         __name__, "_containers.dicts", "_client.cluster", "_errors", "_queues.job_list"

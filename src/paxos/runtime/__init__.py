@@ -11,27 +11,20 @@ from paxos._printable import escape_records
 from paxos._wire.reports import NodeInfo
 from paxos._wire.rpc import LogStatus
 from paxos.log import Member
-from paxos.runtime._client.log_client import (
-    ClusterMismatchError,
-    LogClient,
-    OverloadedError,
-    UnknownOutcomeError,
-    log_status,
-)
-from paxos.runtime._config.cluster_file import (
-    Address,
-    Cluster,
-    read_cluster_file,
-    write_cluster_file,
-)
+from paxos.runtime._client.log_client import LogClient, log_status
+from paxos.runtime._config.address import Address
+from paxos.runtime._config.cluster_file import Cluster, read_cluster_file, write_cluster_file
 from paxos.runtime._config.cluster_url import find_cluster
 from paxos.runtime._config.tls import TLS, TLSFiles
 from paxos.runtime._errors import (
     AccessDeniedError,
     AddressTakenError,
     ClusterFullError,
+    ClusterMismatchError,
+    OverloadedError,
     RefusedError,
     SyncHungError,
+    UnknownOutcomeError,
     UnreachableError,
 )
 from paxos.runtime._message_network.network import MessageNetwork
@@ -41,14 +34,16 @@ if TYPE_CHECKING:
     from paxos._engine.decision_service import ChosenOutcome, Happened, Status
     from paxos._engine.reports.stats import Stats
     from paxos.runtime._backup.create import create_backup, create_backup_from_dir
-    from paxos.runtime._backup.format import BackupError, LogBackup, read_backup
+    from paxos.runtime._backup.format import BackupError, read_backup
+    from paxos.runtime._backup.metadata import LogBackup
     from paxos.runtime._bootstrap.membership import StoredMembership, read_membership
     from paxos.runtime._bootstrap.restore import rename_restored, restore
     from paxos.runtime._capacity.process_memory import memory_quota
     from paxos.runtime._client.discovery import cluster_expecting, cluster_name_at
     from paxos.runtime._data_dir.create import create_store
     from paxos.runtime._decision.client import decide, status, watch
-    from paxos.runtime._decision.server import NodeServer, StoppedError, serve
+    from paxos.runtime._decision.server import NodeServer, serve
+    from paxos.runtime._driver.loop import StoppedError
     from paxos.runtime._process.background_output import write_output_in_background
     from paxos.runtime._process.event_loop import new_event_loop
     from paxos.runtime._process.work_budget import WorkBudget

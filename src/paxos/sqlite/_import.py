@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import MisuseError
-from paxos.runtime._backup.format import IMPORTED_CLUSTER, BackupError, LogBackup, write_backup
+from paxos.runtime._backup.format import IMPORTED_CLUSTER, BackupError, write_backup
+from paxos.runtime._backup.metadata import LogBackup
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.sqlite import _index_origin
 from paxos.sqlite._children import check_parents

@@ -17,10 +17,7 @@ from paxos.state_machine._errors import CommandError
 SCHEMA_SECONDS: Final = 1.0
 """The time limit of a trial without rows. Only a script that generates rows can reach it."""
 
-_EARLIER_RULES: Final = (
-    "Pragmas, BEGIN, FTS5 and the clock need all nodes to be upgraded, and `serve_log` to get "
-    "`with_objects`"
-)
+_EARLIER_RULES: Final = "Pragmas, BEGIN, FTS5 and the clock need `serve_log` to get `with_objects`"
 
 
 def try_on_copy(guard: Guard, first: int, scripts: Sequence[str]) -> MigrationTrial:

@@ -19,18 +19,20 @@ from paxos.state_machine._calls.sessions import (
 )
 from paxos.state_machine._classes.application import (
     Call,
-    CommandError,
-    MachineError,
     MachineMethod,
-    MalformedCommandError,
-    Since,
     StateMachine,
     TypedStateMachine,
-    UnknownCommandError,
     command,
     query,
 )
 from paxos.state_machine._classes.timers import Outbox, Timers
+from paxos.state_machine._errors import (
+    CommandError,
+    MachineError,
+    MalformedCommandError,
+    UnknownCommandError,
+)
+from paxos.state_machine._typed.versions import Since
 
 if TYPE_CHECKING:
     from paxos.state_machine._replica.replica import Replica, Restored

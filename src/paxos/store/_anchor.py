@@ -10,13 +10,14 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from paxos.codec._decision import MAX_NAME_LENGTH, UNREADABLE, Number
+from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder
 from paxos.durable.errors import CorruptError, ForeignError
 from paxos.durable.snapshot_files import DIGEST_BYTES
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import Configuration, Configurations
+from paxos.messages import MAX_NAME_LENGTH, Number
 from paxos.store._snapshot_info import SnapshotInfo
 
 ANCHOR_VERSION: Final = 1

@@ -17,8 +17,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Self
 
-from paxos.codec._decision import MAX_NUMBER
-from paxos.codec._log import MAX_PAGE, RECORD_HEADER_BYTES, Encoder, decode_proposal
+from paxos.codec._log import RECORD_HEADER_BYTES, Encoder, decode_proposal
 from paxos.durable import Disk, FullError, Owner, write_ahead_log
 from paxos.durable.segments import OFFSET_BITS, segment_name
 from paxos.durable.snapshot_files import SnapshotReader, SnapshotWriter
@@ -26,8 +25,9 @@ from paxos.durable.write_ahead_log import SEGMENT_BYTES, WriteAheadLog
 from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import NO_CONFIGURATIONS, Configurations, Entry, Limits
+from paxos.log.messages import MAX_PAGE
 from paxos.log.slots import ChosenRecord, LogState, PromiseRecord, Record, VoteRecord, records_since
-from paxos.messages import Proposal
+from paxos.messages import MAX_NUMBER, Proposal
 from paxos.store._anchor import Anchor, encode_anchor
 from paxos.store._snapshot_info import SnapshotInfo, max_log_bytes
 

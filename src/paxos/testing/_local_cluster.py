@@ -25,6 +25,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Never, Self, cast
 
 from paxos import blocking
+from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT
 from paxos.blocking._task_block import TaskBlock
 from paxos.durable import Owner
 from paxos.errors import FaultError, MisuseError
@@ -36,19 +37,18 @@ from paxos.objects._client.contexts import block
 from paxos.objects._leases.locks import LEASE_DURATION
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import EmptyMachine
-from paxos.objects._values.serializers import milliseconds
 from paxos.proof.sim.disk_state import Drawn
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.quorum import Quorums
 from paxos.runtime import RefusedError, serve_log
-from paxos.runtime._client.log_client import DEFAULT_TIMEOUT
+from paxos.runtime._config.address import Address
 from paxos.runtime._config.cluster_file import (
     DEFAULT_SNAPSHOT_ENTRIES,
     DEFAULT_VALUE_BYTES,
-    Address,
     Cluster,
 )
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
+from paxos.state_machine._classes.durations import milliseconds
 from paxos.store import create_log_store
 from paxos.testing._gateway import Gateway
 from paxos.testing._replica_check import ReplicaCheck

@@ -15,7 +15,7 @@ from typing import Any, ClassVar, NamedTuple, Protocol
 from paxos.durable import Disk
 from paxos.errors import FaultError, MisuseError
 from paxos.proof.sim.disk_state import SECTOR_BYTES, DiskState
-from paxos.proof.sim.simulated_disk import DiskCall, Record, SimulatedDisk, nth_call_fails
+from paxos.proof.sim.simulated_disk import DiskCall, FailingCall, Record, SimulatedDisk
 from paxos.testing._contract import ContractError, check, short
 
 
@@ -242,7 +242,7 @@ class StoreBench:
         for nth, call in enumerate(record.calls):
             disk = SimulatedDisk(before)
             subject = subject_on(disk)
-            disk.fault = nth_call_fails(nth, error)
+            disk.fault = FailingCall(nth, error)
             reason = os.strerror(error)
             scenario = f"Call {nth + 1} of {len(record.calls)}, {call}, failed ({reason})."
             fault = self.attempt(f"{scenario} Then it", partial(action, subject))

@@ -29,7 +29,7 @@ from random import Random
 import pytest
 
 from paxos.proof.sim.disk_state import SECTOR_BYTES, DiskState, Drawn
-from paxos.proof.sim.simulated_disk import SimulatedDisk, nth_call_fails
+from paxos.proof.sim.simulated_disk import FailingCall, SimulatedDisk
 from paxos.testing._contract import ContractError, check, short
 from paxos.testing._store_bench import (
     Acceptable,
@@ -491,7 +491,7 @@ class StoreSuite(StoreBench):
         if rng.random() < 0.5:
             _crash(disk, rng, disk.moments_of(save))
             return False
-        disk.fault = nth_call_fails(rng.randrange(10), errno.EIO)
+        disk.fault = FailingCall(rng.randrange(10), errno.EIO)
         fault = self.attempt("save", save)
         disk.fault = None
         _crash(disk, rng, [disk.state])

@@ -25,8 +25,9 @@ from dataclasses import replace
 
 import pytest
 
-from paxos.codec._decision import MAX_NUMBER, MAX_VALUE_BYTES
+from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.messages import (
+    MAX_NUMBER,
     NO_PROPOSAL,
     NOTHING_ACCEPTED,
     Accept,

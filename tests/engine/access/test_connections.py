@@ -18,7 +18,8 @@ from paxos._engine.access.connection_limit import (
     ConnectionLimit,
 )
 from paxos._engine.access.policy import AccessPolicy
-from paxos._engine.client.caller import Caller, PendingOperation, Problem
+from paxos._engine.client.caller import Caller
+from paxos._engine.client.operations import PendingOperation, Problem
 from paxos._engine.cluster.identity import ClusterPin
 from paxos._engine.cluster.rollback_detection import SAVE_INTERVAL, PeerDisks
 from paxos._engine.peers.gate import PeerGate, PeerWorld

@@ -13,13 +13,13 @@ from paxos._engine.calls.requests import REQUEST_BYTES, PendingRequests, read_nu
 from paxos._engine.events import Outputs
 from paxos._engine.pacing.budget import SLICE
 from paxos._wire.rpc import Declined, Overloaded, Unclear
-from paxos.codec._decision import MAX_NUMBER
 from paxos.heartbeat import NEVER
 from paxos.log.entries import NO_OP, Commands
+from paxos.messages import MAX_NUMBER
 from paxos.state_machine import command, query
 from paxos.state_machine._calls.sessions import ClientRequest, encode_request
-from paxos.state_machine._replica.executor import SLOW
-from paxos.state_machine._replica.replica import Replica, SlowCommandError
+from paxos.state_machine._replica.executor import SLOW, SlowCommandError
+from paxos.state_machine._replica.replica import Replica
 from support.ledger import Ledger
 
 TEA = Ledger.count.call("tea")

@@ -16,7 +16,7 @@ from paxos._engine.calls.long_poll import (
     when_changed,
 )
 from paxos._engine.calls.poll_timeouts import MAX_POLL_TIMEOUT, PollTimeoutOffers
-from paxos._engine.client.caller import PendingOperation
+from paxos._engine.client.operations import PendingOperation
 from paxos._engine.events import Outputs
 from paxos._engine.pacing.budget import SLICE
 from paxos._wire.rpc import Answered, Ask, Unchanged

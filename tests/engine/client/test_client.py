@@ -3,7 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from paxos._engine.client.caller import Caller, PendingOperation, Problem
+from paxos._engine.client.caller import Caller
+from paxos._engine.client.operations import PendingOperation, Problem
 from paxos._wire.rpc import (
     Answered,
     Ask,

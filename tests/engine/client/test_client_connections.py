@@ -17,8 +17,9 @@ from engine.client.test_client import (
     sent_by,
 )
 from engine.client.test_client_flow_control import write
-from paxos._engine.client.caller import Caller, PendingOperation, Priority
+from paxos._engine.client.caller import Caller
 from paxos._engine.client.dialer import MAX_RETRY_DELAY, RETRY_DELAY
+from paxos._engine.client.operations import PendingOperation, Priority
 from paxos._wire.rpc import AskForTransfer, AskLogStatus, Done, NotLeader, Overloaded, Unclear
 from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.sessions import CloseSession, Verdict, decode_request

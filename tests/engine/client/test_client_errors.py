@@ -4,7 +4,8 @@ import pytest
 
 from engine.client.test_client import answer_to, caller, command, in_session, query, sent_by
 from engine.client.test_client_flow_control import backlog
-from paxos._engine.client.caller import TOO_BUSY, Problem
+from paxos._engine.client.caller import TOO_BUSY
+from paxos._engine.client.operations import Problem
 from paxos._wire.rpc import Declined, Denied, NotLeader, Overloaded, Unclear
 from paxos.state_machine._calls.sessions import Verdict
 

@@ -13,8 +13,7 @@ from engine.client.test_client import (
     sent_by,
 )
 from paxos._engine.calls.long_poll import when_changed
-from paxos._engine.client.caller import PendingOperation, Priority, Problem
-from paxos._engine.client.operations import INITIAL_WINDOW
+from paxos._engine.client.operations import INITIAL_WINDOW, PendingOperation, Priority, Problem
 from paxos._wire.rpc import (
     Answered,
     Ask,

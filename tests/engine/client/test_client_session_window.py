@@ -3,7 +3,7 @@
 import pytest
 
 from engine.client.test_client import answer_to, caller, command, in_session, sent_by
-from paxos._engine.client.caller import PendingOperation, Priority
+from paxos._engine.client.operations import PendingOperation, Priority
 from paxos._wire.rpc import Overloaded, Submit, Unclear
 from paxos.state_machine._calls.sessions import Verdict, decode_request
 

@@ -6,7 +6,8 @@ from random import Random
 import pytest
 
 from engine.client.test_client import members_are
-from paxos._engine.client.caller import Caller, PendingOperation, Problem
+from paxos._engine.client.caller import Caller
+from paxos._engine.client.operations import PendingOperation, Problem
 from paxos._engine.cluster.identity import ClusterPin, NodeInfo
 from paxos._wire.rpc import AskForTransfer, Identified, NotLeader
 

@@ -12,7 +12,7 @@ from paxos._engine.replication.link import INITIAL_WINDOW
 from paxos._wire.peers import DiskPosition, DiskReport
 from paxos._wire.protocol import RefusalKind, refusal_for
 from paxos.codec._decision import MalformedError
-from paxos.codec._log import MAX_MEMBERS
+from paxos.log.entries import MAX_MEMBERS
 from paxos.runtime._sockets.log_protocol import encode_part
 from paxos.store._disk_tasks import SavePeerPositions
 

@@ -12,8 +12,8 @@ from msgspec import Struct
 
 from objects.local import on_local_nodes
 from paxos import FaultError, MisuseError
-from paxos.cli.key_values import KeyValues
 from paxos.objects import Counter, Dict, Election, Queue, connect, join, with_objects
+from paxos.state_machine._classes.key_values import KeyValues
 from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 from runtime.event_loop import in_event_loop
 

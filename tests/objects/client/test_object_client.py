@@ -13,6 +13,7 @@ from objects.direct import LATENCY, SETTINGS, TIMEOUT, DirectCluster, Request, w
 from objects.local import logged
 from objects.machine.test_timers import elapse
 from paxos._engine.client.operations import Priority
+from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT, LARGEST_COMMAND_BYTES
 from paxos.objects import (
     MisuseError,
     ObjectCluster,
@@ -26,8 +27,6 @@ from paxos.objects._client import cluster as cluster_module
 from paxos.objects._client.client import RETRY_DELAY, WARN_AFTER
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import MARK
-from paxos.runtime._client.log_client import DEFAULT_TIMEOUT
-from paxos.runtime._config.cluster_file import LARGEST_COMMAND_BYTES
 from paxos.state_machine import Call
 from paxos.state_machine._typed.versions import parts_of
 from runtime.event_loop import in_event_loop

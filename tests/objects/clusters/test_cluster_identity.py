@@ -35,7 +35,8 @@ from paxos.state_machine._calls.sessions import (
     Origin,
     encode_request,
 )
-from paxos.state_machine._replica.replica import OutdatedError, Replica, adapted
+from paxos.state_machine._replica.executor import OutdatedError
+from paxos.state_machine._replica.replica import Replica, adapted
 from paxos.state_machine._typed.versions import BOOTSTRAP, knows, requested, version_of
 from paxos.testing import LocalCluster
 from runtime.event_loop import in_event_loop, until

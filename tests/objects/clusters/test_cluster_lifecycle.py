@@ -13,7 +13,6 @@ import pytest
 
 from paxos import Quorums, Timing
 from paxos.cli import node as paxos_node
-from paxos.cli.key_values import KeyValues
 from paxos.cli.logs import LoggedOutput
 from paxos.errors import PaxosError
 from paxos.log.entries import Member
@@ -29,6 +28,7 @@ from paxos.runtime import (
     restore,
     serve_log,
 )
+from paxos.state_machine._classes.key_values import KeyValues
 from runtime.event_loop import in_event_loop, until
 from runtime.loopback import free_addresses
 

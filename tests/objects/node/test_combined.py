@@ -14,7 +14,8 @@ from paxos.proof.sim.log.key_value import KeyValueMachine
 from paxos.state_machine import TypedStateMachine, UnknownCommandError, command
 from paxos.state_machine._calls.sessions import ActivateVersion, encode_request
 from paxos.state_machine._classes.key_values import KeyValues
-from paxos.state_machine._replica.replica import OutdatedError, Replica
+from paxos.state_machine._replica.executor import OutdatedError
+from paxos.state_machine._replica.replica import Replica
 from paxos.state_machine._typed.versions import version_of
 from state_machine.machines import Inventory, apply_next, plain, restarted
 

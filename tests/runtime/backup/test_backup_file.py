@@ -17,13 +17,13 @@ from paxos.runtime._backup import format as backup_format
 from paxos.runtime._backup.format import (
     BackupChunks,
     BackupError,
-    LogBackup,
     is_backup,
     read_backup,
     without_sessions,
     write_backup,
     write_stream,
 )
+from paxos.runtime._backup.metadata import LogBackup
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
 from paxos.state_machine._replica.snapshots import (
     CHUNK_BYTES,

@@ -10,7 +10,8 @@ from paxos import Quorums
 from paxos.durable.errors import DiskError
 from paxos.durable.store import STATE_FILE
 from paxos.runtime import Address, Cluster, restore, serve_log
-from paxos.runtime._backup.format import BackupError, LogBackup, sync_directory, write_backup
+from paxos.runtime._backup.format import BackupError, sync_directory, write_backup
+from paxos.runtime._backup.metadata import LogBackup
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
 from paxos.state_machine._classes.key_values import KeyValues
 from runtime.event_loop import in_event_loop

@@ -15,7 +15,8 @@ from msgspec.structs import replace
 
 from paxos.runtime import create_backup, create_backup_from_dir, read_backup
 from paxos.runtime._backup import format as backup_format
-from paxos.runtime._backup.format import BackupError, LogBackup, write_backup
+from paxos.runtime._backup.format import BackupError, write_backup
+from paxos.runtime._backup.metadata import LogBackup
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
 from runtime.event_loop import TIMEOUT, in_event_loop
 from runtime.log_loopback import Ledger

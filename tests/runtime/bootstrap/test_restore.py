@@ -13,7 +13,6 @@ from typing import Any
 
 import pytest
 
-from paxos.cli.key_values import KeyValues
 from paxos.durable import LockedError
 from paxos.durable.disk import Directory, real_disk
 from paxos.errors import FaultError, MisuseError
@@ -29,6 +28,7 @@ from paxos.runtime import (
 )
 from paxos.runtime._bootstrap.restore import SLOTS_A_SECOND, restore
 from paxos.state_machine import StateMachine
+from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._replica.replica import Make
 from runtime.backup.test_backup import counts_in
 from runtime.event_loop import in_event_loop, until

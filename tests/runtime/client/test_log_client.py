@@ -60,12 +60,12 @@ async def node_that(says: Says, *members: Address) -> AsyncGenerator[Address]:
                 call = wire.decode_call(await protocol.read_frame(reader, LARGEST))
                 if isinstance(call, calls.AskLogStatus):
                     writer.write(
-                        wire.encode(structs.replace(STATUS, number=call.number, members=listed))
+                        protocol.encode(structs.replace(STATUS, number=call.number, members=listed))
                     )
                 elif call == calls.Identify(0):
-                    writer.write(wire.encode(calls.Identified(0, NodeInfo())))
+                    writer.write(protocol.encode(calls.Identified(0, NodeInfo())))
                 elif (reply := says(call)) is not None:
-                    writer.write(wire.encode(reply))
+                    writer.write(protocol.encode(reply))
 
     def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         connections.add(asyncio.create_task(serve(reader, writer)))

@@ -7,8 +7,7 @@ from typing import Any
 import pytest
 
 from paxos import MisuseError
-from paxos.runtime import create_store, serve_log
-from paxos.runtime._client import log_client
+from paxos.runtime import UnreachableError, create_store, serve_log
 from paxos.state_machine import StateMachine
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, LogLoopback, leader_of
@@ -49,7 +48,7 @@ async def test_a_watcher_without_a_quorum_logs_a_warning(
         async with log_of_three.client(leader) as client:
             answer = await client.ask_when_changed(TEA.payload, None)
     async with log_of_three.serve("A"), log_of_three.client("A", pinned=True) as client:
-        with pytest.raises(log_client.UnreachableError):
+        with pytest.raises(UnreachableError):
             await client.ask_when_changed(TEA.payload, answer, timeout=1.0)
 
 

@@ -24,12 +24,12 @@ from paxos.cli import locks
 from paxos.cli import objects as object_commands
 from paxos.cli._status import watch as status_watch
 from paxos.cli.arguments import program
-from paxos.cli.key_values import KeyValues
 from paxos.cli.periods import AlreadyClaimedError, Period
 from paxos.cli.supervisor import Supervisor
 from paxos.objects import connect, join
 from paxos.objects._machine.machine import Objects
 from paxos.runtime import LogClient, create_store, log_status, read_cluster_file, serve
+from paxos.state_machine._classes.key_values import KeyValues
 from paxos.testing import _virtual_network as virtual_network
 from paxos.testing._virtual_network import Host, VirtualNetwork, on
 from paxos.timing import Timing

@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 
 from paxos import MisuseError, Quorums, Timing
+from paxos._engine.pacing.defaults import LARGEST_COMMAND_BYTES
 from paxos.codec import STATE_OVERHEAD
-from paxos.codec._log import MAX_ENTRY_BYTES
+from paxos.codec._log_limits import MAX_ENTRY_BYTES
 from paxos.durable.state_file import BLOCK_BYTES, MAX_SLOT_BYTES, capacity
 from paxos.log.reads import Lease
 from paxos.runtime import Address, Cluster, read_cluster_file, write_cluster_file
@@ -428,7 +429,7 @@ def test_an_unknown_node_is_refused_with_the_list_of_known_nodes(path: Path) -> 
     ("is_log", "size", "remedy", "no_remedy"),
     [
         (True, 3001, "or raise value_bytes under [limits] in the cluster.toml", "shorter"),
-        (True, cluster_file.LARGEST_COMMAND_BYTES + 1, "Send a smaller command", "raise"),
+        (True, LARGEST_COMMAND_BYTES + 1, "Send a smaller command", "raise"),
         (False, 3001, "Propose a shorter one", "raise"),
     ],
 )

@@ -12,10 +12,10 @@ from typing import cast
 import pytest
 import uvloop
 
+from paxos._engine.decision_service import Status
 from paxos.runtime import TLS, Address, LogClient, UnreachableError, log_status, serve_log, status
 from paxos.runtime._client.client_driver import NodeConnection
 from paxos.runtime._sockets.dial import connect
-from paxos.runtime._sockets.protocol import Status
 from runtime.config.test_tls import Certificate, foreign, ours, tls
 from runtime.event_loop import on_real_sockets, until
 from runtime.log_loopback import Ledger, LogLoopback

@@ -15,12 +15,14 @@ from typing import cast
 import pytest
 from cryptography import x509
 
+from paxos._engine.decision_service import Watch
+from paxos._wire.handshakes import ClientHandshake
 from paxos.cli.certs import make_certificate
 from paxos.runtime import TLS, UnreachableError
 from paxos.runtime._decision import client
 from paxos.runtime._sockets import listen as listening
 from paxos.runtime._sockets import protocol
-from paxos.runtime._sockets.protocol import ClientHandshake, ConnectionClosedError
+from paxos.runtime._sockets.protocol import ConnectionClosedError
 from runtime.event_loop import (
     TOO_LONG,
     connection,
@@ -230,7 +232,7 @@ async def test_a_client_that_does_not_end_tls_does_not_hold_up_a_stop(
 ) -> None:
     async with asyncio.timeout(TOO_LONG), alone.serve("A", tls=tls):
         reader, writer = await asyncio.open_connection(*alone.where("A"), ssl=tls.connecting)
-        writer.write(protocol.encode(ClientHandshake("shop")) + protocol.encode(protocol.Watch()))
+        writer.write(protocol.encode(ClientHandshake("shop")) + protocol.encode(Watch()))
         await protocol.read_frame(reader, 5000)
         stop_reading(writer)  # so that it never sees that the node wants to end it
     writer.transport.abort()

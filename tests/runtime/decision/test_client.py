@@ -13,13 +13,14 @@ from dataclasses import replace
 import pytest
 
 from paxos import FaultError, MisuseError, PaxosError, Quorums
+from paxos._engine.decision_service import AskStatus, ChosenOutcome, Happened, Status
 from paxos._wire.protocol import Refused
 from paxos.codec import MalformedError
 from paxos.runtime import Address, Cluster, RefusedError, UnreachableError
 from paxos.runtime._config.cluster_file import LARGEST_VALUE_BYTES
 from paxos.runtime._decision import client
 from paxos.runtime._sockets import protocol
-from paxos.runtime._sockets.protocol import ChosenOutcome, ConnectionClosedError, Happened, Status
+from paxos.runtime._sockets.protocol import ConnectionClosedError
 from runtime.event_loop import TOO_LONG, in_event_loop, in_real_time, on_real_sockets
 from runtime.loopback import HOST
 
@@ -63,7 +64,7 @@ MISBEHAVIOUR: dict[str, tuple[bytes, type[PaxosError]]] = {
     "no MessagePack": (protocol.frame(b"\xc1"), MalformedError),
     "no Unicode": (protocol.frame(b"\x92\xa7refused\xa1\xff"), MalformedError),
     "a frame without end": (b"\xff\xff\xff\xff\x01", MalformedError),
-    "a call": (protocol.encode(protocol.AskStatus()), MalformedError),
+    "a call": (protocol.encode(AskStatus()), MalformedError),
     "an event": (protocol.encode(Happened("LeaderChanged", "changed")), FaultError),
     "a refusal": (protocol.encode(Refused("no")), RefusedError),
 }

@@ -8,6 +8,7 @@ import pytest
 
 from paxos import Timing, durable
 from paxos._engine.cluster.rollback_detection import PeerDisks
+from paxos._wire.handshakes import LogPeerHandshake
 from paxos._wire.peers import DiskPosition, DiskReport
 from paxos._wire.protocol import RefusalKind
 from paxos.codec import MalformedError
@@ -17,7 +18,6 @@ from paxos.log.events import Append
 from paxos.log.reads import Lease
 from paxos.runtime._driver import disk_thread
 from paxos.runtime._driver.disk_thread import DiskThread
-from paxos.runtime._sockets.log_protocol import LogPeerHandshake
 from paxos.store._disk_tasks import SavePeerPositions
 from runtime.event_loop import (
     TIMEOUT,

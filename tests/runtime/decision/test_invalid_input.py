@@ -29,19 +29,16 @@ from paxos import (
     Proposal,
     ProposalID,
 )
+from paxos._engine.decision_service import AskStatus, Decide
+from paxos._wire.handshakes import ClientHandshake, LogClientHandshake, PeerHandshake
 from paxos._wire.protocol import PROTOCOL, RefusalKind, Refused
 from paxos.codec import encode_envelope
 from paxos.messages import MAX_NUMBER
 from paxos.runtime import NodeServer, RefusedError
 from paxos.runtime._data_dir.create import inspect_store
 from paxos.runtime._decision import client
-from paxos.runtime._sockets import listen, log_protocol, protocol
-from paxos.runtime._sockets.protocol import (
-    ClientHandshake,
-    ConnectionClosedError,
-    Decide,
-    PeerHandshake,
-)
+from paxos.runtime._sockets import listen, protocol
+from paxos.runtime._sockets.protocol import ConnectionClosedError
 from runtime.event_loop import TOO_LONG, connection, in_event_loop, on_real_sockets, until
 from runtime.loopback import Loopback
 from variants import first_quick
@@ -145,7 +142,7 @@ async def test_a_disconnect_in_the_middle_of_a_frame_is_harmless(
 async def test_random_bytes_do_not_disturb_a_node(alone_with_b: Loopback, seed: int) -> None:
     draw = random.Random(seed)
     good = [
-        HELLO + protocol.encode(protocol.AskStatus()),
+        HELLO + protocol.encode(AskStatus()),
         protocol.encode(PeerHandshake("shop", "B", "first")) + from_peer("B", Prepare(B1)),
     ]
     async with alone_with_b.serve("A"):
@@ -181,7 +178,7 @@ async def test_a_client_of_another_cluster_is_refused(alone: Loopback) -> None:
 @in_event_loop
 async def test_a_log_client_of_a_single_decision_node_gets_a_hint(alone: Loopback) -> None:
     async with undisturbed(alone):
-        handshake = log_protocol.encode(log_protocol.LogClientHandshake("shop"))
+        handshake = protocol.encode(LogClientHandshake("shop"))
         (reply,) = await answer_to(alone, handshake)
         assert isinstance(reply, Refused)
         assert "this node makes one decision" in reply.reason

@@ -16,9 +16,10 @@ from paxos import (
     Timing,
     ValueChosen,
 )
+from paxos._engine.decision_service import Happened
 from paxos.runtime._data_dir.create import inspect_store
 from paxos.runtime._decision import client, server
-from paxos.runtime._sockets import protocol
+from paxos.runtime._driver.loop import StoppedError
 from runtime.event_loop import in_event_loop, with_threads
 from runtime.loopback import Loopback
 
@@ -182,7 +183,7 @@ async def test_a_waiter_gets_an_error_when_the_node_stops(pair: Loopback) -> Non
     async with pair.serve("A") as (a,):
         waiting = asyncio.create_task(a.chosen())
         await asyncio.sleep(0)
-    with pytest.raises(server.StoppedError, match="before the outcome was known"):
+    with pytest.raises(StoppedError, match="before the outcome was known"):
         await waiting
 
 
@@ -258,7 +259,7 @@ async def test_a_client_watches_from_the_status_to_the_decision(alone: Loopback)
         assert await anext(watching) == a.status()
         await a.decide(b"a value")
         async for update in watching:
-            assert isinstance(update, protocol.Happened)
+            assert isinstance(update, Happened)
             if update.event == "ValueChosen":
                 assert "b'a value' is chosen" in update.text
                 break

@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 
 from paxos import Quorums, Timing
-from paxos.cli.key_values import KeyValues
+from paxos._engine.pacing.defaults import SILENCE_TIMEOUTS
 from paxos.durable.errors import NoHandleError
 from paxos.runtime import Cluster, LogClient, create_store, write_cluster_file
-from paxos.runtime._client.log_client import SILENCE_TIMEOUTS
 from paxos.runtime._driver import disk_thread
 from paxos.runtime._driver.disk_thread import InlineDisk
+from paxos.state_machine._classes.key_values import KeyValues
 from runtime.event_loop import TIMEOUT, end_of_disk_threads, in_real_time, until
 from runtime.loopback import free_addresses
 from runtime.server.test_log_processes import leader, until_equal

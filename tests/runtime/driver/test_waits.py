@@ -15,8 +15,7 @@ from paxos.errors import FaultError
 from paxos.log.entries import Limits
 from paxos.runtime import serve_log
 from paxos.runtime._net.connection import Connection
-from paxos.runtime._sockets import listen
-from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets import listen, protocol
 from paxos.store._archive import Archive
 from paxos.store._log_store import LogStore
 from runtime.event_loop import in_event_loop, in_real_time, until
@@ -155,7 +154,7 @@ async def test_a_client_that_does_not_read_delays_no_other(log_of_one, monkeypat
     if how == "silent":
         monkeypatch.setattr(listen, "LOST_TIMEOUT", 1)
     book = Library.book.call()
-    queries = [wire.encode(rpc.Ask(number, book.payload, True)) for number in range(300)]
+    queries = [protocol.encode(rpc.Ask(number, book.payload, True)) for number in range(300)]
     async with serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Library) as server:
         await server.read_barrier()
         opened = server.world._connections._open

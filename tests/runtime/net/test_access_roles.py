@@ -14,6 +14,13 @@ import uvloop
 
 from paxos._wire import rpc
 from paxos._wire.grants import Grant, Role
+from paxos._wire.handshakes import (
+    LogClientHandshake,
+    LogGuestHandshake,
+    LogHandshake,
+    LogPeerHandshake,
+    LogRelayHandshake,
+)
 from paxos._wire.protocol import Refused
 from paxos.cli.client import change_members
 from paxos.codec._decision import MalformedError
@@ -28,7 +35,7 @@ from paxos.runtime import (
     UnreachableError,
     serve_log,
 )
-from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets import protocol
 from paxos.state_machine._calls.sessions import ActivateVersion, ClientRequest, encode_request
 from paxos.state_machine._typed.versions import version_of
 from runtime.access_kit import Issued, Secured, accepts_tokens, has_revoked, make_leader
@@ -44,8 +51,8 @@ WRITE = encode_request(ClientRequest(None, 0, 0, TEA.payload))
 OUTDATED = (("Z", "", "127.0.0.1:1"),)
 """Members that the cluster never had, so that a permitted change is declined."""
 
-DIRECT = wire.LogClientHandshake("shop")
-RELAYED = wire.LogGuestHandshake("shop")
+DIRECT = LogClientHandshake("shop")
+RELAYED = LogGuestHandshake("shop")
 
 READERS = {"reader", "writer", "admin"}
 WRITERS = {"writer", "admin"}
@@ -176,13 +183,13 @@ async def test_a_token_never_acts_as_a_node(secured: Secured, check_names: bool)
     tls = replace(tls, check_names=check_names)
     token = secured.token("admin")
     async with serve_log(cluster, secured.open.data_dir("A"), Ledger, tls=tls) as server:
-        handshakes: list[wire.LogHandshake] = [
-            wire.LogPeerHandshake(
+        handshakes: list[LogHandshake] = [
+            LogPeerHandshake(
                 "shop", name, "of B", "127.0.0.1:1", "A", server._peer_gate.settings, 1
             )
             for name in ("B", token.id)
         ]
-        handshakes.append(wire.LogRelayHandshake("shop", Grant("other-00000000", Role.ADMIN)))
+        handshakes.append(LogRelayHandshake("shop", Grant("other-00000000", Role.ADMIN)))
         for handshake in handshakes:
             async with secured.speaking(token, "A", handshake) as speaker:
                 assert await refusal_of(speaker) == f"the token {token.id} cannot act as a node"
@@ -205,7 +212,7 @@ async def test_tls_without_a_client_certificate_has_no_rights(
         serve_log(cluster, secured.open.data_dir("A"), Ledger, tls=TLS(listening, anonymous)),
         connection(address.host, address.port, ssl=anonymous) as (reader, writer),
     ):
-        writer.write(wire.encode(DIRECT) + wire.encode(rpc.AskLogStatus(1)))
+        writer.write(protocol.encode(DIRECT) + protocol.encode(rpc.AskLogStatus(1)))
         assert "without a client certificate" in await refusal_of(Speaker(reader, writer))
 
 

@@ -13,20 +13,20 @@ import pytest
 import uvloop
 
 from paxos._wire import rpc
+from paxos._wire.handshakes import LogClientHandshake
 from paxos.runtime import WorkBudget
 from paxos.runtime._decision import client
 from paxos.runtime._net import inbound, turns
-from paxos.runtime._sockets import accept
-from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets import accept, protocol
 from runtime.config.test_tls import ours, tls  # noqa: F401 - pytest finds the fixtures here
 from runtime.event_loop import TOO_LONG, on_real_sockets, until
 from runtime.process.test_work_budget import Iterations
 
-HANDSHAKE = wire.encode(wire.LogClientHandshake("shop"))
+HANDSHAKE = protocol.encode(LogClientHandshake("shop"))
 
 
 def status_requests(count):
-    return b"".join(wire.encode(rpc.AskLogStatus(number + 1)) for number in range(count))
+    return b"".join(protocol.encode(rpc.AskLogStatus(number + 1)) for number in range(count))
 
 
 @pytest.fixture

@@ -6,12 +6,12 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 
 from paxos._engine.access.connection_limit import TOO_MANY
-from paxos._engine.client.caller import Priority
+from paxos._engine.client.operations import Priority
 from paxos._wire import rpc
+from paxos._wire.handshakes import LogClientHandshake
 from paxos._wire.rpc import Identify
 from paxos.errors import FaultError
 from paxos.runtime._sockets import listen, protocol
-from paxos.runtime._sockets import log_protocol as wire
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from runtime.event_loop import TOO_LONG, in_event_loop
 from runtime.log_loopback import Ledger
@@ -24,16 +24,16 @@ WAITERS = 24
 
 @in_event_loop
 async def test_a_full_node_refuses_a_long_poll_and_keeps_an_active_client(log_of_one):
-    handshake = wire.encode(wire.LogClientHandshake("shop"))
-    status = wire.encode(rpc.AskLogStatus(1))
-    poll = wire.encode(rpc.Poll(1, Ledger.count.call("tea").payload, known=b""))
+    handshake = protocol.encode(LogClientHandshake("shop"))
+    status = protocol.encode(rpc.AskLogStatus(1))
+    poll = protocol.encode(rpc.Poll(1, Ledger.count.call("tea").payload, known=b""))
     async with (
         log_of_one.with_cluster(connections=1).serving("A"),
         log_of_one.speaking("A", handshake, status) as active,
     ):
         await active.hear()
         async with log_of_one.speaking(
-            "A", handshake, wire.encode(Identify(0, "")), poll
+            "A", handshake, protocol.encode(Identify(0, "")), poll
         ) as waiter:
             assert isinstance(await waiter.hear(), rpc.Identified)
             assert await waiter.hear() == rpc.Overloaded(1)
@@ -49,8 +49,8 @@ async def test_a_renewal_gets_into_a_node_whose_clients_are_all_working(log_of_o
         admitted = servers["A"].world._connections.admitted
         async with log_of_one.client() as holder:
             await holder.call(Ledger.add.call("tea"))
-            handshake = wire.encode(wire.LogClientHandshake("shop"))
-            status = wire.encode(rpc.AskLogStatus(1))
+            handshake = protocol.encode(LogClientHandshake("shop"))
+            status = protocol.encode(rpc.AskLogStatus(1))
             async with log_of_one.speaking("A", handshake, status) as other:
                 await other.hear()
                 (connection,) = admitted._idle

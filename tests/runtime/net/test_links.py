@@ -13,14 +13,15 @@ import pytest
 import uvloop
 
 from paxos import Timing
+from paxos._engine.decision_service import ChosenOutcome
 from paxos._engine.replication.link import ACKNOWLEDGMENT, INITIAL_WINDOW, PROBE, SendQueue
+from paxos._wire.handshakes import PeerHandshake
 from paxos._wire.protocol import PROTOCOL, Refused
 from paxos.log.messages import Decisions
 from paxos.runtime import Address
 from paxos.runtime._net import outbound
 from paxos.runtime._net.outbound import Link
 from paxos.runtime._sockets import protocol
-from paxos.runtime._sockets.protocol import PeerHandshake
 from runtime.event_loop import TOO_LONG, on_real_sockets, turns, until
 
 HANDSHAKE = protocol.encode(PeerHandshake("shop", "A", "first"))
@@ -167,7 +168,7 @@ async def test_a_refusal_is_logged_with_its_reason(caplog: pytest.LogCaptureFixt
 @pytest.mark.parametrize(
     "said",
     [
-        protocol.encode(protocol.ChosenOutcome(1, "B", b"")),
+        protocol.encode(ChosenOutcome(1, "B", b"")),
         b"HTTP/1.1 400 Bad Request\r\n\r\n",
         protocol.frame(b"\x92\xa7refuse\xff\xa2no"),
         protocol.frame(b"\xc1"),

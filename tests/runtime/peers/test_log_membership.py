@@ -14,6 +14,12 @@ import pytest
 from paxos._engine.cluster.membership import MemberChanges
 from paxos._engine.events import Outputs
 from paxos._wire import rpc
+from paxos._wire.handshakes import (
+    LogClientHandshake,
+    LogHandshake,
+    LogPeerHandshake,
+    SharedSettings,
+)
 from paxos.heartbeat import Heartbeats, Timing
 from paxos.log.entries import Configuration, Member
 from paxos.log.events import ChangeMembers
@@ -23,6 +29,7 @@ from paxos.runtime._net.outbound import Link
 from paxos.runtime._server import log_server
 from paxos.runtime._sockets import log_protocol as wire
 from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets.protocol import HANDSHAKE_BYTES
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, SessionLimits
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import (
@@ -59,14 +66,14 @@ def at_another_address(made: LogLoopback, node_id: str, address: Address) -> Log
 
 
 @asynccontextmanager
-async def handshakes_at(address: Address) -> AsyncGenerator[asyncio.Queue[wire.LogHandshake]]:
+async def handshakes_at(address: Address) -> AsyncGenerator[asyncio.Queue[LogHandshake]]:
     """Who greets at this address, in the place of a node."""
-    handshakes: asyncio.Queue[wire.LogHandshake] = asyncio.Queue()
+    handshakes: asyncio.Queue[LogHandshake] = asyncio.Queue()
 
     async def hear(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             handshakes.put_nowait(
-                wire.decode_handshake(await protocol.read_frame(reader, wire.HANDSHAKE_BYTES))
+                wire.decode_handshake(await protocol.read_frame(reader, HANDSHAKE_BYTES))
             )
             await reader.read()
         finally:
@@ -114,7 +121,7 @@ async def test_an_address_that_earlier_versions_allowed_stops_no_node(
 
 @in_event_loop
 async def test_idle_clients_are_notified_of_new_members(log_of_three: LogLoopback) -> None:
-    handshake = wire.encode(wire.LogClientHandshake(log_of_three.cluster.name))
+    handshake = protocol.encode(LogClientHandshake(log_of_three.cluster.name))
     with free_addresses(1) as (elsewhere,):
         async with (
             log_of_three.serving("ABC") as servers,
@@ -135,7 +142,7 @@ async def test_a_node_uses_the_member_addresses_in_its_log(log_of_three: LogLoop
             await until(lambda: str(elsewhere) in str(members_of(servers["B"])))
         async with handshakes_at(elsewhere) as handshakes, log_of_three.serve("B"):
             handshake = await handshakes.get()
-            assert isinstance(handshake, wire.LogPeerHandshake)
+            assert isinstance(handshake, LogPeerHandshake)
             assert (handshake.node_id, handshake.recipient) == ("B", "C")
 
 
@@ -148,7 +155,7 @@ async def test_a_node_falls_back_to_the_cluster_file_if_its_log_is_behind(
         b_knows = at_another_address(log_of_three, "C", elsewhere)
         async with handshakes_at(elsewhere) as handshakes, b_knows.serve("B"):
             handshake = await handshakes.get()
-            assert isinstance(handshake, wire.LogPeerHandshake)
+            assert isinstance(handshake, LogPeerHandshake)
             assert handshake.recipient == "C"
 
 
@@ -197,19 +204,19 @@ async def test_a_newcomer_is_found_by_a_member_whose_file_does_not_name_it(
 @in_event_loop
 async def test_a_newcomer_that_has_not_caught_up_is_refused(log_with_d: LogLoopback) -> None:
     address = log_with_d.cluster.addresses["D"]
-    common = wire.SharedSettings.of("Ledger", 64, DEFAULT_LIMITS)
+    common = SharedSettings.of("Ledger", 64, DEFAULT_LIMITS)
     async with log_with_d.serving("ABC") as servers, log_with_d.client() as client:
         for _ in range(2):
             await client.call(TEA)
         leader = leader_of(servers)
         assert leader is not None
         known = ((leader, f"of {leader}"),)
-        handshake = wire.LogPeerHandshake(
+        handshake = LogPeerHandshake(
             "shop", "D", "of D", str(address), leader, common, 1, members=known
         )
         async with (
             handshakes_at(address) as handshakes,
-            log_with_d.speaking(leader, wire.encode(handshake)),
+            log_with_d.speaking(leader, protocol.encode(handshake)),
         ):
             await handshakes.get()  # the leader has met it, and has not heard how far it is
             with pytest.raises(RefusedError, match="D has not caught up yet"):
@@ -260,13 +267,13 @@ async def test_an_initial_member_without_its_disk_is_refused_by_nodes_that_never
 async def test_a_second_node_with_the_same_id_does_not_disconnect_the_first(
     log_of_three: LogLoopback,
 ) -> None:
-    common = wire.SharedSettings.of("Ledger", 64, DEFAULT_LIMITS)
+    common = SharedSettings.of("Ledger", 64, DEFAULT_LIMITS)
     async with log_of_three.serving("ABC") as servers:
         leader = leader_of(servers)
         assert leader is not None
         other = "A" if leader != "A" else "B"
         await until(lambda: servers[leader]._service.is_connected(other))
-        handshake = wire.LogPeerHandshake(
+        handshake = LogPeerHandshake(
             "shop",
             other,
             "another",
@@ -276,7 +283,7 @@ async def test_a_second_node_with_the_same_id_does_not_disconnect_the_first(
             1,
             members=((leader, f"of {leader}"),),
         )
-        async with log_of_three.speaking(leader, wire.encode(handshake)) as second:
+        async with log_of_three.speaking(leader, protocol.encode(handshake)) as second:
             assert "runs twice" in (await second.hear()).reason
         assert servers[leader]._service.is_connected(other)
 
@@ -442,19 +449,19 @@ async def test_links_to_a_removed_node_are_closed(
 @pytest.mark.parametrize(
     ("limits", "why"),
     [
-        (wire.SharedSettings.of("Ledger", 32, DEFAULT_LIMITS), "window 32 and 64"),
-        (wire.SharedSettings.of("Ledger", 64, SessionLimits(sessions=7)), "sessions 7 and 10000"),
-        (wire.SharedSettings.of("Orders", 64, DEFAULT_LIMITS), "machine Orders and Ledger"),
+        (SharedSettings.of("Ledger", 32, DEFAULT_LIMITS), "window 32 and 64"),
+        (SharedSettings.of("Ledger", 64, SessionLimits(sessions=7)), "sessions 7 and 10000"),
+        (SharedSettings.of("Orders", 64, DEFAULT_LIMITS), "machine Orders and Ledger"),
     ],
 )
 @in_event_loop
 async def test_a_peer_with_other_limits_is_refused_with_the_difference(
-    log_of_three: LogLoopback, limits: wire.SharedSettings, why: str
+    log_of_three: LogLoopback, limits: SharedSettings, why: str
 ) -> None:
-    handshake = wire.LogPeerHandshake("shop", "B", "of B", "127.0.0.1:1", "A", limits, 1)
+    handshake = LogPeerHandshake("shop", "B", "of B", "127.0.0.1:1", "A", limits, 1)
     async with (
         log_of_three.serve("A"),
-        log_of_three.speaking("A", wire.encode(handshake)) as speaker,
+        log_of_three.speaking("A", protocol.encode(handshake)) as speaker,
     ):
         refused = await speaker.hear()
         assert isinstance(refused, protocol.Refused)

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from paxos._wire.handshakes import LogPeerHandshake
 from paxos._wire.peers import DiskPosition, DiskReport
 from paxos.durable.write_ahead_log import inspect
 from paxos.runtime import UnreachableError, create_store
-from paxos.runtime._sockets.log_protocol import LogPeerHandshake
 from runtime.event_loop import in_event_loop, turns, until
 from runtime.log_loopback import Ledger, LogLoopback
 from runtime.loopback import free_addresses

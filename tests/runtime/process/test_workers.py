@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from paxos import Quorums
-from paxos.cli.key_values import KeyValues
 from paxos.runtime import Address, Cluster, create_store, serve_log, write_cluster_file
+from paxos.state_machine._classes.key_values import KeyValues
 from runtime.event_loop import in_real_time
 from runtime.loopback import free_addresses
 

@@ -13,7 +13,6 @@ import pytest
 
 from paxos import Quorums, Timing
 from paxos.cli.demo.processes import NodeProcess
-from paxos.cli.key_values import KeyValues
 from paxos.errors import FaultError
 from paxos.runtime import (
     Address,
@@ -24,6 +23,7 @@ from paxos.runtime import (
     log_status,
     write_cluster_file,
 )
+from paxos.state_machine._classes.key_values import KeyValues
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback, leader_of
 from runtime.loopback import free_addresses

@@ -14,6 +14,7 @@ from paxos._engine import log_service
 from paxos._engine.calls.requests import read_numbers
 from paxos._engine.events import Called, Stop
 from paxos._wire import rpc
+from paxos._wire.handshakes import LogClientHandshake
 from paxos.log.entries import Commands
 from paxos.log.events import EntryChosen
 from paxos.machine import MAX_QUEUED
@@ -28,6 +29,7 @@ from paxos.runtime import (
 )
 from paxos.runtime._sockets import log_protocol as wire
 from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets.protocol import HANDSHAKE_BYTES
 from paxos.state_machine import CommandError
 from paxos.state_machine._calls.sessions import (
     ActivateVersion,
@@ -49,7 +51,7 @@ from runtime.log_loopback import (
     until_all_follow,
 )
 
-HANDSHAKE = wire.encode(wire.LogClientHandshake("shop"))
+HANDSHAKE = protocol.encode(LogClientHandshake("shop"))
 
 
 def follower_of(servers: dict[str, LogServer]) -> str:
@@ -161,7 +163,7 @@ async def test_a_follower_names_the_leader_and_its_address(
         )
         leader, follower = leader_of(servers), follower_of(servers)
         assert leader is not None
-        call = wire.encode(rpc.Submit(7, encode_request(OpenSession(1))))
+        call = protocol.encode(rpc.Submit(7, encode_request(OpenSession(1))))
         async with log_of_three.speaking(follower, HANDSHAKE, call) as speaker:
             address = str(log_of_three.cluster.addresses[leader])
             assert await speaker.hear() == rpc.NotLeader(7, leader, address)
@@ -174,7 +176,7 @@ async def test_commands_of_one_loop_iteration_share_an_entry(log_of_one: LogLoop
         await until(lambda: servers["A"].cluster_id)  # the first entry is applied
         servers["A"].watch(lambda e: chosen.append(e) if isinstance(e, EntryChosen) else None)
         asked = [
-            wire.encode(rpc.Submit(number, encode_request(OpenSession(number))))
+            protocol.encode(rpc.Submit(number, encode_request(OpenSession(number))))
             for number in range(50)
         ]
         async with log_of_one.speaking("A", HANDSHAKE, *asked) as speaker:
@@ -205,12 +207,12 @@ async def test_other_threads_cannot_wait_until_a_node_is_removed(log_of_one: Log
 @in_event_loop
 async def test_the_same_request_twice_is_applied_once(log_of_one: LogLoopback) -> None:
     async with log_of_one.serving("A") as servers:
-        opening = wire.encode(rpc.Submit(0, encode_request(OpenSession(1))))
+        opening = protocol.encode(rpc.Submit(0, encode_request(OpenSession(1))))
         async with log_of_one.speaking("A", HANDSHAKE, opening) as speaker:
             session = (await speaker.hear()).outcome.session
             request = encode_request(ClientRequest(session, 0, 0, Ledger.add.call("tea").payload))
             for number in (1, 2):
-                speaker.writer.write(wire.encode(rpc.Submit(number, request)))
+                speaker.writer.write(protocol.encode(rpc.Submit(number, request)))
             outcomes = [(await speaker.hear()).outcome for _ in range(2)]
         assert [outcome.verdict for outcome in outcomes] == [Verdict.ANSWERED] * 2
         assert servers["A"].replica.machine.counts == {"tea": 1}
@@ -259,7 +261,7 @@ async def test_a_command_that_is_too_large_is_refused(log_of_one: LogLoopback) -
     request = bytes(log_of_one.cluster.value_bytes + 100)
     async with (
         log_of_one.serving("A"),
-        log_of_one.speaking("A", HANDSHAKE, wire.encode(rpc.Submit(1, request))) as speaker,
+        log_of_one.speaking("A", HANDSHAKE, protocol.encode(rpc.Submit(1, request))) as speaker,
     ):
         assert isinstance(await speaker.hear(), rpc.Declined)
 
@@ -292,7 +294,7 @@ async def test_no_client_may_activate_a_version(log_of_one: LogLoopback) -> None
     """It would stop every node whose code does not know that version, for good."""
     request = encode_request(ActivateVersion(99, 1))
     async with log_of_one.serving("A"):
-        call = wire.encode(rpc.Submit(7, request))
+        call = protocol.encode(rpc.Submit(7, request))
         async with log_of_one.speaking("A", HANDSHAKE, call) as speaker:
             assert isinstance(await speaker.hear(), rpc.Declined)
         async with log_of_one.client() as client:
@@ -303,7 +305,7 @@ async def test_no_client_may_activate_a_version(log_of_one: LogLoopback) -> None
 async def test_an_invalid_request_never_reaches_the_log(log_of_one: LogLoopback) -> None:
     async with log_of_one.serving("A") as servers:
         before = servers["A"].node.log.slots.end
-        call = wire.encode(rpc.Submit(7, b"\xffno request"))
+        call = protocol.encode(rpc.Submit(7, b"\xffno request"))
         async with log_of_one.speaking("A", HANDSHAKE, call) as speaker:
             assert isinstance(await speaker.hear(), rpc.Declined)
         assert servers["A"].node.log.slots.end == before
@@ -344,7 +346,7 @@ async def test_a_pending_command_whose_session_expires_has_an_unknown_outcome(
 
     async def play(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(protocol.ConnectionClosedError):
-            await protocol.read_frame(reader, wire.HANDSHAKE_BYTES)
+            await protocol.read_frame(reader, HANDSHAKE_BYTES)
             while True:
                 call = wire.decode_call(await protocol.read_frame(reader, 1000))
                 if not isinstance(call, rpc.Submit):
@@ -352,7 +354,7 @@ async def test_a_pending_command_whose_session_expires_has_an_unknown_outcome(
                 outcome = outcomes.pop(0)
                 if outcome is None:
                     return
-                writer.write(wire.encode(rpc.Answered(call.number, outcome)))
+                writer.write(protocol.encode(rpc.Answered(call.number, outcome)))
 
     address = log_of_one.cluster.addresses["A"]
     playing = await asyncio.start_server(play, address.host, address.port)

@@ -14,14 +14,15 @@ from typing import Any
 import pytest
 
 from paxos import ConflictError, Envelope, Identity, Proposal, ProposalID, Stopped, durable
+from paxos._wire.handshakes import ClientHandshake, PeerHandshake
 from paxos.codec import encode_envelope
 from paxos.durable.errors import DiskError
 from paxos.messages import Chosen
 from paxos.runtime import SyncHungError
-from paxos.runtime._decision import client, server
+from paxos.runtime._decision import client
 from paxos.runtime._driver import loop as world
+from paxos.runtime._driver.loop import StoppedError
 from paxos.runtime._sockets import protocol
-from paxos.runtime._sockets.protocol import ClientHandshake, PeerHandshake
 from runtime.event_loop import (
     TOO_LONG,
     connection,
@@ -219,7 +220,7 @@ async def test_a_disk_failure_wakes_all_waiters(
 
     with pytest.raises(DiskError):
         await run()
-    with pytest.raises(server.StoppedError):
+    with pytest.raises(StoppedError):
         await waiting[0]
     with pytest.raises(protocol.ConnectionClosedError):
         await waiting[1]
@@ -384,7 +385,7 @@ async def test_a_second_stop_changes_nothing(alone: Loopback) -> None:
 async def test_a_call_after_the_stop_ends_immediately(pair: Loopback) -> None:
     async with pair.serve("A") as (a,):
         pass
-    with pytest.raises(server.StoppedError):
+    with pytest.raises(StoppedError):
         await a.decide(b"a value")
 
 
@@ -413,7 +414,7 @@ async def test_a_cancellation_in_the_midst_of_a_stop_leaves_nothing_behind(
         task = asyncio.create_task(cancelled_as_it_stops())
         await asyncio.wait((task,))
         assert task.cancelled()
-        with pytest.raises(server.StoppedError):
+        with pytest.raises(StoppedError):
             await waiting[0]
         await end_of_disk_threads()
         await turns(2)

@@ -15,12 +15,15 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from paxos._engine.replication.link import PART
 from paxos._wire import rpc
+from paxos._wire.handshakes import LogHandshake
 from paxos._wire.peers import Part, PeerReport
 from paxos._wire.protocol import PROTOCOL, Refused
 from paxos.codec import MalformedError
 from paxos.objects._machine.machine import Objects
 from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets.protocol import Frames
 from runtime.log_samples import CALLS, HANDSHAKES, PARTS, RAISE_PROTOCOL, REPLIES, body, written
 
 FROZEN: dict[str, str] = json.loads(
@@ -89,7 +92,7 @@ def test_damaged_bytes_raise_nothing_but_malformed(data: bytes) -> None:
 @fuzz
 @given(st.lists(st.binary(max_size=40), max_size=9))
 def test_an_arbitrary_stream_yields_frames_or_raises_malformed(pieces: list[bytes]) -> None:
-    frames = wire.Frames(64)
+    frames = Frames(64)
     with suppress(MalformedError):
         for piece in pieces:
             for each in frames.cut(piece):
@@ -109,7 +112,7 @@ def test_unbounded_nesting_is_malformed() -> None:
 
 
 def test_the_fixture_has_one_of_each_kind() -> None:
-    kinds = get_args(wire.LogHandshake | rpc.LogCall | rpc.LogReply | Refused | Part | PeerReport)
+    kinds = get_args(LogHandshake | rpc.LogCall | rpc.LogReply | Refused | Part | PeerReport)
     samples = HANDSHAKES | CALLS | REPLIES | PARTS
     assert {type(each) for each in samples.values()} == set(kinds), RAISE_PROTOCOL
     assert FROZEN.keys() == written().keys(), RAISE_PROTOCOL
@@ -135,5 +138,5 @@ def test_frame_decoding_matches_the_fixture(
 ) -> None:
     for name, sample in samples.items():
         data = body(bytes.fromhex(FROZEN[name]))
-        data = data.removeprefix(wire.PIECE) if name in PARTS else data
+        data = data.removeprefix(PART) if name in PARTS else data
         assert decode(data) == sample, RAISE_PROTOCOL

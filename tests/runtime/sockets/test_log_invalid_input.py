@@ -7,7 +7,14 @@ from dataclasses import replace
 
 import pytest
 
+from paxos._engine.replication.link import ENVELOPE, PART
 from paxos._wire import rpc
+from paxos._wire.handshakes import (
+    LogClientHandshake,
+    LogPeerHandshake,
+    PeerHandshake,
+    SharedSettings,
+)
 from paxos._wire.protocol import PROTOCOL
 from paxos.codec import MalformedError
 from paxos.codec._log import Encoder
@@ -17,14 +24,14 @@ from paxos.runtime import RefusedError, serve_log
 from paxos.runtime._decision import client
 from paxos.runtime._net import connection as connections
 from paxos.runtime._sockets import listen, protocol
-from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets.protocol import Frames
 from paxos.state_machine import TypedStateMachine, query
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
 from runtime.event_loop import in_event_loop, on_real_sockets, until
 from runtime.log_loopback import Ledger, LogLoopback
 from variants import first_quick
 
-COMMON = wire.SharedSettings.of("Ledger", 64, DEFAULT_LIMITS)
+COMMON = SharedSettings.of("Ledger", 64, DEFAULT_LIMITS)
 
 
 def handshake(
@@ -32,42 +39,37 @@ def handshake(
     incarnation: str = "x",
     address: str = "127.0.0.1:1",
     recipient: str = "A",
-    common: wire.SharedSettings = COMMON,
+    common: SharedSettings = COMMON,
 ) -> bytes:
     """What a peer of A says first."""
-    peer = wire.LogPeerHandshake(
+    peer = LogPeerHandshake(
         "shop", node_id, incarnation, address, recipient, common, 1, members=(("A", "of A"),)
     )
-    return wire.encode(peer)
+    return protocol.encode(peer)
 
 
 PEER = handshake(incarnation="founder")
-CLIENT = wire.encode(wire.LogClientHandshake("shop"))
+CLIENT = protocol.encode(LogClientHandshake("shop"))
 
 BAD = {
     "noise": b"\xff" * 100,
     "another version": b"\0\0\0\1\xff.",
-    "no handshake": wire.encode(rpc.AskLogStatus(1)),
-    "a peer of one decision": protocol.encode(protocol.PeerHandshake("shop", "B", "first")),
-    "another cluster": wire.encode(wire.LogClientHandshake("bank")),
+    "no handshake": protocol.encode(rpc.AskLogStatus(1)),
+    "a peer of one decision": protocol.encode(PeerHandshake("shop", "B", "first")),
+    "another cluster": protocol.encode(LogClientHandshake("bank")),
     "this node's own name": handshake(node_id="A"),
     "a peer nowhere": handshake(address="nowhere"),
     "a peer that means another": handshake(recipient="C"),
-    "a peer with another window": handshake(
-        common=wire.SharedSettings.of("Ledger", 32, DEFAULT_LIMITS)
-    ),
-    "a peer of another machine": handshake(
-        common=wire.SharedSettings.of("Orders", 64, DEFAULT_LIMITS)
-    ),
+    "a peer with another window": handshake(common=SharedSettings.of("Ledger", 32, DEFAULT_LIMITS)),
+    "a peer of another machine": handshake(common=SharedSettings.of("Orders", 64, DEFAULT_LIMITS)),
     "a huge frame": CLIENT + protocol.FRAME.pack(0x7FFFFFFF, PROTOCOL),
     "a call that is none": CLIENT + protocol.frame(b"\xc0"),
     "a peer's frame of no kind": PEER + protocol.frame(b"\7"),
-    "a broken envelope": PEER + protocol.frame(wire.ENVELOPE + b"\x90"),
-    "a broken part": PEER + protocol.frame(wire.PIECE + b"\x90"),
+    "a broken envelope": PEER + protocol.frame(ENVELOPE + b"\x90"),
+    "a broken part": PEER + protocol.frame(PART + b"\x90"),
     "a peer for another": PEER
     + protocol.frame(
-        wire.ENVELOPE
-        + Encoder().envelope(Envelope(Identity("shop", "C", "founder"), "A", Learn(0)))
+        ENVELOPE + Encoder().envelope(Envelope(Identity("shop", "C", "founder"), "A", Learn(0)))
     ),
 }
 
@@ -123,7 +125,7 @@ async def test_a_node_stops_reading_from_a_client_that_does_not_read(
 ) -> None:
     monkeypatch.setattr(connections, "MAX_PIPELINED", 4)
     query = Ledger.count.call("tea").payload
-    asked = [wire.encode(rpc.Ask(number, query, True)) for number in range(100)]
+    asked = [protocol.encode(rpc.Ask(number, query, True)) for number in range(100)]
     async with log_of_one.serve("A"), log_of_one.speaking("A", CLIENT, *asked) as speaker:
         replies = [await speaker.hear() for _ in asked]
     assert [reply.number for reply in replies] == list(range(100))
@@ -144,7 +146,7 @@ async def test_answers_that_a_client_does_not_read_do_not_pile_up(
     log_of_one: LogLoopback, stale: bool
 ) -> None:
     book = Library.book.call().payload
-    asked = [wire.encode(rpc.Ask(number, book, stale)) for number in range(1000)]
+    asked = [protocol.encode(rpc.Ask(number, book, stale)) for number in range(1000)]
     async with serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Library) as server:
         await until(lambda: server.leads)
         async with log_of_one.speaking("A", CLIENT, *asked) as speaker:
@@ -170,7 +172,7 @@ async def test_clients_cannot_exhaust_the_connections_of_members(
         AsyncExitStack() as clients,
     ):
         for _ in range(12):
-            said = CLIENT + wire.encode(asked)
+            said = CLIENT + protocol.encode(asked)
             await clients.enter_async_context(log_of_three.speaking("A", said))
         async with log_of_three.serve("B"):
             await until(lambda: a.status().leader)
@@ -191,7 +193,7 @@ async def test_an_idle_client_is_evicted_and_reconnects_on_demand(
 async def test_a_burst_of_clients_is_admitted_up_to_the_connection_limit(
     log_of_one: LogLoopback,
 ) -> None:
-    asks = CLIENT + wire.encode(rpc.AskLogStatus(1))
+    asks = CLIENT + protocol.encode(rpc.AskLogStatus(1))
     async with log_of_one.with_cluster(connections=5).serve("A"), AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(log_of_one.speaking("A")) for _ in range(9)]
         for client in clients:
@@ -204,7 +206,7 @@ async def test_a_burst_of_clients_is_admitted_up_to_the_connection_limit(
 def test_framing_does_not_depend_on_how_the_bytes_arrive(size: int) -> None:
     bodies = [b"", b"a", bytes(1000), b"b" * 70_000, b"end"]
     stream = b"".join(map(protocol.frame, bodies))
-    frames, cut = wire.Frames(100_000), []
+    frames, cut = Frames(100_000), []
     for start in range(0, len(stream), size):
         cut += frames.cut(stream[start : start + size])
     assert cut == bodies
@@ -212,4 +214,4 @@ def test_framing_does_not_depend_on_how_the_bytes_arrive(size: int) -> None:
 
 def test_an_oversized_frame_is_refused_before_its_body_arrives() -> None:
     with pytest.raises(MalformedError, match="11 bytes, but at most 10"):
-        list(wire.Frames(10).cut(protocol.frame(bytes(11))[:5]))
+        list(Frames(10).cut(protocol.frame(bytes(11))[:5]))

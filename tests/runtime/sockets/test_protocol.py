@@ -14,22 +14,14 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from paxos._engine.decision_service import AskStatus, ChosenOutcome, Decide, Happened, Status, Watch
+from paxos._wire.handshakes import ClientHandshake, PeerHandshake
 from paxos._wire.protocol import PROTOCOL, ProtocolMismatchError, Refused
 from paxos.codec import MalformedError
 from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.messages import MAX_NAME_LENGTH, MAX_NUMBER
 from paxos.runtime._sockets import protocol
-from paxos.runtime._sockets.protocol import (
-    AskStatus,
-    ChosenOutcome,
-    ClientHandshake,
-    ConnectionClosedError,
-    Decide,
-    Happened,
-    PeerHandshake,
-    Status,
-    Watch,
-)
+from paxos.runtime._sockets.protocol import ConnectionClosedError
 from runtime.event_loop import in_event_loop
 from runtime.log_samples import RAISE_PROTOCOL
 

@@ -14,7 +14,8 @@ from paxos.errors import MisuseError
 from paxos.log.entries import NO_OP, Change, Commands, Configuration, Configurations, Member
 from paxos.state_machine import MachineError, StateMachine, TypedStateMachine, query
 from paxos.state_machine._calls.sessions import ActivateVersion, Outcome, Verdict, encode_request
-from paxos.state_machine._replica.replica import OutdatedError, Replica
+from paxos.state_machine._replica.executor import OutdatedError
+from paxos.state_machine._replica.replica import Replica
 from state_machine.machines import Inventory, Journal, apply_next, plain
 
 OLD = Configuration.of([Member("A", "1"), Member("B", "1"), Member("C", "1")])

@@ -14,8 +14,8 @@ from paxos.state_machine._calls.sessions import (
     encode_request,
 )
 from paxos.state_machine._classes.key_values import KeyValues
-from paxos.state_machine._replica.executor import SLOW
-from paxos.state_machine._replica.replica import Replica, SlowCommandError
+from paxos.state_machine._replica.executor import SLOW, SlowCommandError
+from paxos.state_machine._replica.replica import Replica
 from state_machine.machines import Journal, plain
 
 COMMANDS = {

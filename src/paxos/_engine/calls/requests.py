@@ -31,9 +31,10 @@ from paxos.heartbeat import NEVER
 from paxos.log.entries import Commands, Entry
 from paxos.state_machine._calls.journals import incidents_of
 from paxos.state_machine._calls.sessions import SUCCESSES, Outcome, Sessions
-from paxos.state_machine._classes.application import MachineError
 from paxos.state_machine._disk.migrations import awaits_confirmation
-from paxos.state_machine._replica.replica import Replica, SlowCommandError, executor_of
+from paxos.state_machine._errors import MachineError
+from paxos.state_machine._replica.executor import SlowCommandError
+from paxos.state_machine._replica.replica import Replica, executor_of
 
 MAX_BATCH_DELAY = 0.004
 """The maximum seconds that a request waits for its batch to fill. A lone client never waits."""

@@ -3,7 +3,7 @@
 from collections import deque
 from typing import Final
 
-from paxos.codec._decision import MAX_NUMBER
+from paxos.messages import MAX_NUMBER
 
 MAX_TERMS: Final = 16
 

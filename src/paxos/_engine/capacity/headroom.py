@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from paxos._wire.peers import HeadroomReport
-from paxos.codec._decision import Number
 from paxos.heartbeat import NEVER
+from paxos.messages import Number
 
 SMALL_STATE: Final = 8 << 20
 """A smaller state may always grow: it is not what endangers a node, and refusals would not help."""

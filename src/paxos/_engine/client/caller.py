@@ -45,8 +45,8 @@ from paxos._wire.rpc import (
     Unclear,
     numbers_from,
 )
-from paxos.codec._decision import MAX_NUMBER
 from paxos.heartbeat import NEVER
+from paxos.messages import MAX_NUMBER
 from paxos.state_machine._calls.sessions import (
     DEFAULT_LIMITS,
     ClientRequest,
@@ -61,7 +61,6 @@ from paxos.state_machine._calls.sessions import (
 if TYPE_CHECKING:
     from random import Random
 
-__all__ = ["Caller", "CallerReady", "PendingOperation", "Priority", "Problem"]
 
 RETRY_BYTES = 16 << 10
 """A refused request waits one more delay per this many bytes, because resending it adds load."""

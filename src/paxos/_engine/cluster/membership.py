@@ -5,6 +5,7 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Any
 
 from paxos._engine.events import Client, Outputs
+from paxos._wire.protocol import MAX_REASON_LENGTH
 from paxos._wire.rpc import AskForMembers, Declined, Done, LogReply
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER, Heartbeats
@@ -26,7 +27,6 @@ MAX_CHECK_SECONDS = 3.0
 EXTRA_HEARTBEAT_INTERVAL = 0.5
 """Seconds between heartbeats during that wait, if the configured interval is longer."""
 
-_MAX_REASON_LENGTH = 1000
 """The length limit of `rpc.Reason`."""
 
 
@@ -47,7 +47,7 @@ def why_not_activate(version: int, members: Iterable[str], connected: Mapping[st
     if not problems:
         return ""
     advice = f"start code that knows version {version_text(version)} on all nodes first"
-    return f"{advice}: {', '.join(problems)}"[:_MAX_REASON_LENGTH]
+    return f"{advice}: {', '.join(problems)}"[:MAX_REASON_LENGTH]
 
 
 def why_no_quorum(wanted: Configuration, reachable: Container[str]) -> str:
@@ -127,7 +127,7 @@ class MemberChanges:
                     if now < self._checking_since + _check_duration(heartbeats):
                         self._schedule_extra_heartbeat(heartbeats, now)
                         return  # more members may still answer
-                    outcome = Declined(call.number, reason[:_MAX_REASON_LENGTH])
+                    outcome = Declined(call.number, reason[:MAX_REASON_LENGTH])
             self.waiting.popleft()
             self._checking_since = NEVER
             if isinstance(outcome, Configuration):
@@ -213,7 +213,7 @@ def _validate(
     try:
         wanted = present.with_members(members, phase1=call.phase1, phase2=call.phase2)
     except MisuseError as error:
-        return Declined(call.number, str(error)[:_MAX_REASON_LENGTH])
+        return Declined(call.number, str(error)[:MAX_REASON_LENGTH])
     if present.names_same_as(wanted.members) and wanted.quorums == present.quorums:
         return Done(call.number)  # probably a retry
     if expected_present and not present.names_same_as(expected_present):
@@ -224,7 +224,7 @@ def _validate(
     absent = [name for name in new_members if name not in connected]
     if absent:
         details = ", ".join(f"{name} is not connected" for name in absent)
-        return Declined(call.number, f"start the new members first: {details}"[:_MAX_REASON_LENGTH])
+        return Declined(call.number, f"start the new members first: {details}"[:MAX_REASON_LENGTH])
     # An outdated node can look caught up until it applies the activation, and then it stops.
     outdated_members = [name for name in new_members if name in outdated]
     if outdated_members and not call.force:
@@ -232,7 +232,7 @@ def _validate(
             f"the code of {', '.join(outdated_members)} does not support the cluster's active "
             "version: run the same program as the members, and try again"
         )
-        return Declined(call.number, reason[:_MAX_REASON_LENGTH])
+        return Declined(call.number, reason[:MAX_REASON_LENGTH])
     return wanted
 
 

@@ -25,10 +25,11 @@ from paxos._engine.reports.advice import NEEDS_QUORUM
 from paxos._history.peer_disks import in_current_form
 from paxos._wire.peers import DiskPosition, DiskReport, Lineage
 from paxos._wire.protocol import RefusalError, RefusalKind
-from paxos.codec._decision import MAX_NUMBER, UNREADABLE, MalformedError, Number, Wire
+from paxos.codec._decision import UNREADABLE, MalformedError, Wire
 from paxos.codec._decoders import msgpack_decoder
-from paxos.codec._log import MAX_MEMBERS
 from paxos.errors import FaultError
+from paxos.log.entries import MAX_MEMBERS
+from paxos.messages import MAX_NUMBER, Number
 from paxos.store._disk_tasks import SavePeerPositions
 
 SAVE_INTERVAL = 10.0

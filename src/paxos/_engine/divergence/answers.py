@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from paxos._engine.calls.terms import MAX_TERMS, Terms
 from paxos._engine.divergence.findings import Span
-from paxos.codec._decision import MAX_NUMBER, Number
+from paxos.messages import MAX_NUMBER, Number
 
 
 class Answers(Struct, frozen=True, omit_defaults=True):

@@ -25,8 +25,9 @@ from paxos._engine.divergence.verdict import (
     is_within,
 )
 from paxos._wire.peers import Digests
-from paxos.codec._decision import MAX_NUMBER, UNREADABLE, MalformedError, Name, Number
+from paxos.codec._decision import UNREADABLE, MalformedError
 from paxos.codec._decoders import msgpack_decoder
+from paxos.messages import MAX_NUMBER, Name, Number
 from paxos.quorum import Quorums
 from paxos.state_machine._calls.composite import OBJECTS, OWN
 from paxos.state_machine._fingerprints.checksums import Checksums

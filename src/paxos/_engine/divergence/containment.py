@@ -16,7 +16,7 @@ from paxos._engine.divergence.sources import LateSlots
 from paxos._engine.divergence.verdict import NodeHistory, QuorumVerdict, Run
 from paxos._engine.events import ReplaceState, ServiceInput, StepDown
 from paxos._engine.log_service import LogService
-from paxos.codec._decision import MAX_NUMBER
+from paxos.messages import MAX_NUMBER
 from paxos.quorum import Quorums
 from paxos.state_machine._fingerprints.checksums import part_names
 from paxos.state_machine._trust import Doubt

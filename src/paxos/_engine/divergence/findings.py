@@ -8,7 +8,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from paxos._engine.capacity.quota import mebibytes
-from paxos.codec._decision import Number
+from paxos.messages import Number
 from paxos.state_machine._fingerprints.checksums import Checksums
 
 MAX_NAMES: Final = 5

@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from paxos._engine.divergence.findings import MANUAL, MAX_NAMES, Difference, Span
 from paxos._engine.divergence.record import Code
-from paxos.codec._decision import MAX_NUMBER
 from paxos.errors import FaultError
+from paxos.messages import MAX_NUMBER
 from paxos.state_machine._fingerprints.command_code import (
     ANY_COMMAND,
     changed_commands,

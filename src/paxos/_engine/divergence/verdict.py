@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from paxos._engine.divergence.answers import NO_ANSWERS, Answers
 from paxos._engine.divergence.findings import Difference, Divergence, Overwritten, Span, unique
-from paxos.codec._decision import MAX_NUMBER, Name, Number
+from paxos.messages import MAX_NUMBER, Name, Number
 
 RESULTS: Final = "the results"
 """The part of a verdict that is no attribute. It is stored and sent, so it never changes."""

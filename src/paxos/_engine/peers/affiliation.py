@@ -14,9 +14,10 @@ from paxos._engine.cluster.identity import id_from_name
 from paxos._engine.peers.succession import PeerStatus
 from paxos._wire.handshakes import LogPeerHandshake
 from paxos._wire.rpc import Incarnation
-from paxos.codec._decision import Name, decoded
+from paxos.codec._decision import decoded
 from paxos.codec._decoders import msgpack_decoder
 from paxos.log.entries import is_joiner
+from paxos.messages import Name
 
 
 def is_chosen_id(cluster_id: str, cluster_name: str) -> bool:

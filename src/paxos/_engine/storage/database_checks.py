@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos._engine.events import Client, Note, Outputs
 from paxos._engine.leadership.preface import newest_objects
-from paxos._engine.storage.migration_trials import MAX_REASON_LENGTH, MigrationTrials
+from paxos._engine.storage.migration_trials import MigrationTrials
 from paxos._history.rules import objects_version_of
 from paxos._wire.peers import (
     CheckScripts,
@@ -22,6 +22,7 @@ from paxos._wire.peers import (
     DatabaseMessage,
     ScriptsChecked,
 )
+from paxos._wire.protocol import MAX_REASON_LENGTH
 from paxos._wire.rpc import (
     Answered,
     AskToActivate,

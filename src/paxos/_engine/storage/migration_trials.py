@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos._engine.calls.admission import Admission
 from paxos._engine.events import Client, Outputs
+from paxos._wire.protocol import MAX_REASON_LENGTH
 from paxos._wire.rpc import AskToActivate, LogReply, MigrationFailed, Submit
 from paxos.log.log import Log
 from paxos.state_machine._calls.sessions import ActivateVersion, encode_request
@@ -17,7 +18,6 @@ from paxos.state_machine._disk.migrations import basis_of_trial, try_activation
 from paxos.state_machine._replica.replica import Replica
 
 MAX_WAITING: Final = 16
-MAX_REASON_LENGTH: Final = 1000
 
 _OUTDATED: Final = (
     "the trial of the migrations took so long that another leader accepted writes, on which they "

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from paxos._wire.reports import NodeInfo, Trust
+from paxos._wire.reports import NodeInfo, TrustStatus
 from paxos.cli._status.trust import revocation_problems
 from paxos.runtime import Cluster
 
@@ -23,7 +23,7 @@ def summarize_access(
     cluster: Cluster,
     members: Iterable[str],
     infos: Mapping[str, NodeInfo],
-    trusts: Mapping[str, Trust] | None = None,
+    trusts: Mapping[str, TrustStatus] | None = None,
 ) -> AccessSummary | None:
     """Summarize what the nodes report. Return None if nothing suggests access control."""
     reported = {node_id: info.access for node_id, info in infos.items()}

@@ -9,8 +9,10 @@ from typing import NamedTuple
 
 from msgspec import structs, to_builtins
 
+from paxos._engine.decision_service import Status
 from paxos._engine.divergence.findings import Findings
 from paxos._wire.reports import ClassReport, NodeMetrics
+from paxos._wire.rpc import LogStatus
 from paxos.cli._status.comparison import (
     Members,
     StalledError,
@@ -51,8 +53,6 @@ from paxos.cli.status import (
 from paxos.errors import MisuseError
 from paxos.runtime import Cluster
 from paxos.runtime._capacity.memory_report import describe_memory
-from paxos.runtime._sockets import protocol
-from paxos.runtime._sockets.log_protocol import LogStatus
 from paxos.runtime._sockets.protocol import text
 from paxos.state_machine._typed.versions import version_text
 
@@ -273,7 +273,7 @@ def _details_text(details: Details | None) -> str:
     return identity if details.load is None else f"{identity}, {describe_load(details.load)}"
 
 
-def _line(status: protocol.Status | LogStatus) -> str:
+def _line(status: Status | LogStatus) -> str:
     role = "leads" if status.leads else f"follows {status.leader or 'nobody'}"
     if isinstance(status, LogStatus):
         members = ", ".join(member_ids(status))

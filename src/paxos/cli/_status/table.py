@@ -5,10 +5,10 @@ from typing import Final
 
 from rich.table import Table
 
+from paxos._wire.rpc import LogStatus
 from paxos.cli._status.load import duration
 from paxos.cli.output import Output
 from paxos.cli.status import Details, member_ids
-from paxos.runtime._sockets.log_protocol import LogStatus
 from paxos.state_machine._typed.versions import version_text
 
 MAX_WIDTH: Final = 100

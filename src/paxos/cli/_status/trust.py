@@ -7,7 +7,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from paxos._wire import rpc
-from paxos._wire.reports import IDS_PER_PAGE, AccessStatus, Trust
+from paxos._wire.reports import IDS_PER_PAGE, AccessStatus, TrustStatus
 from paxos.errors import MisuseError
 from paxos.runtime import Cluster, LogClient
 from paxos.runtime._client.inquiries import inquire
@@ -18,7 +18,7 @@ MAX_IDS_SHOWN = 5
 FINGERPRINT_DIGITS = 12
 
 
-async def read_trust(node: LogClient, seconds: float) -> Trust:
+async def read_trust(node: LogClient, seconds: float) -> TrustStatus:
     """Return whom a node trusts, with all pages of its revoked IDs."""
     revoked: list[str] = []
     while True:
@@ -30,7 +30,7 @@ async def read_trust(node: LogClient, seconds: float) -> Trust:
             return replace(page, revoked=tuple(revoked))
 
 
-def authority_problems(cluster: Cluster, trusts: Mapping[str, Trust]) -> Iterator[str]:
+def authority_problems(cluster: Cluster, trusts: Mapping[str, TrustStatus]) -> Iterator[str]:
     """Describe the CAs that differ between the nodes, or from those on this host."""
     of_certificates = {name: trust.authorities for name, trust in trusts.items()}
     of_tokens = {name: trust.token_authorities for name, trust in trusts.items()}
@@ -73,7 +73,7 @@ def _differences(signed: str, section: str, hosts: Mapping[str, frozenset[str]])
 
 
 def revocation_problems(
-    cluster: Cluster, nodes: Mapping[str, AccessStatus], trusts: Mapping[str, Trust]
+    cluster: Cluster, nodes: Mapping[str, AccessStatus], trusts: Mapping[str, TrustStatus]
 ) -> Iterator[str]:
     """Describe the revocations that a node lacks, or would forget in a restart."""
     if len({access.revoked_digest for access in nodes.values()}) > 1:

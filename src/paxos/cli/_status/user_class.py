@@ -2,13 +2,13 @@
 
 from collections.abc import Collection, Mapping
 
+from paxos._wire.rpc import LogStatus
 from paxos.cli.status import Described, Details
 from paxos.runtime._monitors.class_report import (
     describe_frozen_time,
     describe_inactive,
     describe_mixed_sqlite,
 )
-from paxos.runtime._sockets.log_protocol import LogStatus
 from paxos.state_machine._incidents import describe_drop
 from paxos.state_machine._typed.versions import parts_of
 

@@ -14,6 +14,7 @@ from rich.table import Table
 from paxos._engine.pacing.timeouts import NetworkTimeout
 from paxos._printable import one_line
 from paxos._wire.reports import Load, NodeMetrics
+from paxos._wire.rpc import LogStatus
 from paxos.cli._status.access import AccessSummary
 from paxos.cli._status.load import describe_round_trips, duration, load_as_json
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, stop_if_killed, write_line
@@ -33,7 +34,6 @@ from paxos.cli.status import (
 from paxos.errors import MisuseError
 from paxos.runtime import Cluster
 from paxos.runtime._sockets.dial import CONNECT_TIMEOUT
-from paxos.runtime._sockets.log_protocol import LogStatus
 
 INTERVAL = 2.0
 """Seconds between two samples."""

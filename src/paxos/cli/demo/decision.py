@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from paxos._engine.decision_service import ChosenOutcome, Happened, Status
 from paxos.cli.demo.processes import POLL_INTERVAL, Demo, DemoCheck, until
 from paxos.cli.output import Output, json_value
 from paxos.errors import FaultError, MisuseError
@@ -22,7 +23,6 @@ from paxos.quorum import Quorums
 from paxos.runtime import Cluster
 from paxos.runtime._data_dir.create import inspect_store
 from paxos.runtime._decision import client
-from paxos.runtime._sockets import protocol
 from paxos.runtime._sockets.listen import free_addresses
 from paxos.runtime._sockets.protocol import text
 
@@ -43,7 +43,7 @@ class RestartedNode:
     incarnation: str
 
 
-class DecisionDemo(Demo[protocol.Status]):
+class DecisionDemo(Demo[Status]):
     """Two clients propose two values to a cluster."""
 
     def __init__(
@@ -130,7 +130,7 @@ class DecisionDemo(Demo[protocol.Status]):
         while True:
             with suppress(FaultError):
                 async for report in client.watch(self.cluster, node_id):
-                    if isinstance(report, protocol.Happened):
+                    if isinstance(report, Happened):
                         self.announce(report.text, node_id)
             await asyncio.sleep(POLL_INTERVAL)
 
@@ -141,7 +141,7 @@ class DecisionDemo(Demo[protocol.Status]):
         answers = self._answers()
         return {"value": json_value(answers[0].value) if answers else None}
 
-    def _answers(self) -> list[protocol.ChosenOutcome]:
+    def _answers(self) -> list[ChosenOutcome]:
         """The decision, from each node that knows it."""
         return [status.chosen for status in self.statuses.values() if status.chosen is not None]
 
@@ -182,7 +182,7 @@ class DecisionDemo(Demo[protocol.Status]):
 
     def _chosen_on_disk(
         self,
-        answers: Sequence[protocol.ChosenOutcome],
+        answers: Sequence[ChosenOutcome],
         disks: Mapping[str, DurableState[bytes] | None],
     ) -> DemoCheck:
         """Check that a quorum of disks accepted the value, under the chosen ID or a later one."""

@@ -12,15 +12,15 @@ from itertools import count, pairwise
 from pathlib import Path
 from typing import Any
 
+from paxos._wire.rpc import LogStatus
 from paxos.cli.client import change_members
 from paxos.cli.demo.processes import TIMEOUT, Demo, DemoCheck, until
-from paxos.cli.key_values import PAGE_KEYS, KeyValues
 from paxos.cli.output import Output
 from paxos.errors import FaultError, MisuseError
 from paxos.quorum import Quorums
 from paxos.runtime import Cluster, LogClient, UnknownOutcomeError, create_store
 from paxos.runtime._sockets.listen import free_addresses
-from paxos.runtime._sockets.log_protocol import LogStatus
+from paxos.state_machine._classes.key_values import PAGE_KEYS, KeyValues
 
 INITIAL_MEMBERS = ("A", "B", "C")
 NEW_MEMBER = "D"

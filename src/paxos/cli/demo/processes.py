@@ -14,6 +14,8 @@ from typing import Any, Generic, TypeVar, cast
 
 from rich.text import Text
 
+from paxos._engine.decision_service import Status
+from paxos._wire.rpc import LogStatus
 from paxos.cli.output import Output
 from paxos.cli.status import status_of
 from paxos.errors import FaultError
@@ -24,8 +26,6 @@ from paxos.runtime import (
     create_store,
     write_cluster_file,
 )
-from paxos.runtime._sockets.log_protocol import LogStatus
-from paxos.runtime._sockets.protocol import Status
 
 TIMEOUT = 200.0
 """Seconds before a demo fails. It normally takes a few, but far longer on a busy host."""

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from typing import Any, NamedTuple
 
+from paxos._own_files import text_of_error
 from paxos.errors import MisuseError
 from paxos.lab._model.explored import ExploredPlayer
 from paxos.lab._model.letter import Letter
@@ -26,7 +27,6 @@ from paxos.lab._text.log_words import says
 from paxos.log.events import EntryChosen
 from paxos.log.messages import Confirm
 from paxos.messages import Envelope, Heartbeat, HeartbeatAnswer, LeaderChanged, ProposalID
-from paxos.proof.rules.own_code import text_of_error
 from paxos.proof.rules.table import RULES
 from paxos.proof.scenario import commands
 from paxos.proof.scenario.cluster import Kind

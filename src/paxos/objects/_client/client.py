@@ -16,6 +16,7 @@ from msgspec.msgpack import encode
 
 from paxos import runtime
 from paxos._engine.client.operations import Priority
+from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT, LARGEST_COMMAND_BYTES
 from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects._client.contexts import timed
@@ -39,21 +40,17 @@ from paxos.objects._node.combined import MARK, EmptyMachine, MachineWithObjects
 from paxos.objects._waiting.waits import Waits
 from paxos.objects._waiting.watch import ChangePoller
 from paxos.runtime._client.inquiries import ONE_TRY_TIMEOUT
-from paxos.runtime._client.log_client import (
-    DEFAULT_TIMEOUT,
-    POLL_TIMEOUT,
-    LogClient,
+from paxos.runtime._client.log_client import POLL_TIMEOUT, LogClient, watch_query
+from paxos.runtime._config.cluster_file import Cluster
+from paxos.runtime._errors import (
+    ClusterFullError,
+    RefusedError,
     UnknownOutcomeError,
-    watch_query,
+    UnreachableError,
 )
-from paxos.runtime._config.cluster_file import LARGEST_COMMAND_BYTES, Cluster
-from paxos.runtime._errors import ClusterFullError, RefusedError, UnreachableError
 from paxos.state_machine._calls.sessions import RequestError
-from paxos.state_machine._classes.application import (
-    Call,
-    TypedStateMachine,
-    UnknownCommandError,
-)
+from paxos.state_machine._classes.application import Call, TypedStateMachine
+from paxos.state_machine._errors import UnknownCommandError
 from paxos.state_machine._typed.versions import version_of
 
 R = TypeVar("R")

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Never, Protocol, TypeVar, Unpack, 
 from msgspec.structs import replace
 
 from paxos import runtime
+from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT
 from paxos.errors import MisuseError, PaxosError
 from paxos.objects._client.cached import cached_property
 from paxos.objects._client.client import ObjectClient
@@ -23,7 +24,9 @@ from paxos.objects._client.first_start import ending_on_stop_signal
 from paxos.objects._client.names import stored_text
 from paxos.objects._client.signals import cancel_on_sigterm
 from paxos.objects._containers.base import SharedObject
-from paxos.objects._containers.dicts import Counter, Dict, Queue, Set
+from paxos.objects._containers.counters import Counter
+from paxos.objects._containers.dicts import Dict
+from paxos.objects._containers.sets import Set
 from paxos.objects._leases.handles import AcquiredLock, OnLost, ReceivedJob
 from paxos.objects._leases.lock_handle import HeldLock
 from paxos.objects._leases.locks import LEASE_DURATION
@@ -33,11 +36,11 @@ from paxos.objects._machine.records import Claim, Contender, LockInfo, ObjectInf
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._node.combined import EmptyMachine, with_objects
 from paxos.objects._node.ticking import Ticker, ticking
-from paxos.objects._queues.queues import QueueOptions, receive_from, receive_many_from
+from paxos.objects._queues.queues import Queue, QueueOptions, receive_from, receive_many_from
 from paxos.objects._transactions.driver import Attempt
-from paxos.objects._values.serializers import Timeout, check_seconds, milliseconds
+from paxos.objects._values.serializers import Timeout, check_seconds
 from paxos.objects._waiting.watch import ChangePoller
-from paxos.runtime._client.log_client import DEFAULT_TIMEOUT, LogClient
+from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._config.cluster_file import Cluster, read_cluster_file
 from paxos.runtime._config.cluster_url import find_cluster
 from paxos.runtime._driver.cleanup import run_to_completion
@@ -47,6 +50,7 @@ from paxos.runtime._message_network.settings import on_network
 from paxos.runtime._metrics.readiness import ask_for_report, reason_from
 from paxos.runtime._process.forks import UWSGI_HOOKS, expects_unsafe_forks
 from paxos.state_machine._classes.application import Call, TypedStateMachine
+from paxos.state_machine._classes.durations import milliseconds
 from paxos.state_machine._errors import shown
 
 if TYPE_CHECKING:

@@ -15,16 +15,13 @@ from paxos.objects._client.cached import cached_property
 from paxos.objects._client.deadlines import no_change_error, one_deadline, waiting_for_change
 from paxos.objects._containers.base import SharedObject, paced
 from paxos.objects._containers.changed import Changed
-from paxos.objects._containers.counters import Counter
 from paxos.objects._containers.lifetimes import PERMANENT, Lifetime, lifetime_of
-from paxos.objects._containers.sets import Set
 from paxos.objects._leases.ephemeral_keys import KeyWrite
 from paxos.objects._leases.lock_handle import HeldLock
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import digest_of, fingerprint
 from paxos.objects._mirror.follower import Follower
 from paxos.objects._mirror.mapping import Mirror
-from paxos.objects._queues.queues import Queue
 from paxos.objects._transactions.driver import unknown_fields_of
 from paxos.objects._values.decoding import (
     DecodeError,
@@ -35,19 +32,12 @@ from paxos.objects._values.decoding import (
     report,
 )
 from paxos.objects._values.equality import are_equal
-from paxos.objects._values.serializers import (
-    Coder,
-    Timeout,
-    check_integer,
-    check_seconds,
-    milliseconds,
-)
+from paxos.objects._values.serializers import Coder, Timeout, check_integer, check_seconds
 from paxos.objects._values.unknown_fields import UnknownFields, differs_only_in_defaults
 from paxos.objects._waiting.waits import Subject
 from paxos.runtime._errors import UnreachableError
 from paxos.state_machine._classes.application import Call
-
-__all__ = ["Changed", "Counter", "Dict", "Queue", "Set"]
+from paxos.state_machine._classes.durations import milliseconds
 
 K = TypeVar("K")
 V = TypeVar("V")

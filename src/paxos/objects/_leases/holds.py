@@ -29,7 +29,7 @@ from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects._leases.lease_driver import CallSender, LeaseDriver
 from paxos.objects._leases.lease_requests import BatchRequest, ClaimState, LockRequest
 from paxos.objects._leases.lock_handle import HeldLock, LockLostError, UnavailableError
-from paxos.runtime._client.log_client import OverloadedError
+from paxos.runtime._errors import OverloadedError
 
 R = TypeVar("R")
 

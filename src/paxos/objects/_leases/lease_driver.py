@@ -20,8 +20,13 @@ from paxos.objects._machine.state import LARGEST
 from paxos.objects._node.combined import MARK
 from paxos.runtime._client.client_driver import answer_timeout
 from paxos.runtime._client.inquiries import ONE_TRY_TIMEOUT
-from paxos.runtime._client.log_client import LogClient, OverloadedError, UnknownOutcomeError
-from paxos.runtime._errors import RefusedError, UnreachableError
+from paxos.runtime._client.log_client import LogClient
+from paxos.runtime._errors import (
+    OverloadedError,
+    RefusedError,
+    UnknownOutcomeError,
+    UnreachableError,
+)
 from paxos.state_machine._calls.sessions import RequestError
 from paxos.state_machine._classes.application import Call
 

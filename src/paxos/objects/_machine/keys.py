@@ -14,7 +14,8 @@ from paxos.objects._machine.state import (
     size_of,
 )
 from paxos.objects._machine.timers import KEY
-from paxos.state_machine._classes.application import CommandError, command, query, validates_first
+from paxos.state_machine._classes.application import command, query, validates_first
+from paxos.state_machine._errors import CommandError
 
 THERE: Final = b""
 """The placeholder value of each set item. An encoded dict value is never empty."""

@@ -14,7 +14,8 @@ from paxos.objects._machine.state import (
     size_of,
 )
 from paxos.objects._machine.timers import timer_of
-from paxos.state_machine._classes.application import CommandError, command, query, validates_first
+from paxos.state_machine._classes.application import command, query, validates_first
+from paxos.state_machine._errors import CommandError
 
 QUEUE: Final = "\0queue "
 """The prefix of the pseudo-lock on which clients wait for the items of a queue."""

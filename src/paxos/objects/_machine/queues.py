@@ -25,7 +25,8 @@ from paxos.objects._machine.state import (
     QueueMarks,
     Timer,
 )
-from paxos.state_machine._classes.application import CommandError, command, query, validates_first
+from paxos.state_machine._classes.application import command, query, validates_first
+from paxos.state_machine._errors import CommandError
 
 DELAYED: Final = "delayed"
 

@@ -25,8 +25,10 @@ from paxos.objects._machine.records import LockLease, QueuedClaim, RawChange, Re
 from paxos.objects._machine.sizes import Sizes
 from paxos.objects._machine.takers import Takers
 from paxos.objects._machine.views import Views
-from paxos.state_machine._classes.application import CommandError, Since, TypedStateMachine
+from paxos.state_machine._classes.application import TypedStateMachine
+from paxos.state_machine._errors import CommandError
 from paxos.state_machine._typed.undo import Changes
+from paxos.state_machine._typed.versions import Since
 
 BOUNDED: Final = 3
 """The version that introduced timers, and bounded the work that one command may do."""

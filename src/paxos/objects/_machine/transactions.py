@@ -4,7 +4,8 @@ from typing import TypeAlias
 
 from paxos.objects._machine.keys import KeyStore
 from paxos.objects._machine.state import fingerprint
-from paxos.state_machine._classes.application import CommandError, command, query, validates_first
+from paxos.state_machine._classes.application import command, query, validates_first
+from paxos.state_machine._errors import CommandError
 
 Reads: TypeAlias = dict[str, tuple[str, dict[bytes, bytes | None]]]
 """By object: its declared type, and the `fingerprint` of each key that a transaction has read."""

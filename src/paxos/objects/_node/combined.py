@@ -22,15 +22,11 @@ from paxos.objects._machine.state import SERVES_MACHINES, Timer
 from paxos.objects._node.effect_host import EffectHost, change
 from paxos.objects._node.memory import adds_data, largest_of, usage_of
 from paxos.state_machine._calls.composite import Composite, TimerCounts, Usage
-from paxos.state_machine._classes.application import (
-    StateMachine,
-    TypedStateMachine,
-    UnknownCommandError,
-    name_of,
-)
+from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, name_of
 from paxos.state_machine._classes.collisions import check_identity
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._disk.machine import DiskStateMachine
+from paxos.state_machine._errors import UnknownCommandError
 from paxos.state_machine._fingerprints.logged_calls import may_decode, name_of_call
 from paxos.state_machine._typed.effects import effect_attributes, effects_of
 from paxos.state_machine._typed.undo import Changes

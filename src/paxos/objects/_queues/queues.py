@@ -19,14 +19,13 @@ from paxos.objects._leases.lock_handle import HeldLock
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import QueueStats, Retry
 from paxos.objects._machine.state import LARGEST
-from paxos.objects._queues.delivery import UNREADABLE_DELAY, Consumer, Receiver
+from paxos.objects._queues.delivery import Consumer, Receiver
 from paxos.objects._queues.job_list import JobInfo, JobState, cancel_call, move_items, read_jobs
 from paxos.objects._queues.popping import Popper
 from paxos.objects._transactions.driver import unknown_fields_of
 from paxos.objects._values.decoding import DecodeError, OnError, decode_item, report
-from paxos.objects._values.serializers import Coder, Timeout, check_seconds, milliseconds
-
-__all__ = ["UNREADABLE_DELAY", "Queue", "QueueOptions", "receive_from"]
+from paxos.objects._values.serializers import Coder, Timeout, check_seconds
+from paxos.state_machine._classes.durations import milliseconds
 
 V = TypeVar("V")
 

@@ -17,8 +17,9 @@ from paxos.objects._values.serializers import Timeout, check_seconds
 from paxos.objects._values.unknown_fields import UnknownFields
 from paxos.runtime._client.client_driver import answer_timeout
 from paxos.runtime._client.inquiries import ONE_TRY_TIMEOUT
-from paxos.runtime._client.log_client import UnknownOutcomeError
-from paxos.state_machine._classes.application import Call, CommandError
+from paxos.runtime._errors import UnknownOutcomeError
+from paxos.state_machine._classes.application import Call
+from paxos.state_machine._errors import CommandError
 
 R = TypeVar("R")
 

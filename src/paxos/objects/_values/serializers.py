@@ -34,7 +34,7 @@ from paxos.objects._values.models import (
     to_encodable,
 )
 from paxos.objects._values.round_trip import AlteredError, check_round_trip
-from paxos.state_machine._classes.durations import milliseconds as milliseconds  # noqa: PLC0414 - others import it from here
+from paxos.state_machine._classes.durations import milliseconds
 from paxos.state_machine._encoding.encoded import Record
 from paxos.state_machine._errors import shown
 from paxos.state_machine._typed.annotations import origin_of

@@ -12,12 +12,12 @@ from collections.abc import Generator, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 
+from paxos._engine.pacing.defaults import LARGEST_COMMAND_BYTES
 from paxos.errors import FaultError
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import Page, RawChange, Watched
 from paxos.objects._machine.state import ITEM_BYTES, size_of_all
 from paxos.objects._mirror.entries import LocalEntries
-from paxos.runtime._config.cluster_file import LARGEST_COMMAND_BYTES
 from paxos.state_machine._classes.application import Call
 
 RETRY_DELAY: Final = 0.1

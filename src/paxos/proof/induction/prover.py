@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from itertools import islice, pairwise
 from traceback import extract_tb
 
+from paxos._own_files import text_of_error
 from paxos.errors import MisuseError
 from paxos.proof.induction.audit import Audit, is_covered
 from paxos.proof.induction.counterexample import Example, describe
@@ -41,7 +42,6 @@ from paxos.proof.induction.state import PHASES, State, arbitrary_state, initial_
 from paxos.proof.induction.steps import NONMEMBER, STEPS, Transition
 from paxos.proof.induction.symbols import NotModeledError, Path, all_paths
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
-from paxos.proof.rules.own_code import text_of_error
 from paxos.quorum import Quorums
 
 PACKAGE = pathlib.Path(__file__).parent

@@ -14,7 +14,7 @@ from pathlib import Path
 from traceback import TracebackException
 from typing import TypeAlias
 
-from paxos import _own_files
+from paxos._own_files import imported
 from paxos.errors import MisuseError
 from paxos.heartbeat import HeartbeatNode, Heartbeats, Timing
 from paxos.log.log import Log
@@ -38,10 +38,6 @@ PARTS: dict[str | None, Parts] = {
 }
 """The replaceable classes for each kind of node."""
 
-LIBRARY = _own_files.LIBRARY
-PROOF = _own_files.PROOF
-imported = _own_files.imported
-text_of_error = _own_files.text_of_error
 """These are defined outside `proof`, because a node needs them too."""
 
 

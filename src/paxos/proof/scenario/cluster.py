@@ -12,6 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from paxos._own_files import text_of_error
 from paxos.errors import MisuseError
 from paxos.heartbeat import HeartbeatNode, Heartbeats, Timing
 from paxos.machine import Machine
@@ -19,7 +20,6 @@ from paxos.messages import Identity
 from paxos.node import DurableState, Node
 from paxos.proof.rules.breakage import UNBROKEN, AnyMachine, AnyNode, Breakage, with_mutant
 from paxos.proof.rules.mutants import MUTANTS
-from paxos.proof.rules.own_code import text_of_error
 from paxos.proof.rules.progress import CountsStalePreVotes
 from paxos.quorum import Quorums
 

@@ -6,7 +6,7 @@ exercises it: `paxos sim` counts the runs that reach it. PMS is Leslie Lamport, 
 
 from collections.abc import Callable
 
-from paxos.proof.rules.own_code import text_of_error
+from paxos._own_files import text_of_error
 from paxos.proof.scenario import invariants
 from paxos.proof.scenario.invariants import DURABLE_FIRST, IN_ORDER, WITHIN_THE_WINDOW, Invariant
 from paxos.proof.scenario.trace import Broke

@@ -148,11 +148,6 @@ class Player:
         return copied
 
     @property
-    def opening(self) -> ClusterModel | LogCluster:
-        """A deprecated alias of `cluster`."""
-        return self._stage.cluster
-
-    @property
     def reached(self) -> frozenset[str]:
         """The IDs of the invariants that were exercised."""
         return self._stage.checker.reached

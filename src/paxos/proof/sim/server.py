@@ -29,7 +29,7 @@ from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.disk_state import SECTOR_BYTES, DiskState
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.process import Memory, Serving, SimulatedProcess, State, Work
-from paxos.proof.sim.simulated_disk import Record, SimulatedDisk, nth_call_fails
+from paxos.proof.sim.simulated_disk import FailingCall, Record, SimulatedDisk
 from paxos.service import Save, World
 from paxos.store._disk_tasks import CloseStore
 
@@ -510,9 +510,9 @@ class Server(World[State]):
     def break_disk(self, failure: str) -> None:
         """Make the next disk call fail. `Fail` describes the kinds of failure."""
         if failure == "io":
-            self.disk.fault = nth_call_fails(0, errno.EIO, ["sync"])
+            self.disk.fault = FailingCall(0, errno.EIO, ["sync"])
         elif failure == "full":
-            self.disk.fault = nth_call_fails(0, errno.ENOSPC, ["create_file", "write_at"])
+            self.disk.fault = FailingCall(0, errno.ENOSPC, ["create_file", "write_at"])
         else:
             self.disk.taken_by_a_write = SECTOR_BYTES
 

@@ -48,9 +48,6 @@ class FailingCall:
         return self.error if self.nth == -1 else None
 
 
-nth_call_fails = FailingCall
-
-
 class DiskCall(NamedTuple):
     """One recorded call of a disk method."""
 

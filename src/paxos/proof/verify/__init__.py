@@ -36,7 +36,7 @@ from paxos.proof.histories.linearizability import Linearizability, check_history
 from paxos.proof.histories.sequential import Hint, KeyValue, Model, Register
 from paxos.proof.verify.counterexample import Counterexample
 from paxos.proof.verify.decision_model import Bounds
-from paxos.proof.verify.explore import Always, Plan, Result, Sometimes, bounds_of, explore
+from paxos.proof.verify.explore import Always, Result, SearchPlan, Sometimes, bounds_of, explore
 from paxos.proof.verify.lamport import Specification, separate_roles, specification
 from paxos.proof.verify.search import Progress
 
@@ -54,10 +54,10 @@ __all__ = [
     "Missing",
     "Model",
     "Operation",
-    "Plan",
     "Progress",
     "Register",
     "Result",
+    "SearchPlan",
     "Sometimes",
     "Specification",
     "bounds_of",

@@ -159,9 +159,6 @@ class SearchPlan:
     """Actions to apply before the search starts. They count toward the bounds."""
 
 
-Plan = SearchPlan
-
-
 def explore(bounds: Bounds, plan: SearchPlan | None = None) -> Result:
     """Visit every state within the bounds, or stop at the first violation.
 

@@ -20,11 +20,11 @@ from collections.abc import Sequence
 from dataclasses import field
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
+from paxos._own_files import text_of_error
 from paxos.errors import MisuseError
 from paxos.immutable import Encodable
 from paxos.machine import Machine, Propose, Snapshot, Tick
 from paxos.messages import Envelope, ProposalID, Stopped, flaw_in
-from paxos.proof.rules.own_code import text_of_error
 from paxos.proof.scenario import commands
 from paxos.proof.scenario.abstract_time import NOW, fired
 from paxos.proof.scenario.invariants import NO_CONFLICT

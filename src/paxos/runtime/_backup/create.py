@@ -19,6 +19,7 @@ from typing import Final, TypeAlias, TypeVar
 from paxos import durable
 from paxos._engine.cluster.identity import cluster_id_of
 from paxos._engine.divergence.findings import Difference
+from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT
 from paxos._engine.pacing.timeouts import stretched
 from paxos._engine.storage.storage_upkeep import is_partial
 from paxos._history.heap_checks import without_heap_checks
@@ -37,19 +38,19 @@ from paxos.runtime._backup.database import database_in, pinned
 from paxos.runtime._backup.format import (
     BackupError,
     File,
-    LogBackup,
     regular_path,
     without_sessions,
     write_backup,
     write_stream,
 )
 from paxos.runtime._backup.merge import Merged, UnmatchedEntryError, merge, require_one_cluster
+from paxos.runtime._backup.metadata import LogBackup
 from paxos.runtime._backup.recorded import check_replay, why_outvoted
 from paxos.runtime._backup.round_trip import checked_chunks
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.runtime._backup.survivor import Survivor, newest_state
 from paxos.runtime._client.inquiries import ask_applied_below
-from paxos.runtime._client.log_client import DEFAULT_TIMEOUT, LogClient
+from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._data_dir.machine import machine_for_entries
 from paxos.runtime._errors import OverloadedError, UnreachableError

@@ -29,7 +29,7 @@ from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime._backup.keep import keep_earlier
-from paxos.runtime._backup.metadata import LogBackup as LogBackup  # noqa: PLC0414 - also exported here
+from paxos.runtime._backup.metadata import LogBackup
 from paxos.runtime._backup.padding import Padding
 from paxos.runtime._backup.scratch import exclusive, scratch_dir
 from paxos.runtime._process.large_files import sync_periodically

@@ -5,8 +5,8 @@ from hashlib import blake2b
 import msgspec
 from msgspec.structs import asdict
 
-from paxos.codec._decision import Name, Number
 from paxos.immutable import Immutable
+from paxos.messages import Name, Number
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._replica.snapshots import DIGEST_BYTES
 

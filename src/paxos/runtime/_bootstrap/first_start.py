@@ -42,7 +42,8 @@ from paxos.quorum import Quorums
 from paxos.runtime._bootstrap.from_backup import BACKUP, begin_restored
 from paxos.runtime._bootstrap.protocol import BootstrapServer, SilentError, ask, decode_record
 from paxos.runtime._client.log_client import ProbeClient
-from paxos.runtime._config.cluster_file import Address, Cluster
+from paxos.runtime._config.address import Address
+from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.create import create_store, require_cluster
 from paxos.runtime._driver.disk_thread import DiskThread

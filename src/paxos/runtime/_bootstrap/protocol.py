@@ -17,11 +17,14 @@ from paxos._engine.access.authentication import require_cluster
 from paxos._engine.cluster.bootstrap import Answer, BootstrapRecord, Voter
 from paxos._engine.pacing.timeouts import stretched
 from paxos._wire import rpc
+from paxos._wire.handshakes import LogClientHandshake, LogPeerHandshake
 from paxos._wire.protocol import ProtocolMismatchError, RefusalError, Refused
-from paxos.codec._decision import Number, Wire
+from paxos.codec._decision import Wire
 from paxos.errors import FaultError, PaxosError
 from paxos.log.entries import Member, is_joiner
-from paxos.runtime._config.cluster_file import Address, Cluster
+from paxos.messages import Number
+from paxos.runtime._config.address import Address
+from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._config.tokens import grant_of
 from paxos.runtime._sockets import log_protocol as wire
@@ -37,6 +40,7 @@ from paxos.runtime._sockets.listen import (
     warn_if_open,
 )
 from paxos.runtime._sockets.protocol import (
+    HANDSHAKE_BYTES,
     OtherProtocolError,
     decoder,
     encode,
@@ -91,7 +95,7 @@ async def ask(cluster: Cluster, node: Member, tls: ssl.SSLContext | None) -> Ans
 async def _ask(
     cluster: Cluster, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> Answer:
-    handshake = wire.LogClientHandshake(cluster.name)
+    handshake = LogClientHandshake(cluster.name)
     writer.write(encode(handshake) + encode(rpc.AskLogStatus(number=1)))
     reply = wire.decode_reply(await _read_reply(cluster, reader))
     match reply:
@@ -176,8 +180,8 @@ class BootstrapServer:
             writer.close()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        handshake = wire.decode_handshake(await read_frame(reader, wire.HANDSHAKE_BYTES))
-        if isinstance(handshake, wire.LogPeerHandshake):
+        handshake = wire.decode_handshake(await read_frame(reader, HANDSHAKE_BYTES))
+        if isinstance(handshake, LogPeerHandshake):
             return  # that node has finished, and will reconnect
         require_cluster(self._cluster.name, handshake)
         if grant_of(writer.transport) is not None:

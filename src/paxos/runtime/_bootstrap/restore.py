@@ -12,7 +12,8 @@ from paxos._engine.cluster.identity import SLOTS_A_SECOND
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.store import STATE_FILE
 from paxos.errors import MisuseError
-from paxos.runtime._backup.format import File, LogBackup, on_disk, read_backup
+from paxos.runtime._backup.format import File, on_disk, read_backup
+from paxos.runtime._backup.metadata import LogBackup
 from paxos.runtime._bootstrap.first_start import (
     BOOTSTRAP_DIR,
     check_unused,

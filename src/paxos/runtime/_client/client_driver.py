@@ -17,7 +17,8 @@ from typing import Self, cast
 from weakref import WeakValueDictionary
 
 from paxos._engine.client.answer_times import AnswerTimes
-from paxos._engine.client.caller import Caller, PendingOperation, Priority, Problem
+from paxos._engine.client.caller import Caller
+from paxos._engine.client.operations import PendingOperation, Priority, Problem
 from paxos._engine.cluster.identity import ClusterPin
 from paxos._engine.pacing import defaults
 from paxos._engine.pacing.timeouts import (
@@ -29,13 +30,15 @@ from paxos._engine.pacing.timeouts import (
     stretched,
 )
 from paxos._wire import rpc
+from paxos._wire.handshakes import LogClientHandshake, LogGuestHandshake
 from paxos._wire.protocol import ProtocolMismatchError, Refused
 from paxos.codec._decision import MalformedError
 from paxos.codec._log_limits import MAX_ENTRY_BYTES
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.runtime._client.call_timers import CallTimers
-from paxos.runtime._config.cluster_file import Address, Cluster
+from paxos.runtime._config.address import Address
+from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._config.network import STREAM_IDS
 from paxos.runtime._config.tls import TokenContext, client_certificate_hint
 from paxos.runtime._config.tokens import problem_with_token
@@ -51,12 +54,14 @@ from paxos.runtime._errors import (
 from paxos.runtime._message_network.network import MessageEndpoint, MessageNetwork
 from paxos.runtime._message_network.settings import on_network
 from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets import protocol
 from paxos.runtime._sockets.dial import (
     AddressRotation,
     connect,
     limit_reads,
     reason_of,
 )
+from paxos.runtime._sockets.protocol import Frames
 from paxos.state_machine._calls.sessions import Verdict
 
 NO_REASON = "the node gave no reason, so check its log"
@@ -94,7 +99,7 @@ class NodeConnection(asyncio.Protocol):
     def __init__(self, client: ClientDriver, *, has_tls: bool) -> None:
         self.transport: asyncio.Transport | None = None
         self._client = client
-        self._frames = wire.Frames(MAX_ENTRY_BYTES + wire.CALL_OVERHEAD)
+        self._frames = Frames(MAX_ENTRY_BYTES + wire.CALL_OVERHEAD)
         self._close_reason = NO_REASON
         if not has_tls:
             self._close_reason += (
@@ -137,7 +142,7 @@ class NodeConnection(asyncio.Protocol):
     def send(self, calls: list[rpc.LogCall]) -> None:
         """Send requests, unless the connection is closing, when uvloop would raise an error."""
         if self.transport is not None and not self.transport.is_closing():
-            frames = map(wire.encode, calls)
+            frames = map(protocol.encode, calls)
             self.transport.write(b"".join(frames))
 
     def abort(self) -> None:
@@ -512,10 +517,10 @@ class ClientDriver:
         if self._caller is None:  # the client was closed meanwhile
             self._hang_up()
             return
-        handshake_class = wire.LogGuestHandshake if self._needs_relay else wire.LogClientHandshake
+        handshake_class = LogGuestHandshake if self._needs_relay else LogClientHandshake
         self._needs_relay = False
         handshake = handshake_class(self._cluster.name)
-        connection.transport.write(wire.encode(handshake))
+        connection.transport.write(protocol.encode(handshake))
         self._caller.connected()
         self._times.connected(clock())
         self._update_timeouts(self._caller)

@@ -4,6 +4,7 @@ import asyncio
 import ssl
 
 from paxos._engine.pacing.timeouts import stretched
+from paxos._wire.handshakes import LogClientHandshake, LogPeerHandshake
 from paxos._wire.protocol import ProtocolMismatchError, RefusalKind, Refused
 from paxos._wire.rpc import AskLogStatus
 from paxos.errors import FaultError, MisuseError
@@ -14,7 +15,7 @@ from paxos.runtime._net.outbound import LAST_RETRY
 from paxos.runtime._sockets import log_protocol as wire
 from paxos.runtime._sockets.dial import CONNECT_TIMEOUT, close, open_streams, reason_of
 from paxos.runtime._sockets.listen import listen, stop_listening
-from paxos.runtime._sockets.protocol import encode, read_frame
+from paxos.runtime._sockets.protocol import HANDSHAKE_BYTES, encode, read_frame
 
 REDIAL_TIME = 2 * LAST_RETRY
 """Seconds in which a node tries each address of a lost member twice."""
@@ -33,7 +34,7 @@ async def cluster_name_at(
     Raises:
         UnreachableError: The node did not answer, or refused for another reason.
     """
-    request = encode(wire.LogClientHandshake(guess)) + encode(AskLogStatus(number=1))
+    request = encode(LogClientHandshake(guess)) + encode(AskLogStatus(number=1))
     try:
         reader, writer = await open_streams(address, tls)
         try:
@@ -78,8 +79,8 @@ async def cluster_expecting(
     async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writers.add(writer)
         try:
-            handshake = wire.decode_handshake(await read_frame(reader, wire.HANDSHAKE_BYTES))
-            recipient = handshake.recipient if isinstance(handshake, wire.LogPeerHandshake) else ""
+            handshake = wire.decode_handshake(await read_frame(reader, HANDSHAKE_BYTES))
+            recipient = handshake.recipient if isinstance(handshake, LogPeerHandshake) else ""
             if recipient == node_id and not found.done():
                 found.set_result(handshake.cluster)
         except ProtocolMismatchError as error:  # it may be a member of this node's cluster

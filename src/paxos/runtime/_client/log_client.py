@@ -25,24 +25,21 @@ from functools import partial
 from typing import TypeVar
 
 from paxos._engine.calls.long_poll import when_changed
-from paxos._engine.client.caller import PendingOperation, Priority
-from paxos._engine.pacing import defaults
+from paxos._engine.client.operations import PendingOperation, Priority
+from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT
 from paxos._engine.pacing.timeouts import NetworkTimeout
 from paxos._wire import rpc
 from paxos._wire.reports import NodeInfo
-from paxos.codec._decision import MAX_NUMBER, MalformedError
+from paxos.codec._decision import MalformedError
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import Member
+from paxos.messages import MAX_NUMBER
 from paxos.runtime._client.client_driver import UNNUMBERED, ClientDriver
 from paxos.runtime._client.inquiries import allowing_one_try
 from paxos.runtime._client.member_wait import MemberWait
 from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._errors import (
-    ClusterMismatchError,
-    OverloadedError,
     RefusedError,
-    UnknownOutcomeError,
-    UnreachableError,
 )
 from paxos.runtime._message_network.network import MessageNetwork
 from paxos.runtime._sockets import log_protocol as wire
@@ -50,24 +47,8 @@ from paxos.runtime._sockets import protocol
 from paxos.runtime._sockets.dial import CONNECT_TIMEOUT
 from paxos.state_machine._calls.activation import note_needed_version
 from paxos.state_machine._calls.sessions import Verdict
-from paxos.state_machine._classes.application import Call, CommandError
-
-__all__ = [
-    "DEFAULT_TIMEOUT",
-    "ClusterMismatchError",
-    "LogClient",
-    "OverloadedError",
-    "RefusedError",
-    "UnknownOutcomeError",
-    "UnreachableError",
-    "answers",
-    "log_status",
-    "watch_query",
-]
-
-DEFAULT_TIMEOUT = defaults.DEFAULT_TIMEOUT
-SILENCE_TIMEOUTS = defaults.SILENCE_TIMEOUTS
-
+from paxos.state_machine._classes.application import Call
+from paxos.state_machine._errors import CommandError
 
 POLL_TIMEOUT = NetworkTimeout(DEFAULT_TIMEOUT)
 """The timeout of one long poll."""
@@ -319,7 +300,7 @@ class LogClient(ClientDriver):
         connection that other tasks share.
         """
         try:
-            frame = wire.encode(call)
+            frame = protocol.encode(call)
             wire.decode_call(frame[protocol.FRAME.size :])
         except MalformedError as error:
             raise MisuseError(f"cannot encode the request {call}: {error}") from error

@@ -17,7 +17,8 @@ from paxos._wire.rpc import LogStatus
 from paxos.errors import PaxosError
 from paxos.log.entries import Member
 from paxos.runtime._client.inquiries import Reader, ask_applied_below, ask_metrics
-from paxos.runtime._config.cluster_file import Address, Cluster
+from paxos.runtime._config.address import Address
+from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._errors import (
     AccessDeniedError,
     ClusterMismatchError,

@@ -25,7 +25,7 @@ from typing import Annotated, Any, Literal, cast, get_args, get_type_hints
 import msgspec
 from msgspec import Meta, Struct
 
-from paxos._engine.pacing import defaults
+from paxos._engine.pacing.defaults import LARGEST_COMMAND_BYTES
 from paxos._redaction import MISPLACED_TOKEN, contains_token
 from paxos.codec._decision import STATE_OVERHEAD
 from paxos.codec._decoders import convert, decode_toml
@@ -36,8 +36,7 @@ from paxos.heartbeat import Timing
 from paxos.log.entries import MAX_MEMBERS, Configuration, Limits, Member
 from paxos.log.reads import Lease
 from paxos.quorum import Quorums
-from paxos.runtime._config.address import Address as Address  # noqa: PLC0414 - also exported here
-from paxos.runtime._config.address import NodeName
+from paxos.runtime._config.address import Address, NodeName
 from paxos.runtime._config.network import Network
 from paxos.runtime._config.sizes import SIZE_HINT, parse_size
 from paxos.runtime._config.tls import CLIENT, TLS, TLSFiles, allow_plaintext, trust_tokens
@@ -53,8 +52,6 @@ MAX_DOTS = 1000
 
 LARGEST_VALUE_BYTES = capacity(MAX_SLOT_BYTES) - STATE_OVERHEAD
 """The largest value that fits in the largest slot of a store."""
-
-LARGEST_COMMAND_BYTES = defaults.LARGEST_COMMAND_BYTES
 
 
 class DefaultBytes(IntEnum):

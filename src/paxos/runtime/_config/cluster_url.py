@@ -15,7 +15,8 @@ from urllib.parse import unquote
 from paxos._redaction import MISPLACED_TOKEN, TOKEN_PREFIX, contains_token
 from paxos.errors import MisuseError
 from paxos.quorum import Quorums
-from paxos.runtime._config.cluster_file import Address, Cluster, check_name, read_cluster_file
+from paxos.runtime._config.address import Address
+from paxos.runtime._config.cluster_file import Cluster, check_name, read_cluster_file
 from paxos.runtime._config.tls import TLSFiles
 from paxos.runtime._config.tokens import TOKEN_VARIABLE, load_token
 from paxos.runtime._config.typos import typo_in_url

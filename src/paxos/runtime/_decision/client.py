@@ -8,7 +8,8 @@ import ssl
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
-from paxos._engine.decision_service import ChosenOutcome, Happened, Status
+from paxos._engine.decision_service import AskStatus, ChosenOutcome, Decide, Happened, Status, Watch
+from paxos._wire.handshakes import ClientHandshake
 from paxos._wire.protocol import ProtocolMismatchError, Refused
 from paxos.heartbeat import NEVER
 from paxos.runtime._config.cluster_file import Cluster
@@ -35,14 +36,14 @@ async def decide(
         RefusedError: The node refused the request. Nothing was proposed.
     """
     cluster.require_value(value)
-    async with _call(cluster, node_id, protocol.Decide(value), tls) as reader:
+    async with _call(cluster, node_id, Decide(value), tls) as reader:
         reply = await _reply(reader, cluster)
         return protocol.expected(ChosenOutcome, reply, node_id)
 
 
 async def status(cluster: Cluster, node_id: str, *, tls: ssl.SSLContext | None = None) -> Status:
     """Return a node's status. Raises `UnreachableError` or another `FaultError`."""
-    async with _call(cluster, node_id, protocol.AskStatus(), tls) as reader:
+    async with _call(cluster, node_id, AskStatus(), tls) as reader:
         reply = await _reply(reader, cluster)
     answer = protocol.expected(Status, reply, node_id)
     cluster.require_answer_from(node_id, answer.node_id)
@@ -53,7 +54,7 @@ async def watch(
     cluster: Cluster, node_id: str, *, tls: ssl.SSLContext | None = None
 ) -> AsyncGenerator[Status | Happened]:
     """Yield a node's status, then its events, until the connection breaks (`FaultError`)."""
-    async with _call(cluster, node_id, protocol.Watch(), tls) as reader:
+    async with _call(cluster, node_id, Watch(), tls) as reader:
         while True:
             reply = await _reply(reader, cluster)
             if isinstance(reply, Status):
@@ -78,7 +79,7 @@ async def _call(
         message = f"{node_id} at {address} does not answer: {detail}"
         raise UnreachableError(message, detail=detail) from error
     try:
-        handshake = protocol.encode(protocol.ClientHandshake(cluster.name))
+        handshake = protocol.encode(ClientHandshake(cluster.name))
         writer.write(handshake + protocol.encode(call))
         yield reader
     except protocol.ConnectionClosedError as error:

@@ -21,6 +21,7 @@ from paxos import durable
 from paxos._engine.decision_service import ClientLost, Decide, DecisionService, Status, Watch
 from paxos._engine.events import Called
 from paxos._engine.replication.link import SendQueue
+from paxos._wire import handshakes
 from paxos._wire.handshakes import require_own
 from paxos.codec._decision import MalformedError, decode_envelope, encode_envelope, encode_state
 from paxos.codec._recovery import NodeMachine, recover_machine
@@ -32,7 +33,6 @@ from paxos.node import DurableState
 from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.create import open_store
-from paxos.runtime._driver import loop
 from paxos.runtime._driver.disk_thread import DiskThread, off_the_loop
 from paxos.runtime._driver.loop import AsyncioWorld, running
 from paxos.runtime._net.connection import Connection
@@ -42,9 +42,6 @@ from paxos.runtime._sockets import protocol
 
 MAX_UNSEEN_EVENTS = 1024
 """The number of events buffered per watcher. A watcher that falls behind misses the oldest."""
-
-
-StoppedError = loop.StoppedError
 
 
 class StoppedStatus(Status, tag="stopped state", frozen=True):
@@ -117,7 +114,7 @@ class NodeServer:
         self._chosen: asyncio.Future[Proposal[bytes]] = asyncio.get_running_loop().create_future()
         identity = self.identity
         handshake = protocol.encode(
-            protocol.PeerHandshake(identity.cluster, identity.node_id, identity.incarnation)
+            handshakes.PeerHandshake(identity.cluster, identity.node_id, identity.incarnation)
         )
         members = dict.fromkeys(cluster.addresses, "")  # only a log reports its members' addresses
         max_frame_bytes = protocol.largest_frame(cluster.value_bytes)

@@ -7,9 +7,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Generic, cast
 
-from paxos.runtime._client.log_client import OverloadedError
 from paxos.runtime._embedded.callbacks import ChangeCallbacks
-from paxos.runtime._errors import UnreachableError
+from paxos.runtime._errors import OverloadedError, UnreachableError
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk.stored import as_given
 from paxos.state_machine._replica.replica import Replica

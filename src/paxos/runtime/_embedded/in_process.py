@@ -18,7 +18,8 @@ from paxos._engine.pacing.timeouts import LONGEST_ROUND_TRIP, stretched
 from paxos._wire import rpc
 from paxos.runtime._client.client_driver import NodeConnection
 from paxos.runtime._client.log_client import LogClient
-from paxos.runtime._config.cluster_file import Address, Cluster
+from paxos.runtime._config.address import Address
+from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._config.network import IN_PROCESS
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._net.connection import Connection

@@ -19,7 +19,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from paxos.errors import MisuseError
-from paxos.runtime._config.cluster_file import Address, Cluster
+from paxos.runtime._config.address import Address
+from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._errors import AddressTakenError
 from paxos.runtime._metrics.node_metrics import MonitoredServer, Monitors
 from paxos.runtime._sockets.dial import abort

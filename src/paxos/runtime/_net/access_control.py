@@ -12,7 +12,7 @@ from functools import partial
 
 from paxos._engine.access.connection_limit import ConnectedClient
 from paxos._engine.access.policy import AccessPolicy
-from paxos._wire.reports import IDS_PER_PAGE, AccessStatus, Trust
+from paxos._wire.reports import IDS_PER_PAGE, AccessStatus, TrustStatus
 from paxos.errors import MisuseError
 from paxos.runtime._config.authorities import authorities_of, context_of
 from paxos.runtime._config.tokens import Access, read_revoked
@@ -26,11 +26,11 @@ log = logging.getLogger("paxos.runtime")
 
 def trust_of(
     transport: asyncio.Transport | None, access: AccessControl | None, position: int
-) -> Trust:
-    """Answer `ask_trust`. A node reloads its CAs for each connection, so a new one has them."""
+) -> TrustStatus:
+    """Answer `AskForTrust`. A node reloads its CAs for each connection, so a new one has them."""
     if access is not None:
         return access.trust(transport, position)
-    return Trust(authorities_of(context_of(transport)).of_certificates)
+    return TrustStatus(authorities_of(context_of(transport)).of_certificates)
 
 
 class AccessControl:
@@ -90,13 +90,13 @@ class AccessControl:
             revoked_digest=self.policy.revoked_digest,
         )
 
-    def trust(self, transport: asyncio.Transport | None, position: int) -> Trust:
-        """Answer `ask_trust`."""
+    def trust(self, transport: asyncio.Transport | None, position: int) -> TrustStatus:
+        """Answer `AskForTrust`."""
         current = authorities_of(context_of(transport))
         has_removed_any = any(
             authorities_of(context).of_tokens - current.of_tokens for context in self._contexts
         )
-        return Trust(
+        return TrustStatus(
             authorities=current.of_certificates,
             token_authorities=current.of_tokens,
             has_outdated_connections=bool(current.of_tokens) and has_removed_any,

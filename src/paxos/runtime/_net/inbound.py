@@ -16,7 +16,8 @@ from paxos._wire import rpc
 from paxos._wire.grants import Grant
 from paxos.codec._decision import MalformedError
 from paxos.heartbeat import NEVER
-from paxos.runtime._config.cluster_file import Address, Cluster
+from paxos.runtime._config.address import Address
+from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._config.network import IN_PROCESS, SENDER, Listening
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._config.tokens import grant_of
@@ -26,7 +27,6 @@ from paxos.runtime._net.outbound import Peers
 from paxos.runtime._net.turns import Turns
 from paxos.runtime._process.resources import shortage_in
 from paxos.runtime._sockets import listen, protocol
-from paxos.runtime._sockets import log_protocol as wire
 from paxos.runtime._sockets.accept import AcceptLoop
 from paxos.runtime._sockets.dial import Relay, reason_of
 from paxos.runtime._sockets.listen import Refusals, advice_for, warn_if_open
@@ -263,7 +263,7 @@ class Connections:
             return None
         self.hooks.redirected(leader)
         handshake = self._authenticator.relay_handshake(grant)
-        relay = Relay(client, wire.encode(handshake))
+        relay = Relay(client, protocol.encode(handshake))
         address = Address.parse(self._peers.address_of(leader))
         tls = self._tls.connecting if self._tls else None
         reaching = relay.reach(

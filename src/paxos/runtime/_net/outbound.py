@@ -27,7 +27,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.log.messages import Decisions
 from paxos.messages import Envelope, Identity
-from paxos.runtime._config.cluster_file import Address
+from paxos.runtime._config.address import Address
 from paxos.runtime._config.network import Network
 from paxos.runtime._net.hooks import AnyEnvelope, ServerHooks
 from paxos.runtime._process.log_once import log_once

@@ -9,6 +9,8 @@ from paxos._engine.leadership.wall_clocks import WallClocks
 from paxos._engine.log_service import LogService
 from paxos._engine.peers.gate import PeerGate, PeerMessage, PeerWorld
 from paxos._engine.peers.last_reports import EXCHANGE_TIMEOUT
+from paxos._engine.replication.link import ENVELOPE, PART
+from paxos._wire.handshakes import LogPeerHandshake
 from paxos._wire.peers import ClockReport, Digests, Unreachable
 from paxos.codec._decision import MalformedError
 from paxos.codec._log import decode_envelope
@@ -17,6 +19,7 @@ from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._net.connection import Connection
 from paxos.runtime._peers.queries import PeerQueries
 from paxos.runtime._sockets import log_protocol as wire
+from paxos.runtime._sockets import protocol
 from paxos.store._disk_tasks import SavePeerPositions
 from paxos.store._log_store import LogStore
 
@@ -71,13 +74,13 @@ class LogPeers(PeerWorld):
     def handshake_to(self, node_id: str) -> bytes:
         """Return the handshake for a peer, followed by this node's wall clock."""
         handshake = self.gate.handshake_to(node_id, self._own_address)
-        return wire.encode(handshake) + wire.encode_part(self._clocks.report())
+        return protocol.encode(handshake) + wire.encode_part(self._clocks.report())
 
     def disk_report(self, node_id: str) -> list[bytes]:
         """Return the messages that describe this node's disk to a peer."""
         return [wire.part_body(message) for message in self.gate.report_to(node_id)]
 
-    def admit(self, peer: wire.LogPeerHandshake) -> None:
+    def admit(self, peer: LogPeerHandshake) -> None:
         """Accept a peer's handshake, or raise `MalformedError` with the reason to refuse it."""
         self.gate.screen(peer)
         self.gate.check(peer)
@@ -85,7 +88,7 @@ class LogPeers(PeerWorld):
         self._world.feed_soon(self.gate.admit(peer))
         self._monitor.on_handshake(peer.node_id)
 
-    def on_frames(self, peer: wire.LogPeerHandshake, bodies: Iterable[bytes]) -> None:
+    def on_frames(self, peer: LogPeerHandshake, bodies: Iterable[bytes]) -> None:
         """Pass a peer's messages to the service, or raise `MalformedError`."""
         messages = list(map(_decode, bodies))
         inputs = self.gate.inputs(peer, messages)
@@ -130,8 +133,8 @@ class LogPeers(PeerWorld):
 
 def _decode(body: bytes) -> PeerMessage:
     kind = body[:1]
-    if kind == wire.ENVELOPE:
+    if kind == ENVELOPE:
         return decode_envelope(body[1:], envelope_type=CheckedEnvelope)
-    if kind == wire.PIECE:
+    if kind == PART:
         return wire.decode_part(body[1:])
     raise MalformedError("unexpected frame: not an envelope or another message of a peer")

@@ -10,8 +10,8 @@ from paxos._engine.log_service import LogService
 from paxos._wire.rpc import AskForMembers
 from paxos.errors import MisuseError
 from paxos.log.entries import Configuration
-from paxos.runtime._config.address import NodeName
-from paxos.runtime._config.cluster_file import Address, Cluster, read_cluster_file
+from paxos.runtime._config.address import Address, NodeName
+from paxos.runtime._config.cluster_file import Cluster, read_cluster_file
 from paxos.runtime._driver.background import Background
 from paxos.runtime._net.access_control import AccessControl
 

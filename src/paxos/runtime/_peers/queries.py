@@ -11,7 +11,8 @@ from paxos._engine.peers.succession import PeerStatus
 from paxos.errors import PaxosError
 from paxos.log.entries import MAX_MEMBERS
 from paxos.runtime._client.log_client import ProbeClient
-from paxos.runtime._config.cluster_file import Address, Cluster
+from paxos.runtime._config.address import Address
+from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._config.tls import TLS
 
 QUERY_TIMEOUT = NetworkTimeout(3.0)

@@ -30,9 +30,10 @@ from paxos.runtime._driver.loading import made_on_the_loop
 from paxos.runtime._recovery.checked_replay import CheckedReplay
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import SessionLimits
-from paxos.state_machine._classes.application import MachineError, StateMachine, name_of
+from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.collisions import check_identity, collisions_of
 from paxos.state_machine._disk import stored
+from paxos.state_machine._errors import MachineError
 from paxos.state_machine._replica.replica import Make, Replica
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES
 from paxos.state_machine._source.lint import warnings_of

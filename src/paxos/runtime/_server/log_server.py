@@ -34,12 +34,13 @@ from paxos._engine.divergence.findings import Findings
 from paxos._engine.events import Called, HostFailed, LinkEvent, StepDown
 from paxos._engine.leadership.wall_clocks import MAX_SKEW, WallClocks
 from paxos._engine.log_service import LogService, controls_of
+from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT, LARGEST_COMMAND_BYTES
 from paxos._engine.pacing.timeouts import stretched
 from paxos._engine.peers.cluster_guard import ClusterGuard
 from paxos._engine.peers.gate import PeerGate, PeerWorld
 from paxos._engine.peers.standing import Standing, StandingWorld
 from paxos._engine.peers.succession import PeerStatus
-from paxos._engine.replication.link import SendQueue
+from paxos._engine.replication.link import ENVELOPE, SendQueue
 from paxos._engine.replication.thrifty import Thrifty
 from paxos._engine.reports.stats import Stats
 from paxos._wire import rpc
@@ -53,8 +54,8 @@ from paxos.log.slots import LogState
 from paxos.messages import Identity, LeadershipAcquired, LeadershipLost
 from paxos.runtime._capacity.memory_monitor import MemoryMonitor
 from paxos.runtime._client.inquiries import ask_applied_below
-from paxos.runtime._client.log_client import DEFAULT_TIMEOUT, LogClient
-from paxos.runtime._config.cluster_file import LARGEST_COMMAND_BYTES, Cluster
+from paxos.runtime._client.log_client import LogClient
+from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
@@ -325,7 +326,7 @@ class LogServer(Embedding[M_co]):
             work=recovered.perform,
             before_work=self._before_work,
             handshake_to=self._log_peers.handshake_to,
-            encode=lambda envelope: wire.ENVELOPE + encode_unchecked(envelope),
+            encode=lambda envelope: ENVELOPE + encode_unchecked(envelope),
             new_send_queue=partial(SendQueue, self.cluster.timing),
             on_link_event=self._on_link_event,
             disk_report=self._log_peers.disk_report,

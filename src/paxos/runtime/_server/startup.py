@@ -13,9 +13,10 @@ from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._recovery.recover import Recovered, UnknownMachineError, recover
+from paxos.state_machine._calls.composite import WithObjects
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._classes.application import StateMachine
-from paxos.state_machine._replica.replica import Make, WithObjects, adapted
+from paxos.state_machine._replica.replica import Make, adapted
 from paxos.state_machine._typed.effects import check_needs_no_objects
 
 

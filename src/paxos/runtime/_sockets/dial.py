@@ -24,8 +24,7 @@ from aiohappyeyeballs import start_connection  # pyright: ignore[reportUnknownVa
 
 from paxos._engine.pacing.timeouts import DEFAULT_TIMING, NetworkTimeout, stretched
 from paxos._forks import call_in_children, fork_lock, keep_from_children
-from paxos.runtime._config.address import NodeName
-from paxos.runtime._config.cluster_file import Address
+from paxos.runtime._config.address import Address, NodeName
 from paxos.runtime._config.network import Network
 from paxos.runtime._config.tls import NOT_TLS, allows_plaintext, host_in_certificate, problem_of
 from paxos.runtime._sockets import protocol

@@ -19,7 +19,8 @@ from weakref import WeakSet
 from paxos._engine.pacing.timeouts import DEFAULT_TIMING, stretched
 from paxos._forks import delaying_forks, keep_from_children
 from paxos.errors import MisuseError
-from paxos.runtime._config.cluster_file import Address, Cluster, warn_of_unreachable
+from paxos.runtime._config.address import Address
+from paxos.runtime._config.cluster_file import Cluster, warn_of_unreachable
 from paxos.runtime._config.network import Listening
 from paxos.runtime._config.tls import TLS, expiry_warning, problem_of
 from paxos.runtime._errors import AddressTakenError

@@ -14,18 +14,16 @@ from typing import Final
 from msgspec.msgpack import Encoder
 
 from paxos._engine.replication import link
-from paxos._wire import handshakes, rpc
+from paxos._wire import rpc
+from paxos._wire.handshakes import (
+    LogHandshake,
+)
 from paxos._wire.peers import Part, PeerReport
 from paxos._wire.protocol import Refused
 from paxos.codec._log_limits import MAX_MESSAGE_BYTES
 from paxos.log.entries import MAX_MEMBERS
-from paxos.runtime._sockets import protocol
 from paxos.runtime._sockets.protocol import decoder, frame
 from paxos.state_machine._calls.sessions import REQUEST_OVERHEAD
-
-ENVELOPE: Final = link.ENVELOPE
-PIECE: Final = link.PART
-"""The first byte of a peer frame, which marks it as an envelope or another message."""
 
 CALL_OVERHEAD: Final = REQUEST_OVERHEAD + 64
 """The maximum size of a request, excluding its command or query."""
@@ -41,22 +39,10 @@ LARGEST_PEER_FRAME: Final = MAX_MESSAGE_BYTES + 1
 
 _encode = Encoder().encode
 
-HANDSHAKE_BYTES = protocol.HANDSHAKE_BYTES
-Frames = protocol.Frames
-SharedSettings = handshakes.SharedSettings
-LogPeerHandshake = handshakes.LogPeerHandshake
-LogClientHandshake = handshakes.LogClientHandshake
-LogGuestHandshake = handshakes.LogGuestHandshake
-LogRelayHandshake = handshakes.LogRelayHandshake
-LogHandshake = handshakes.LogHandshake
-LogStatus = rpc.LogStatus
-encode = protocol.encode
-"""The parts of this protocol that other modules define."""
-
 
 def part_body(part: Part | PeerReport) -> bytes:
     """Encode a message that is not an envelope as the body of a peer frame."""
-    return PIECE + _encode(part)
+    return link.PART + _encode(part)
 
 
 def encode_part(part: Part | PeerReport) -> bytes:

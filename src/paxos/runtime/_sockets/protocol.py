@@ -22,7 +22,7 @@ from msgspec import Struct
 from msgspec.msgpack import Decoder, Encoder
 
 from paxos._engine import decision_service
-from paxos._wire import handshakes
+from paxos._wire.handshakes import ClientHandshake, PeerHandshake
 from paxos._wire.protocol import (
     PROTOCOL,
     ProtocolMismatchError,
@@ -74,15 +74,6 @@ FIRST_BYTES: Final = {
 }
 """Prefixes of other protocols. Operators may try curl on a node's port, or forget `[tls]`."""
 
-
-PeerHandshake = handshakes.PeerHandshake
-ClientHandshake = handshakes.ClientHandshake
-Decide = decision_service.Decide
-AskStatus = decision_service.AskStatus
-Watch = decision_service.Watch
-ChosenOutcome = decision_service.ChosenOutcome
-Status = decision_service.Status
-Happened = decision_service.Happened
 
 Handshake: TypeAlias = PeerHandshake | ClientHandshake
 Call: TypeAlias = decision_service.Call

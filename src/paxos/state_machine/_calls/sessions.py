@@ -24,12 +24,13 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from paxos.codec._decision import MAX_VALUE_BYTES, UNREADABLE, MalformedError, Number, Wire
+from paxos.codec._decision import MAX_VALUE_BYTES, UNREADABLE, MalformedError, Wire
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError, PaxosError
 from paxos.immutable import Encodable
+from paxos.messages import Number
 from paxos.state_machine._calls.error_details import describe_error, rebuild_error
-from paxos.state_machine._classes.application import (
+from paxos.state_machine._errors import (
     MAX_REASON_LENGTH,
     CommandError,
     MalformedCommandError,

@@ -38,9 +38,10 @@ from msgspec import Struct
 from msgspec.structs import asdict, astuple
 
 from paxos._removed_names import refuse_removed_names
-from paxos.codec._decision import MAX_NAME_LENGTH, UNREADABLE, MalformedError
+from paxos.codec._decision import UNREADABLE, MalformedError
 from paxos.codec._decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
+from paxos.messages import MAX_NAME_LENGTH
 from paxos.state_machine._classes.traits import Traits
 from paxos.state_machine._encoding.chunking import encode_lazily
 from paxos.state_machine._encoding.joining import Strings, decode_parts, join_parts
@@ -53,9 +54,7 @@ from paxos.state_machine._encoding.schemas import (
 )
 from paxos.state_machine._encoding.unknown_fields import unknown_field_check
 from paxos.state_machine._errors import (
-    MAX_REASON_LENGTH,
     CommandError,
-    MachineError,
     MalformedCommandError,
     UnknownCommandError,
 )
@@ -65,25 +64,9 @@ from paxos.state_machine._typed.comparing import has_changed
 from paxos.state_machine._typed.heaps import HeapGuard, uses_heapq
 from paxos.state_machine._typed.shapes import Shape
 from paxos.state_machine._typed.undo import NEWEST, Changes, Journal, State, checking_state
-from paxos.state_machine._typed.versions import Since, VersionedCodec, loses
+from paxos.state_machine._typed.versions import VersionedCodec, loses
 from paxos.state_machine._watching.analysis import Analysis
 from paxos.state_machine._watching.known_code import Behavior
-
-__all__ = [
-    "MAX_REASON_LENGTH",
-    "Call",
-    "CommandError",
-    "MachineError",
-    "MachineMethod",
-    "MalformedCommandError",
-    "Since",
-    "StateMachine",
-    "TypedStateMachine",
-    "UnknownCommandError",
-    "command",
-    "name_of",
-    "query",
-]
 
 
 class StateMachine(ABC):

@@ -4,7 +4,8 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import ClassVar
 
-from paxos.state_machine._classes.application import CommandError, TypedStateMachine, command, query
+from paxos.state_machine._classes.application import TypedStateMachine, command, query
+from paxos.state_machine._errors import CommandError
 
 PAGE_KEYS = 1000
 PAGE_BYTES = 500_000

@@ -39,10 +39,12 @@ from paxos.state_machine._calls.sessions import (
     answered,
     decode_requests,
 )
-from paxos.state_machine._classes.application import CommandError, MachineError, StateMachine
+from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.migrations import apply_migrations, why_refused
 from paxos.state_machine._errors import (
+    CommandError,
+    MachineError,
     Reach,
     TooEarlyError,
     being_handled,

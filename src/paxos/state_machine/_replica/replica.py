@@ -34,10 +34,10 @@ from paxos.state_machine._calls.sessions import (
     SessionLimits,
     Sessions,
 )
-from paxos.state_machine._classes.application import MachineError, StateMachine
+from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.storage import LOCAL_HEAD, Place
-from paxos.state_machine._errors import is_from_signal, words
+from paxos.state_machine._errors import MachineError, is_from_signal, words
 from paxos.state_machine._fingerprints.checksums import (
     Checksummer,
     finish_snapshot,
@@ -46,8 +46,6 @@ from paxos.state_machine._fingerprints.checksums import (
 )
 from paxos.state_machine._replica.executor import (
     Executor,
-    OutdatedError,
-    SlowCommandError,
     stream_of,
 )
 from paxos.state_machine._replica.snapshots import (
@@ -64,16 +62,6 @@ from paxos.state_machine._replica.snapshots import (
     parts_in,
 )
 from paxos.state_machine._typed.versions import knows, version_text
-
-__all__ = [
-    "Make",
-    "OutdatedError",
-    "Replica",
-    "Restored",
-    "SlowCommandError",
-    "WithObjects",
-    "adapted",
-]
 
 M = TypeVar("M", bound=StateMachine)
 

@@ -15,15 +15,16 @@ from msgspec import Meta
 from msgspec.msgpack import Encoder
 from msgspec.structs import astuple, replace
 
-from paxos.codec._decision import UNREADABLE, MalformedError, Number
+from paxos.codec._decision import UNREADABLE, MalformedError
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import Configuration, Configurations
+from paxos.messages import Number
 from paxos.state_machine._calls.journals import follow_log
 from paxos.state_machine._calls.sessions import SessionLimits
-from paxos.state_machine._classes.application import CommandError, MachineError, StateMachine
-from paxos.state_machine._errors import is_from_signal, words
+from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._errors import CommandError, MachineError, is_from_signal, words
 
 M = TypeVar("M", bound=StateMachine)
 

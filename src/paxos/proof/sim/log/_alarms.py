@@ -3,7 +3,7 @@
 from itertools import count
 from typing import NamedTuple
 
-from paxos._engine.client.caller import PendingOperation
+from paxos._engine.client.operations import PendingOperation
 from paxos._wire.rpc import Submit
 from paxos.codec._decoders import msgpack_decoder
 from paxos.objects._machine.machine import Objects

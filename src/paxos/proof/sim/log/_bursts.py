@@ -7,7 +7,7 @@ records no history: `ClientChecker` and `SessionChecker` check each of its steps
 from dataclasses import replace
 from itertools import count
 
-from paxos._engine.client.caller import PendingOperation, Priority
+from paxos._engine.client.operations import PendingOperation, Priority
 from paxos._wire.rpc import Declined, LogCall, Overloaded, Submit, Unclear
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.calls import Calls, ClientConnection, ClientTransport

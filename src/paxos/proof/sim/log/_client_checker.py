@@ -6,7 +6,7 @@ step itself counts as the violation. The checker keeps its own records: the clie
 
 from dataclasses import dataclass
 
-from paxos._engine.client.caller import PendingOperation, Priority, Problem
+from paxos._engine.client.operations import PendingOperation, Priority, Problem
 from paxos._wire import rpc
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log._session_checker import NOT_APPLIED

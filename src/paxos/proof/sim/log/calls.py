@@ -19,7 +19,8 @@ from msgspec.structs import replace
 from paxos import __version__
 from paxos._engine.access.authentication import Credentials
 from paxos._engine.access.connection_limit import TOO_MANY, ConnectedClient
-from paxos._engine.client.caller import Caller, PendingOperation
+from paxos._engine.client.caller import Caller
+from paxos._engine.client.operations import PendingOperation
 from paxos._engine.cluster.identity import ClusterPin, is_identify
 from paxos._wire.handshakes import LogClientHandshake, LogGuestHandshake, LogHandshake
 from paxos._wire.reports import NodeInfo

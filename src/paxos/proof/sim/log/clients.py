@@ -14,7 +14,7 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 
 from msgspec import UNSET, UnsetType, msgpack
 
-from paxos._engine.client.caller import PendingOperation, Problem
+from paxos._engine.client.operations import PendingOperation, Problem
 from paxos._wire.rpc import Answered, Ask, Submit
 from paxos.objects._leases.lease_client import priority_of
 from paxos.objects._machine.machine import Objects

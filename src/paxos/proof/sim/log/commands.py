@@ -17,7 +17,7 @@ from msgspec import msgpack
 from paxos._history.scenario_polls import split_poll
 from paxos._wire import rpc as calls
 from paxos._wire.rpc import LogCall
-from paxos.codec._log import MAX_ENTRY_BYTES
+from paxos.codec._log_limits import MAX_ENTRY_BYTES
 from paxos.errors import MisuseError
 from paxos.log.entries import Entry
 from paxos.objects._node.combined import MARK

@@ -9,7 +9,7 @@ the history is linearizable. So the check takes one pass, and always reaches a v
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 
-from paxos._engine.client.caller import PendingOperation
+from paxos._engine.client.operations import PendingOperation
 from paxos._wire.rpc import Answered
 from paxos.proof.histories.history import Event, Operation, history_of
 from paxos.proof.histories.sequential import MODELS, Hint, Model, State

@@ -12,14 +12,9 @@ from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import with_objects
 from paxos.objects._node.effect_host import EffectHost
 from paxos.proof.rules.breakage import Breakage
-from paxos.state_machine._classes.application import (
-    CommandError,
-    MalformedCommandError,
-    StateMachine,
-    TypedStateMachine,
-    command,
-)
+from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, command
 from paxos.state_machine._classes.timers import Outbox, Timers
+from paxos.state_machine._errors import CommandError, MalformedCommandError
 from paxos.state_machine._typed.versions import version_of
 
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import lru_cache
 
-from paxos._engine.client.caller import PendingOperation
+from paxos._engine.client.operations import PendingOperation
 from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT, SILENCE_TIMEOUTS
 from paxos._wire.rpc import Answered, Submit
 from paxos.heartbeat import NEVER

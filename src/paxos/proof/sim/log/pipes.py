@@ -14,7 +14,8 @@ from msgspec import msgpack
 
 from paxos._engine.replication.link import ENVELOPE, PART, Reassembler, SendQueue
 from paxos._wire.peers import Part
-from paxos.codec._log import MAX_MESSAGE_BYTES, encode_unchecked
+from paxos.codec._log import encode_unchecked
+from paxos.codec._log_limits import MAX_MESSAGE_BYTES
 from paxos.heartbeat import NEVER
 from paxos.proof.scenario.commands import Link
 from paxos.proof.scenario.trace import AnyEnvelope, Commanded

@@ -15,7 +15,7 @@ from typing import Any
 from msgspec import msgpack
 
 from paxos._engine.calls.long_poll import when_changed
-from paxos._engine.client.caller import PendingOperation, Problem
+from paxos._engine.client.operations import PendingOperation, Problem
 from paxos._wire.rpc import Answered, Unchanged
 from paxos.heartbeat import NEVER
 from paxos.objects._leases.lease_client import LeaseClient

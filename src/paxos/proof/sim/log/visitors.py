@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from paxos._engine.access.authentication import Credentials
 from paxos._engine.calls.long_poll import when_changed
-from paxos._engine.client.caller import PendingOperation, Priority
+from paxos._engine.client.operations import PendingOperation, Priority
 from paxos._wire import rpc
 from paxos._wire.grants import Grant, Role
 from paxos._wire.handshakes import LogHandshake, LogPeerHandshake, LogRelayHandshake
