@@ -5,7 +5,7 @@ from pathlib import Path
 
 from durable.stores import SECRET
 from paxos import Envelope, Identity, Tick, Timing
-from paxos._engine.events import Called, JobDone, PartReceived, PeerConnected, PeerLost
+from paxos._engine.events import Called, JobDone, PartReceived, PeerConnected, PeerLost, Restore
 from paxos._engine.log_service import LogService
 from paxos._wire.rpc import Ask, Submit
 from paxos.durable import Owner
@@ -180,7 +180,8 @@ class _Host(World):
         return True
 
     def work(self, job):
-        self.cluster.inputs.append((self.name, JobDone(job, self.archive.perform(job))))
+        result = job.perform() if isinstance(job, Restore) else self.archive.perform(job)
+        self.cluster.inputs.append((self.name, JobDone(job, result)))
 
     def answer(self, client, reply):
         assert client == f"client {reply.number}"

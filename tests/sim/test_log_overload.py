@@ -7,7 +7,6 @@ from dataclasses import replace
 
 import pytest
 
-from paxos._history.scenario_behavior import BEHAVIORS, CURRENT_BEHAVIOR
 from paxos._wire.rpc import Overloaded
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.trace import Replied, TraceEvent
@@ -196,8 +195,6 @@ def test_an_overload_that_the_clients_sustain_does_not_excuse_a_missing_lock() -
 def test_a_client_needs_a_long_lease_if_renewals_alone_overload_the_cluster(monkeypatch) -> None:
     """The cluster commits one command at a time, and fast clocks halve three leases of 0.4 s."""
     monkeypatch.setattr("paxos.proof.sim.log.plan.SHARE_WITH_TIMERS", 0)  # they change this run
-    as_recorded = BEHAVIORS[CURRENT_BEHAVIOR]._replace(objects=6)  # so does a newer version
-    monkeypatch.setitem(BEHAVIORS, CURRENT_BEHAVIOR, as_recorded)
     outcome = simulate(7015686, LogSimOptions())
     assert outcome.broken is None
     assert "lock with a long lease" in outcome.took

@@ -126,6 +126,7 @@ from paxos.messages import (
     LeaderChanged,
     LeadershipAcquired,
     LeadershipLost,
+    ProposalID,
     Stopped,
 )
 from paxos.service import NO_EFFECTS
@@ -216,6 +217,7 @@ class LogService(Generic[M]):
     _is_saving = False
     _changed_while_saving = False
     _lost_leadership = False
+    _led_ballot = NO_PROPOSAL
     _is_taking_over = False
     """Whether this is a new leader that has yet to decide on activating the objects."""
 
@@ -624,7 +626,7 @@ class LogService(Generic[M]):
         if isinstance(message, PromiseFrom) and is_new:
             self._requests.terms.inherit(log.slots.end)
         if log.leads and not before.log.leads:  # `LeadershipAcquired` would follow the first batch
-            self._is_taking_over = True
+            self._take_over(log.ballot)
         if log.leads and (not before.log.leads or log.proposer.next_slot > next_slot):
             self.quota.inherit()
             # Waiting commands were admitted without counting those entries. Their clients retry.
@@ -889,6 +891,12 @@ class LogService(Generic[M]):
         versions_by_node = {**self._connected, self.node.node_id: own_version}
         return version, why_not_activate(version, members, versions_by_node)
 
+    def _take_over(self, ballot: ProposalID) -> None:
+        """Begin to prepare for calls, once for each ballot that this node leads."""
+        if ballot != self._led_ballot:
+            self._led_ballot = ballot
+            self._is_taking_over = True
+
     def _activate_objects(self) -> None:
         """As a new leader, activate their newest version, once it is clear that the log has them.
 
@@ -1057,7 +1065,8 @@ class LogService(Generic[M]):
                     self.stats.leaders += 1
                 self._reads.start_over()
                 self.quota.inherit()
-            case LeadershipAcquired():
+            case LeadershipAcquired(ballot):
+                self._take_over(ballot)  # a snapshot can also complete an election
                 self._requests.terms.begin(self.node.log.chosen_below)
             case LeadershipLost():
                 self._requests.terms.end(self.replica.applied_below)

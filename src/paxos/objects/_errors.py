@@ -1,9 +1,9 @@
 """The exceptions that both `paxos.objects` and `paxos.blocking` export."""
 
-from paxos.durable import StorageError
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects._leases.lock_handle import LockLostError, UnavailableError
 from paxos.objects._values.decoding import DecodeError
+from paxos.runtime._data_dir.errors import StorageError
 from paxos.runtime._errors import (
     AccessDeniedError,
     AddressTakenError,

@@ -3,11 +3,11 @@
 import pytest
 
 from engine.service_cluster import COUNT, SLOTS, TIMING, Cluster, add
-from paxos import Envelope, Identity, Proposal, ProposalID
+from paxos import Envelope, Identity, Proposal, ProposalID, Tick
 from paxos._engine.events import PeerConnected
 from paxos._wire.rpc import Answered, AskToActivate, NotLeader, Submit
 from paxos.log.entries import Commands
-from paxos.log.messages import AcceptedIn, AcceptIn, Decisions
+from paxos.log.messages import AcceptedIn, AcceptIn, Decisions, PrepareFrom
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import MARK, with_objects
 from paxos.state_machine import TypedStateMachine
@@ -114,6 +114,24 @@ def test_a_lagging_leader_activates_objects_that_begin_beyond_the_pipeline_windo
         cluster.run(TIMING.window / 20)
     answers = [cluster.replies.get(number) for number in calls]
     assert {is_applied(reply) for reply in answers if isinstance(reply, Answered)} == {True}
+
+
+@pytest.mark.parametrize("snapshot_entries", [1, 2, 31, 1000])
+def test_a_candidate_that_must_fetch_a_snapshot_activates_them(snapshot_entries):
+    cluster = Cluster("ABC", with_objects(Ledger), snapshot_entries=snapshot_entries)
+    cluster.disconnect("C")
+    cluster.lost = (PrepareFrom,)
+    cluster.now = cluster["A"].node.deadline
+    cluster.give("A", Tick())
+    cluster.silent.add("A")
+    for slot, request in enumerate([activation_of(3), PUT, *[add(name="x" * 900).request] * 60]):
+        proposal = Proposal(ProposalID(1, "0"), Commands((request,)))
+        from_old_leader(cluster, "B", Decisions(slot, (proposal,), slot + 1))
+    cluster.silent.remove("A")
+    cluster.lost = ()
+    cluster.run(30)
+    assert cluster["A"].leads
+    assert active_versions(cluster, "AB") == (NEWEST, 1)
 
 
 def test_a_call_is_redirected_if_the_leader_falls_before_it_has_caught_up():
