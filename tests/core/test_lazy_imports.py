@@ -57,8 +57,8 @@ def test_every_export_is_listed_before_it_is_loaded(package):
 
 @pytest.mark.long
 def test_a_submodule_is_an_attribute_of_its_package():
-    program = "import paxos.runtime; print(paxos.runtime._server.log_server.__name__)"
-    assert printed_by(program) == ["paxos.runtime._server.log_server"]
+    program = "import paxos.runtime; print(paxos.runtime._server.__name__)"
+    assert printed_by(program) == ["paxos.runtime._server"]
 
 
 @pytest.mark.parametrize("annotated", [ObjectCluster.__init__, Restore, Restore.perform])

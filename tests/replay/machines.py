@@ -8,8 +8,10 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from paxos.objects import with_objects
-from paxos.objects._machine.machine import Objects
 from paxos.state_machine import CommandError, Since, TypedStateMachine, command, query
+
+Objects = type(with_objects()().objects)
+"""Each release has this class in another private module."""
 
 
 class Job(Struct, order=True):
