@@ -11,8 +11,13 @@ from paxos import blocking
 from paxos.codec import MalformedError
 from paxos.log import Commands
 from paxos.runtime import read_cluster_file
-from paxos.state_machine import CommandError, MachineError, Replica
+from paxos.state_machine import CommandError, MachineError
 from replay.machines import MACHINES, Schedule, Sloppy
+
+try:
+    from paxos.state_machine import Replica
+except ImportError:  # the oldest releases did not export it
+    from paxos.state_machine.replica import Replica
 
 
 def effect_of(replica, entry):
