@@ -102,7 +102,7 @@ with blocking.join("cluster.toml", "A") as cluster:
 
 SLOW_HUB = """
 import sys, time
-from paxos.blocking import green
+from paxos.blocking import _green as green
 
 green.HUB_TIMEOUT = float(sys.argv[1])
 may_stop = green.unpatched("allocate_lock")()

@@ -174,22 +174,25 @@ KEYS = 250
 
 WRITE_KEYS = """
 import asyncio, pathlib, sys
-from paxos.cli.key_values import KeyValues
 from paxos.runtime import LogClient, read_cluster_file
+try:
+    from paxos.cli.key_values import KeyValues
+except ImportError:  # in the first release
+    from paxos.demo.key_values import KeyValues
 
 async def main():
     async with LogClient(read_cluster_file(pathlib.Path("cluster.toml"))) as client:
         for key in range(int(sys.argv[1]), int(sys.argv[2])):
-            await client.call(KeyValues.put.call(str(key), ""), timeout=60)
+            await client.call(KeyValues.put.call(str(key), ""))
 
 asyncio.run(main())
 """
 WRITE_OBJECTS = """
-import asyncio
+import asyncio, pathlib
 from paxos.objects import connect
 
 async def main():
-    async with connect("cluster.toml", timeout=60) as cluster:
+    async with connect(pathlib.Path("cluster.toml")) as cluster:
         await cluster.dict[str, int]("stock").set("tea", 3)
         await cluster.queue[str]("orders").put("tea")
 

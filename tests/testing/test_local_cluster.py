@@ -213,7 +213,7 @@ def test_using_a_cluster_that_was_not_entered_raises() -> None:
 
 FORGOTTEN_KEYWORD = """
 import pytest
-from paxos.cli.key_values import KeyValues
+from paxos.state_machine._classes.key_values import KeyValues
 
 @pytest.mark.paxos_cluster(KeyValues)
 def test_put(paxos_cluster):

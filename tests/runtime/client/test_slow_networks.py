@@ -374,7 +374,7 @@ COMMANDS = [
     "status",
     "put key value {timeout}",
     "get key {timeout}",
-    "call --with paxos.cli.key_values:KeyValues get key {timeout}",
+    "call --with paxos.state_machine._classes.key_values:KeyValues get key {timeout}",
     "watch key",
     "objects list {timeout}",
     "objects set numbers one 2 {timeout}",

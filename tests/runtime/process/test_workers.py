@@ -20,7 +20,7 @@ from runtime.loopback import free_addresses
 PROGRAM = """
 import asyncio, os, sys, time
 from pathlib import Path
-from paxos.cli.key_values import KeyValues
+from paxos.state_machine._classes.key_values import KeyValues
 from paxos.runtime import read_cluster_file, serve_log
 
 async def main():
