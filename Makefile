@@ -1,4 +1,4 @@
-# Needs Python 3.11 or newer, git and make. Everything else comes from the lock files in requirements/.
+# Needs Python 3.15 or newer, git and make. Everything else comes from the lock files in requirements/.
 # `make` alone lists the commands.
 
 PYTHON ?= python3
@@ -130,26 +130,25 @@ style:
 # The tests that depend on other libraries, or on details of the interpreter.
 INTEGRATION_TESTS = tests/contrib tests/objects/values/test_pydantic.py tests/blocking/test_hosts.py \
     tests/blocking/test_greenlets.py $(wildcard apps/etcd/tests/test_import*.py)
-NEWEST_PYTHON ?= python3.14
 
-# Takes an interpreter, and a resolution strategy of uv. It ignores the lock files on purpose.
+# Takes a resolution strategy of uv. It ignores the lock files on purpose.
 define TEST_VERSIONS
-@$(BIN)/uv venv --quiet --clear --python '$(1)' $(VENV)/$@
-@$(BIN)/uv pip install --quiet --python $(VENV)/$@ --resolution $(2) \
+@$(BIN)/uv venv --quiet --clear --python $(BIN)/python $(VENV)/$@
+@$(BIN)/uv pip install --quiet --python $(VENV)/$@ --only-binary :all: --resolution $(1) \
     --requirements pyproject.toml --all-extras --group test --group etcd
 @$(BIN)/uv pip install --quiet --python $(VENV)/$@ --no-deps --editable . --editable apps/etcd
 @$(VENV)/$@/bin/python -m pytest -q $(INTEGRATION_TESTS)
 endef
 
 .PHONY: test-versions test-lowest test-newest
-test-versions: $(DEV) ## test the integrations with the lowest allowed versions, and with the newest on the newest Python
+test-versions: $(DEV) ## test the integrations with the lowest allowed versions, and with the newest
 	@$(MAKE) --no-print-directory --keep-going test-lowest test-newest
 
 test-lowest: $(DEV)
-	$(call TEST_VERSIONS,$(BIN)/python,lowest-direct)
+	$(call TEST_VERSIONS,lowest-direct)
 
 test-newest: $(DEV)
-	$(call TEST_VERSIONS,$(NEWEST_PYTHON),highest)
+	$(call TEST_VERSIONS,highest)
 
 .PHONY: test-windows
 test-windows: $(DEV) ## test the course and the clients with Python for Windows (needs wine and micromamba)
@@ -200,8 +199,8 @@ lock: $(DEV) ## regenerate the lock files from pyproject.toml; UPGRADE=1 upgrade
 	@$(LOCK_GROUP) peers $(if $(UPGRADE),--upgrade) --output-file requirements/peers.txt
 	@$(LOCK_GROUP) lock $(if $(UPGRADE),--upgrade) --output-file requirements/uv.txt
 
-# Each lock file covers all platforms, and Python 3.11 to 3.14.
-LOCK_OPTIONS = --quiet --no-config --universal --python-version 3.11 --generate-hashes \
+# Each lock file covers all platforms, and Python 3.15 or newer.
+LOCK_OPTIONS = --quiet --no-config --universal --python-version 3.15 --generate-hashes \
     --custom-compile-command 'make lock'
 LOCK = $(BIN)/uv pip compile pyproject.toml $(LOCK_OPTIONS)
 LOCK_GROUP = $(BIN)/uv pip compile --constraints requirements/dev.txt --no-annotate $(LOCK_OPTIONS) --group
@@ -222,11 +221,11 @@ help: ## show this list
 # An existing environment keeps its interpreter. Creating it again with another one would mix the two.
 $(RUNTIME): requirements/runtime.txt pyproject.toml
 	@command -v '$(PYTHON)' >/dev/null || { \
-	    echo "'$(PYTHON)' was not found. Install Python 3.11 or newer, or give its path:"; \
+	    echo "'$(PYTHON)' was not found. Install Python 3.15 or newer, or give its path:"; \
 	    echo "    make PYTHON=/path/to/python3"; exit 1; }
-	@'$(PYTHON)' -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { \
-	    echo "Plain Paxos needs Python 3.11 or newer; '$(PYTHON)' is $$('$(PYTHON)' --version 2>&1)."; \
-	    echo "Choose a newer one: make PYTHON=python3.12"; exit 1; }
+	@'$(PYTHON)' -c 'import sys; sys.exit(sys.version_info < (3, 15))' || { \
+	    echo "Plain Paxos needs Python 3.15 or newer; '$(PYTHON)' is $$('$(PYTHON)' --version 2>&1)."; \
+	    echo "Choose a newer one: make PYTHON=python3.15"; exit 1; }
 	@echo "setting up $(VENV) ..."
 	@test -x $(BIN)/python -a -x $(BIN)/pip || '$(PYTHON)' -m venv $(VENV) || { \
 	    echo "Python could not create $(VENV). On Debian and Ubuntu, install the package python3-venv."; exit 1; }

@@ -130,7 +130,7 @@ try:
     ports = {name: int(name) for name in (own, *others)}
     server = ThreadingHTTPServer(("127.0.0.1", ports[own]), Handler)
     store = durable.open(own)
-except (ValueError, OverflowError):
+except ValueError, OverflowError:
     sys.exit(__doc__)
 except (OSError, PaxosError) as error:
     sys.exit(f"{sys.argv[1]}: {error}")

@@ -34,7 +34,7 @@ try:
     network = socket(type=SOCK_DGRAM)
     network.bind(("127.0.0.1", int(own)))
     store = durable.open(own)
-except (ValueError, OverflowError):
+except ValueError, OverflowError:
     sys.exit(__doc__)
 except (OSError, PaxosError) as error:
     sys.exit(f"{sys.argv[1]}: {error}")

@@ -50,12 +50,11 @@ def extract_source(commit: str, directory: Path) -> Path:
     command = ["git", "archive", commit, "src"]
     try:
         archive = subprocess.check_output(command, cwd=ROOT)
-    except (FileNotFoundError, subprocess.CalledProcessError):
+    except FileNotFoundError, subprocess.CalledProcessError:
         reason = f"cannot read commit {commit}: install git, and clone the full history"
         if os.environ.get("CI") and not os.environ.get("PAXOS_SHALLOW_CLONE"):
             pytest.fail(reason)
         pytest.skip(reason)
     with tarfile.open(fileobj=BytesIO(archive)) as packed:
-        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         packed.extractall(directory)  # noqa: S202 - our own source
     return directory / "src"

@@ -95,7 +95,7 @@ class Cache:
         path = self._directory / f"{name}.json"
         try:
             record = msgspec.json.decode(path.read_bytes(), type=Record)
-        except (FileNotFoundError, msgspec.ValidationError):  # or of an older format
+        except FileNotFoundError, msgspec.ValidationError:  # or of an older format
             return None
         return record if self._is_current(record.hashes) else None
 

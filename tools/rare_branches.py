@@ -3,8 +3,7 @@
     python tools/rare_branches.py [--first 0] [--seeds 200] [--most 2] [PATTERN ...]
 
 Each row has the number of seeds that took a branch, its function, and its two lines. A function
-that is rarely called gets a single row. Use Python 3.14 or newer: on older versions, measuring
-branches makes the simulator several times slower.
+that is rarely called gets a single row.
 """
 
 import argparse

@@ -26,7 +26,7 @@ from typing import NamedTuple
 import libcst as cst
 from coverage import CoverageData
 from libcst.metadata import MetadataWrapper, ParentNodeProvider, PositionProvider
-from mutmut.mutation.mutators import mutation_operators, operator_string
+from mutmut.mutation.mutators import mutation_operators
 
 SOURCE = Path("src").resolve()
 PACKAGES = ("_engine", "state_machine", "objects", "runtime/_backup", "runtime/_try_deploy")
@@ -72,8 +72,8 @@ def mutants_of(path: Path) -> Iterator[Mutant]:
             continue
         statement = next(each for each in ancestors if isinstance(each, cst.BaseStatement))
         line = positions[statement].start.line
-        for kind, operator in mutation_operators:
-            if isinstance(node, kind) and operator is not operator_string:
+        for kind, name, operator in mutation_operators:
+            if isinstance(node, kind) and not name.startswith("string."):
                 for replacement in operator(node):
                     yield Mutant(path, wrapper.module, node, replacement, line)
 

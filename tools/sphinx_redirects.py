@@ -34,10 +34,10 @@ if (movedSection) location.replace(movedSection);
 """
 
 
-def setup(app: "Sphinx") -> None:
+def setup(app: Sphinx) -> None:
     """Register the hook."""
 
-    def finish(_: "Sphinx", error: Exception | None) -> None:
+    def finish(_: Sphinx, error: Exception | None) -> None:
         if error is None:
             write_redirects(Path(app.outdir))
 

@@ -31,10 +31,10 @@ def main(directory: Path, pytest_options: list[str]) -> None:
     )
     if not (python / "python.exe").exists():
         source = ["--platform=win-64", "--channel=conda-forge"]
-        run("micromamba", "create", "--quiet", "--yes", "--prefix", python, *source, "python=3.11")
+        run("micromamba", "create", "--quiet", "--yes", "--prefix", python, *source, "python=3.15")
     run("wine", "winecfg", "-v", "win10")
     target = [f"--target={python}/Lib/site-packages", "--python-platform=windows"]
-    versions = ["--python-version=3.11", "--constraints=requirements/dev.txt"]
+    versions = ["--python-version=3.15", "--constraints=requirements/dev.txt"]
     packages = ["--reinstall-package=plain-paxos", ".[testing]"]
     run(sys.executable, "-m", "uv", "pip", "install", "--quiet", *target, *versions, *packages)
     run(sys.executable, "-m", "pytest", "-q", "tests/platforms", *pytest_options)

@@ -15,16 +15,9 @@ jobs:
     if: github.event_name != 'schedule'
     runs-on: ubuntu-latest
     timeout-minutes: 60
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
-    env:
-      # A pull request runs the slow checks on one interpreter only.
-      RUN_SLOW_CHECKS: ${{ github.event_name == 'push' || matrix.python == '3.11' }}
     # As root on Debian, .ci/run installs the programs that the long tests need.
     container:
-      image: python:${{ matrix.python }}-bookworm
+      image: python:3.15-bookworm
       options: --init
     steps:
       - uses: actions/checkout@v4
@@ -32,26 +25,19 @@ jobs:
           fetch-depth: 0 # the upgrade tests run earlier releases
       - uses: actions/setup-node@v4 # `make docs` needs npm, which the Python image lacks
         with:
-          node-version: "22"
+          node-version: "26"
       - uses: mamba-org/setup-micromamba@v2 # .ci/run installs Docker Compose with it
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: bash .ci/run
-        if: env.RUN_SLOW_CHECKS == 'true'
-      - run: make test
-        if: env.RUN_SLOW_CHECKS != 'true'
 
   test-all:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-latest
     timeout-minutes: 180
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.14"]
     container:
-      image: python:${{ matrix.python }}-bookworm
+      image: python:3.15-bookworm
       options: --init
     steps:
       - uses: actions/checkout@v4
@@ -59,7 +45,7 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-node@v4
         with:
-          node-version: "22"
+          node-version: "26"
       - uses: mamba-org/setup-micromamba@v2 # .ci/run installs Docker Compose with it
         with:
           init-shell: none
@@ -75,12 +61,11 @@ jobs:
       fail-fast: false
       matrix:
         os: [windows-latest, macos-latest]
-        python: ["3.11", "3.14"]
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: python -m pip install ".[testing]"
       - run: python -m pytest tests/platforms
 
@@ -99,7 +84,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: make docs
       - uses: actions/upload-pages-artifact@v3
         with:

@@ -20,10 +20,8 @@ from paxos import MisuseError, blocking
 from paxos.runtime._process.forks import UWSGI_HOOKS, expects_unsafe_forks
 from runtime.loopback import free_addresses
 
-UWSGI = shutil.which("uwsgi", path=Path(sys.executable).parent) or shutil.which(
-    f"uwsgi_python3{sys.version_info.minor}"
-)
-"""From `pip install uwsgi`, or else Debian's, if that embeds our version of Python."""
+UWSGI = shutil.which("pyuwsgi", path=Path(sys.executable).parent)
+"""uWSGI as a wheel. The builds of Debian and conda-forge embed an older Python."""
 
 APP = """from paxos import blocking
 cluster = blocking.{opening}

@@ -51,7 +51,8 @@ def test_a_bug_is_shown_with_its_line_and_the_steps_before_it(
     said = capsys.readouterr()
     assert "deliver A>A accept 1.A=a\n" in said.out
     error = "A fails: AttributeError: 'Accept' object has no attribute 'propsal'"
-    assert f"{error} ({__file__}:" in said.err
+    assert error in said.err
+    assert f" ({__file__}:" in said.err
     assert "`return self, accept.propsal`" in said.err
     assert len(said.err.splitlines()) == 1
 

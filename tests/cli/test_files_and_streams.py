@@ -172,7 +172,8 @@ def site(tmp_path_factory) -> Generator[dict[str, object]]:
             '{"process": 1, "type": "ok", "value": null}\n'
         )
         (root / "own.py").write_text(
-            "from paxos import Acceptor\nfrom paxos.state_machine._classes.key_values import KeyValues\n"
+            "from paxos import Acceptor\n"
+            "from paxos.state_machine._classes.key_values import KeyValues\n"
             "class Own(Acceptor): pass\n"
         )
         assert main(["grade", f"{root}/student.py:Mine", "--new"]) == 0

@@ -167,7 +167,7 @@ def test_running_without_a_command_lists_the_commands_and_exits_with_two(capsys:
         ("explore --nodes 0", "'0' is not an integer >= 1"),
         ("put options --verbose", "put -- before text that starts with a dash"),
         ("put options tea --verbose", "put -- before text that starts with a dash"),
-        ("decide -1e5", "put -- before text that starts with a dash"),
+        ("decide -x", "put -- before text that starts with a dash"),
         ("demo --value -x", "if its value starts with a dash, write = "),
         ("explore --svg missing/run.svg", "there is no directory missing"),
         ("explore --save .", "is a directory: name a file in it"),

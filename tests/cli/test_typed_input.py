@@ -71,7 +71,7 @@ def test_every_option_accepts_unusual_text_or_gives_a_usage_error():
         for text in ODD if option.type else ():
             try:
                 value = option.type(text)
-            except (argparse.ArgumentTypeError, ValueError):
+            except argparse.ArgumentTypeError, ValueError:
                 continue
             if isinstance(value, int | float):
                 assert value == float(text), (option.dest, text)

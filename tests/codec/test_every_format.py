@@ -40,7 +40,6 @@ from variants import first_quick
 thorough = settings(
     max_examples=80,
     deadline=None,
-    derandomize=True,
     suppress_health_check=[HealthCheck.too_slow],  # the clock on the wall proves nothing
 )
 

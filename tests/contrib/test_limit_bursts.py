@@ -3,7 +3,6 @@
 import asyncio
 import os
 import socket
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import timedelta
@@ -192,7 +191,6 @@ def test_a_timeout_of_none_is_the_default_of_a_client(url, options, seconds):
         assert limits._timeout == seconds
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs eager tasks")
 def test_hits_work_with_eager_tasks():
     async def scenario(_, client):
         limiter = limiter_of("moving-window", client)

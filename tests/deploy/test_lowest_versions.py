@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shutil
 import subprocess
 import sys
 import tomllib
@@ -20,18 +19,15 @@ REQUIRED = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["depe
 
 
 def test_msgspec_0_20_is_not_allowed() -> None:
-    """On Python 3.14 it hashes decoded tuples wrongly, so replicas diverge."""
+    """It hashes decoded tuples wrongly, so replicas diverge."""
     (msgspec,) = (each for each in map(Requirement, REQUIRED) if each.name == "msgspec")
     assert "0.20.0" not in msgspec.specifier
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("python", [sys.executable, "python3.14"], ids=["current", "3.14"])
-def test_the_readme_program_runs_with_the_lowest_versions(python: str, tmp_path: Path) -> None:
-    if (found := shutil.which(python)) is None:
-        pytest.skip(f"there is no {python}: install it, for example from conda-forge")
+def test_the_readme_program_runs_with_the_lowest_versions(tmp_path: Path) -> None:
     uv, scripts = [sys.executable, "-m", "uv", "--quiet"], tmp_path / "venv" / "bin"
-    subprocess.run([*uv, "venv", "--python", found, scripts.parent], check=True)
+    subprocess.run([*uv, "venv", "--python", sys.executable, scripts.parent], check=True)
     lowest = "--resolution", "lowest-direct", "--only-binary", ":all:", *REQUIRED
     install = [*uv, "pip", "install", "--python", scripts / "python"]
     subprocess.run([*install, *lowest], check=True)

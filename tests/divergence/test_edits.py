@@ -129,7 +129,7 @@ async def deploy(root, monkeypatch, old, new, procedure, returns):
             await (nodes.kill_all() if procedure == "kill" else nodes.stop(node_id))
             try:
                 await nodes.start(node_id, new.load(process, returns, monkeypatch))
-            except (LostCommandError, ChangedReplayError):
+            except LostCommandError, ChangedReplayError:
                 return REFUSED
             await nodes.settle()
         if nodes.alarms():

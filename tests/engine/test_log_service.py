@@ -55,7 +55,7 @@ def test_an_exception_in_a_command_is_reported_to_its_caller_and_logged():
     payload = Odd.divide.call(0).payload
     reply = node.call(Submit(0, encode_request(ClientRequest(None, 0, 0, payload))))
     assert reply.outcome.answer == b"the state machine failed with ZeroDivisionError"
-    assert "ZeroDivisionError: integer division or modulo by zero, in command divide" in node.notes
+    assert "ZeroDivisionError: division by zero, in command divide" in node.notes
 
 
 def test_queries_that_come_together_share_a_read_point():

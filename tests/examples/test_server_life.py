@@ -8,15 +8,12 @@ import json
 import os
 import signal
 import sys
-import sysconfig
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
-import paxos
 from blocking.test_uwsgi import UWSGI
 from docs.manual import blocks_of, commands_in
 from examples.nodes import ROOT
@@ -140,8 +137,6 @@ UVICORN = " --port 8000"
 
 def uwsgi_command():
     command = from_manual("NODE=A uwsgi").replace(" uwsgi ", f" {UWSGI} ")
-    for path in Path(paxos.__file__).parents[1], sysconfig.get_path("platlib"):
-        command += f" --pythonpath {path}"  # Debian's uWSGI knows no virtual environment
     return command.replace(" :8000", " 127.0.0.1:8000")
 
 

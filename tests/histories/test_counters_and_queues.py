@@ -29,14 +29,14 @@ QUEUE_CALLS = st.one_of(
 )
 
 
-@settings(max_examples=60, deadline=None, derandomize=True)
+@settings(max_examples=60, deadline=None)
 @given(histories(COUNTER_CALLS))
 def test_counter_check_matches_brute_force(history: History) -> None:
     found = check_history(history, CounterModel()).linearizable
     assert found == brute_force(history.operations, 0)
 
 
-@settings(max_examples=60, deadline=None, derandomize=True)
+@settings(max_examples=60, deadline=None)
 @given(histories(QUEUE_CALLS))
 def test_queue_check_matches_brute_force(history: History) -> None:
     found = check_history(history, QueueModel()).linearizable

@@ -255,7 +255,7 @@ def catches_everything(self):
 def catches_a_type_error(self):
     try:
         return "tea".startswith(self.accepted.value)
-    except (ConflictError, TypeError):
+    except ConflictError, TypeError:
         return False
 
 

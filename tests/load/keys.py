@@ -81,7 +81,7 @@ class Watches(Activity):
     async def add(self, totals, latest):
         try:
             total = await totals.increment("total")
-        except (UnknownOutcomeError, asyncio.CancelledError):
+        except UnknownOutcomeError, asyncio.CancelledError:
             self.unknown += 1
             raise
         assert total > latest
@@ -143,7 +143,7 @@ class Transfers(Activity):
             with may_time_out():
                 assert await client.transact(transfer, timeout=self.load.timeout()) == 0
                 self.committed += 1
-        except (UnknownOutcomeError, asyncio.CancelledError):
+        except UnknownOutcomeError, asyncio.CancelledError:
             self.unknown += 1
             raise
 

@@ -274,7 +274,7 @@ class Pops(Activity):
         except UnknownOutcomeError:
             self.unknown += 1
             raise
-        except (asyncio.CancelledError, DecodeError):
+        except asyncio.CancelledError, DecodeError:
             with suppress(asyncio.CancelledError):
                 await asyncio.sleep(PROMPT)  # the item is appended again in the background
             if not self.load.is_calm_since(started):

@@ -208,7 +208,7 @@ class Load:
         self._stepping.set()
         try:
             await activity.step(client)
-        except (FaultError, ClusterFullError):
+        except FaultError, ClusterFullError:
             if self.is_open(client) and self.is_calm_since(started):
                 raise
         except MisuseError:
@@ -225,5 +225,5 @@ def may_time_out():
         yield
     except FaultError:
         raise
-    except (TimeoutError, WorkError):
+    except TimeoutError, WorkError:
         pass

@@ -165,7 +165,6 @@ def run_histories(count: int, steps: int) -> None:
         settings=settings(
             max_examples=count,
             stateful_step_count=steps,
-            derandomize=True,
             deadline=None,
             database=None,
             suppress_health_check=list(HealthCheck),

@@ -96,7 +96,7 @@ class Worker:
         while True:
             try:
                 step()
-            except (FaultError, TimeoutError):
+            except FaultError, TimeoutError:
                 pass
             except Exception as error:  # noqa: BLE001 - the test reports it
                 self.record("error", step.__name__, repr(error))

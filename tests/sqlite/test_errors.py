@@ -146,3 +146,16 @@ def test_a_replica_or_a_migrated_instance_gets_only_the_error_of_sqlite():
 def test_the_first_migration_is_told_where_to_read_the_clock(script, clock):
     with pytest.raises(MachineError, match="move this statement into a second migration"):
         app(script.format(clock))().run("")
+
+
+def test_sql_without_a_statement_does_not_repeat_the_last_error():
+    solo = Solo("create table t(x unique); insert into t values (1)")
+
+    def fail_and_do_nothing(db):
+        for _ in range(2):  # the second time, `sqlite3` may have the text in its cache
+            with pytest.raises(sqlite3.IntegrityError):
+                db.execute("insert into t values (1)")
+            db.execute("-- nothing")
+        return "done"
+
+    assert "done" in solo.do(fail_and_do_nothing)

@@ -1,14 +1,13 @@
 """A real node that hands its full-text index to another release of SQLite."""
 
 import json
-import shutil
+import platform
 import signal
 import sqlite3
 import subprocess
 import sys
 from contextlib import closing
 from dataclasses import replace
-from pathlib import Path
 from random import Random
 
 import pytest
@@ -73,23 +72,18 @@ with blocking.connect("cluster.toml", timeout=60) as cluster, open("batches.json
 """
 
 WITH = "--with app.py:Notes"
-EARLIER = "env"
+EARLIER = f"env LD_PRELOAD=/usr/lib/{platform.machine()}-linux-gnu/libsqlite3.so.0"
+"""The prefix of a command that gives this Python the SQLite of Debian."""
 
 
 @pytest.fixture(scope="module")
-def later(tmp_path_factory):
-    """The prefix of a command that gives this Python the SQLite of conda-forge's Python 3.14."""
-    python = shutil.which("python3.14")
-    library = python and Path(python).resolve().parents[1] / "lib/libsqlite3.so.0"
-    if sqlite3.sqlite_version_info >= (3, 44) or not library or not library.exists():
-        pytest.skip("this needs a Python with SQLite before 3.44, and conda-forge's python3.14")
-    directory = tmp_path_factory.mktemp("later")
-    (directory / library.name).symlink_to(library)
-    prefix = f"env LD_LIBRARY_PATH={directory}"
-    check = "import sqlite3; exit(sqlite3.sqlite_version_info < (3, 44))"
-    if subprocess.run([*prefix.split(), sys.executable, "-c", check], check=False).returncode:
-        pytest.skip("this Python does not load SQLite as a shared library")
-    return prefix
+def later():
+    """The prefix of a command that leaves this Python its own SQLite."""
+    check = "import sqlite3; exit(sqlite3.sqlite_version_info >= (3, 44))"
+    earlier = subprocess.run([*EARLIER.split(), sys.executable, "-c", check], check=False)
+    if earlier.returncode or sqlite3.sqlite_version_info < (3, 44):
+        pytest.skip("this needs SQLite 3.44 or later in Python, and an earlier one in the system")
+    return "env"
 
 
 class Holder:

@@ -186,7 +186,7 @@ class DiesOfNoise(PlainTransport):
             await self.hear_all(reader)
         except ValueError:
             self.hear = lambda envelope: None
-        except (OSError, EOFError):
+        except OSError, EOFError:
             pass
         finally:
             writer.transport.abort()

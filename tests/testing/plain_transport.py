@@ -109,7 +109,7 @@ class PlainTransport:
     async def attend(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             await self.hear_all(reader)
-        except (OSError, EOFError, ValueError, MalformedError):
+        except OSError, EOFError, ValueError, MalformedError:
             pass  # the connection broke or sent garbage: close it
         finally:
             self.writers.discard(writer)

@@ -53,7 +53,6 @@ def snapshot(tmp_path, backup, monkeypatch):
 def released_snapshot(tmp_path):
     """Unpack the `A.etcd` that release 0.6.0 restored for A, B and C, and return its snapshot."""
     with tarfile.open(RESTORED) as packed:
-        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         packed.extractall(tmp_path)  # noqa: S202 - our own fixture
     return tmp_path / "A.etcd/founding/backup"
 

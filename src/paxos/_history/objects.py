@@ -33,7 +33,7 @@ _MAX_DELAY: Final = 1 << 50
 _RESOLUTION_OF_3: Final = 100
 
 
-def check_effects_were_allowed(objects: "ObjectState") -> None:
+def check_effects_were_allowed(objects: ObjectState) -> None:
     """Fail a command that used a timer or an outbox before the log had them."""
     if objects.active_version < 6:
         raise MisuseError(
@@ -76,7 +76,7 @@ class OldVersions(_Current):
 
     @validates_first(since=5)
     @command(since=3)
-    def elapse(self, seen: int, passed: int, timers_set: int) -> bool:
+    def elapse(self, seen: int, passed: int, timers_set: int) -> bool:  # pyright: ignore[reportIncompatibleVariableOverride] - only `self` differs
         """At the first tick, give a timer to each lease that was last renewed under version 2."""
         if self.last_tick is None and self._may_advance(seen, passed):
             for number, lease in self.leases.items():
@@ -96,7 +96,7 @@ class OldVersions(_Current):
             return 0
         return super()._issue_ticket(lock, lease, number)
 
-    def _own(self, stored: "Stored", name: str, key: bytes, lease: int) -> None:
+    def _own(self, stored: Stored, name: str, key: bytes, lease: int) -> None:
         if self.active_version >= 3:
             super()._own(stored, name, key, lease)
             return
@@ -134,7 +134,7 @@ class OldVersions(_Current):
 
     # Before version 4, timers were coarser, unbounded, and not indexed by object.
 
-    def _set_timer(self, timer: "Timer", delay: int) -> None:
+    def _set_timer(self, timer: Timer, delay: int) -> None:
         if self.active_version >= 4:
             super()._set_timer(timer, delay)
             return
@@ -142,7 +142,7 @@ class OldVersions(_Current):
         self.timers_set += 1
         self.starting[timer] = self.timers_set, delay
 
-    def _bucket_of(self, timer: "Timer") -> int:
+    def _bucket_of(self, timer: Timer) -> int:
         deadline = self.deadlines[timer]
         coarse_bucket = deadline - deadline % _RESOLUTION_OF_3 + _RESOLUTION_OF_3
         if self.active_version < 4 or timer in self.buckets.get(coarse_bucket, ()):
@@ -151,7 +151,7 @@ class OldVersions(_Current):
 
     @validates_first()
     @command(since=3)
-    def add_for(self, name: str, kind: str, amount: int, ttl: int) -> int:
+    def add_for(self, name: str, kind: str, amount: int, ttl: int) -> int:  # pyright: ignore[reportIncompatibleVariableOverride] - only `self` differs
         """Under version 3, give only a new counter a TTL."""
         if self.active_version < 4 and name in self.objects:
             return self.add(name, kind, amount)
@@ -179,7 +179,7 @@ class OldVersions(_Current):
     # Version 4 protected only the last retries of suspects. If one failed while its worker lived,
     # it got back the attempt that it had lost in the crash, and so exceeded `max_attempts`.
 
-    def _conflicting_claim(self, taken: "Taken", lease: int, retry: "Retry | None") -> int | None:
+    def _conflicting_claim(self, taken: Taken, lease: int, retry: Retry | None) -> int | None:
         if self.active_version < 5 and self._find_suspect(taken) is None:
             return None
         return super()._conflicting_claim(taken, lease, retry)
@@ -214,7 +214,7 @@ class OldVersions(_Current):
             return leases
         return super()._drain(leases)
 
-    def _keep_owner(self, stored: "Stored", name: str, key: bytes, lease: int) -> None:
+    def _keep_owner(self, stored: Stored, name: str, key: bytes, lease: int) -> None:
         if self.active_version >= 5 and lease & KEEPS_REWRITTEN:
             super()._keep_owner(stored, name, key, lease)
 
@@ -233,24 +233,24 @@ class OldVersions(_Current):
             return seen == self.now and passed > 0
         return super()._may_advance(seen, passed)
 
-    def _start_countdown(self, timer: "Timer", delay: int) -> None:
+    def _start_countdown(self, timer: Timer, delay: int) -> None:
         if self.active_version >= 5:  # the timer may have been set under version 3
             delay = min(delay, _MAX_DELAY)
         super()._start_countdown(timer, delay)
 
-    def _next_attempt(self, taken: "Taken") -> int:
+    def _next_attempt(self, taken: Taken) -> int:
         if self.active_version < 5:
             return taken.attempts + 1
         return super()._next_attempt(taken)
 
-    def _doublings(self, taken: "Taken") -> int:
+    def _doublings(self, taken: Taken) -> int:
         if self.active_version < 5 and taken.attempts < 1:
             return taken.attempts - 1
         return super()._doublings(taken)
 
     # Before version 7, neither failed timers nor the leader's own time were kept.
 
-    def keep_failed_call(self, timer: "Timer", call: bytes, reason: bytes) -> bool:
+    def keep_failed_call(self, timer: Timer, call: bytes, reason: bytes) -> bool:
         """Keep no timer before version 7."""
         return self.active_version >= 7 and super().keep_failed_call(timer, call, reason)
 

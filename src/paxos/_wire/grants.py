@@ -13,7 +13,7 @@ class Role(enum.Enum):
     WRITER = "writer"
     ADMIN = "admin"
 
-    def includes(self, other: "Role") -> bool:
+    def includes(self, other: Role) -> bool:
         """Whether this role may do everything that `other` may."""
         return _RANKS[self] >= _RANKS[other]
 

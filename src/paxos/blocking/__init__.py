@@ -20,7 +20,7 @@ import random
 from collections.abc import Callable, Generator, Iterable
 from contextvars import Context
 from datetime import timedelta
-from functools import partial
+from functools import cached_property, partial
 from inspect import iscoroutine
 from pathlib import Path
 from typing import TypeVar
@@ -49,7 +49,6 @@ from paxos.blocking._loop_thread import ClosedError
 from paxos.blocking._portal import ThreadBlock
 from paxos.objects._client import client
 from paxos.objects._client import cluster as async_cluster
-from paxos.objects._client.cached import cached_property
 from paxos.objects._client.first_start import recording_for_another_thread
 from paxos.objects._containers.changed import Changed
 from paxos.objects._errors import (
@@ -196,7 +195,7 @@ class ObjectClient(Blocking[client.ObjectClient]):
         """Call a function with this process's replica of your state machine."""
         return self._wait(self._inner.read_local(machine, function, stale=stale, timeout=timeout))
 
-    def watch(self, call: Call[R], *, timeout: Timeout = None) -> Generator[R, None, None]:
+    def watch(self, call: Call[R], *, timeout: Timeout = None) -> Generator[R]:
         """Yield the result of a query on your state machine, and then each new result."""
         return self._iterate(self._inner.watch(call, timeout=timeout))
 
@@ -360,7 +359,7 @@ class Election(Named[named_locks.Election]):
         """Return the note of the current leader, or None if there is no leader."""
         return self._wait(self._inner.leader())
 
-    def watch(self, *, timeout: Timeout = None) -> Generator[str | None, None, None]:
+    def watch(self, *, timeout: Timeout = None) -> Generator[str | None]:
         """Yield the current leader's note, and then the new note whenever the leader changes."""
         return self._iterate(self._inner.watch(timeout=timeout))
 

@@ -94,11 +94,11 @@ class Blocking(Generic[A]):
 
         return self._portal.run(call())
 
-    def _iterate(self, inner: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+    def _iterate(self, inner: AsyncGenerator[T]) -> Generator[T]:
         """Iterate over an asynchronous generator from the calling thread."""
         return Watch(self._portal, inner, lambda item: [item])
 
-    def _while_open(self, items: Iterable[T]) -> Generator[T, None, None]:
+    def _while_open(self, items: Iterable[T]) -> Generator[T]:
         """Yield items that have already arrived, and raise `ClosedError` after `close`."""
         for item in items:
             if self._portal.is_closing:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping
 from datetime import timedelta
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast, get_args, overload
 
 from paxos.blocking._base import Blocking, BlockingMaker
@@ -20,7 +20,6 @@ from paxos.blocking._portal import ThreadBlock
 from paxos.blocking._watches import Watch
 from paxos.errors import MisuseError
 from paxos.objects._client import cluster as async_cluster
-from paxos.objects._client.cached import cached_property
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.contexts import timed
 from paxos.objects._containers import base as async_base
@@ -96,7 +95,7 @@ class SharedObject(Named[async_base.SharedObject]):
 
     def _watch(
         self, prefix: str | bytes | None, timeout: Timeout, on_error: OnError = None
-    ) -> Generator[Any, None, None]:
+    ) -> Generator[Any]:
         """Yield the changes. Each batch takes one round trip to the event loop's thread."""
 
         def readable(batch: Iterable[Any]) -> Iterator[Any]:
@@ -148,7 +147,7 @@ class Counter(SharedObject):
         """Return the current value."""
         return self._wait(self._inner.get(stale=stale))
 
-    def watch(self, *, timeout: Timeout = None) -> Generator[int, None, None]:
+    def watch(self, *, timeout: Timeout = None) -> Generator[int]:
         """Yield the current value, if the counter exists, and then every new value, in order."""
         return self._watch(None, timeout)
 
@@ -305,7 +304,7 @@ class Dict(SharedObject, Generic[K, V]):
         prefix: str | bytes | None = None,
         timeout: Timeout = None,
         on_error: OnError = None,
-    ) -> Generator[Changed[K, V], None, None]:
+    ) -> Generator[Changed[K, V]]:
         """Yield every current entry, and then every change, in order."""
         return self._watch(prefix, timeout, on_error)
 
@@ -386,7 +385,7 @@ class Set(SharedObject, Generic[V]):
         prefix: str | bytes | None = None,
         timeout: Timeout = None,
         on_error: OnError = None,
-    ) -> Generator[Changed[V, bool], None, None]:
+    ) -> Generator[Changed[V, bool]]:
         """Yield every current item, and then every change, in order."""
         return self._watch(prefix, timeout, on_error)
 

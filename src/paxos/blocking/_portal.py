@@ -274,7 +274,7 @@ class Portal:
 
         try:
             self._close(error, is_other_live_thread)
-        except (KeyboardInterrupt, SystemExit):  # finish first; a second interrupt ends the wait
+        except KeyboardInterrupt, SystemExit:  # finish first; a second interrupt ends the wait
             self._close(error, is_other_live_thread)
             raise
 

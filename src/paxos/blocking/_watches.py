@@ -15,11 +15,11 @@ B = TypeVar("B")
 """What one round trip to the event loop's thread returns: an item, or a batch of them."""
 
 
-class Watch(Generator[T, None, None]):
+class Watch(Generator[T]):
     """Iterates over an asynchronous generator from the calling thread."""
 
     def __init__(
-        self, portal: Portal, batches: AsyncGenerator[B, None], unpack: Callable[[B], Iterable[T]]
+        self, portal: Portal, batches: AsyncGenerator[B], unpack: Callable[[B], Iterable[T]]
     ) -> None:
         """Yield the items of each batch. `unpack` runs in the calling thread."""
         self._source = _Source(portal, batches)
@@ -44,7 +44,7 @@ class Watch(Generator[T, None, None]):
 class _Source(Generic[B]):
     """The state of a `Watch`. It is separate, so that no cycle delays freeing an abandoned one."""
 
-    def __init__(self, portal: Portal, batches: AsyncGenerator[B, None]) -> None:
+    def __init__(self, portal: Portal, batches: AsyncGenerator[B]) -> None:
         self.is_stopped = False
         self._portal = portal
         self._keep_alive: KeepAlive | None = portal.keep_alive()
@@ -52,7 +52,7 @@ class _Source(Generic[B]):
         self._began_open = not portal.is_closing
         self._waiter: asyncio.Task[Any] | None = None
 
-    def items(self, unpack: Callable[[B], Iterable[T]]) -> Generator[T, None, None]:
+    def items(self, unpack: Callable[[B], Iterable[T]]) -> Generator[T]:
         try:
             while True:
                 batch = self._portal.run(self._next_batch())

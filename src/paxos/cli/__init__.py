@@ -139,10 +139,9 @@ def _prepare_standard_streams() -> None:
 def _dispatch(options: argparse.Namespace, out: Output) -> Answer:
     """Import and run the command. Convert library errors and Ctrl-C to an exit code."""
     module_name, _, function_name = options.function.partition(":")
-    function: Callable[[argparse.Namespace, Output], Answer]
     try:
         module = import_module(f"paxos.cli.{module_name}")  # may load the rule files
-        function = getattr(module, function_name)
+        function: Callable[[argparse.Namespace, Output], Answer] = getattr(module, function_name)
         return function(options, out)
     except InconclusiveError as error:
         return UNKNOWN, {"error": str(error)}

@@ -62,7 +62,7 @@ def run_in_process(argument: str, job: Job) -> JobReport:
     return report
 
 
-def _wait(process: "subprocess.Popen[bytes]", argument: str, copy: Path) -> int:
+def _wait(process: subprocess.Popen[bytes], argument: str, copy: Path) -> int:
     previous = None
     started = monotonic()
     while True:

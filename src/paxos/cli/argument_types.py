@@ -154,7 +154,7 @@ def _is_stdout(path: str) -> bool:
         found = os.stat(path)
         is_device = stat.S_ISCHR(found.st_mode)  # any number of files may go to /dev/null
         return os.path.samestat(found, os.fstat(1)) and not is_device
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

@@ -48,7 +48,7 @@ GROUPS = {
 """The sections of `paxos --help`, with their commands in order."""
 
 
-def program(command: str | None = None) -> "Command":
+def program(command: str | None = None) -> Command:
     """Build the parser for the whole command line.
 
     If `command` names a command, unrelated ones are left out, which is several times faster.
@@ -89,7 +89,7 @@ def program(command: str | None = None) -> "Command":
 class Subparsers(Protocol):
     """The result of `add_subparsers`, whose class is private."""
 
-    def add_parser(self, name: str, *, description: str, epilog: str) -> "Command":
+    def add_parser(self, name: str, *, description: str, epilog: str) -> Command:
         """Add a command."""
         ...
 
@@ -120,13 +120,13 @@ class Command(argparse.ArgumentParser):
     summary = ""
     """The command's line in `paxos --help`."""
 
-    subcommands: Mapping[str, "Command"] | None = None
+    subcommands: Mapping[str, Command] | None = None
     """All commands by name, if this is the parser of the whole command line."""
 
-    def format_help(self) -> str:
+    def format_help(self, formatter: argparse.HelpFormatter | None = None) -> str:
         """List the commands in groups, which argparse cannot do for subparsers."""
         if self.subcommands is None:
-            return super().format_help()
+            return super().format_help(formatter)
         page = argparse.ArgumentParser(
             usage=self.usage, description=self.description, epilog=self.epilog
         )

@@ -106,7 +106,7 @@ class Untyped(SharedObject):
             in_brackets = declaration.slice
             parameters = in_brackets.elts if isinstance(in_brackets, ast.Tuple) else [in_brackets]
             return Coder(_type_of(parameters[position]))
-        except (AttributeError, LookupError, SyntaxError, TypeError, ValueError):
+        except AttributeError, LookupError, SyntaxError, TypeError, ValueError:
             limit = f"the shell builds values only from {', '.join(TYPES)}: use Python"
             raise MisuseError(f"{self.name!r} is a {self.kind}, but {limit}") from None
 

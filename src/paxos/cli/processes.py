@@ -54,7 +54,7 @@ def read_process(pid: int) -> ProcessInfo | None:
             is_stopped=state == b"T",
             is_zombie=state == b"Z" and threads <= 1,
         )
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return None
 
 

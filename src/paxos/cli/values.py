@@ -82,7 +82,7 @@ def parse_json(name: str, text: str, expected: Any, type_name: str) -> Any:
         return decoder.decode(text)
     except msgspec.MsgspecError as error:
         reason = str(error)
-    except (UnicodeError, RecursionError):
+    except UnicodeError, RecursionError:
         raise MisuseError(invalid_message) from None
     try:
         # The text is not valid as it is, so try it as a string without quotes.

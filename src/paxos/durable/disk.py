@@ -207,7 +207,7 @@ class PosixDisk:
                     self._lock_files[directory] = file
             if directory in self._lock_files:
                 _lock(self._lock_files[directory], operation)
-        except (BlockingIOError, PermissionError):  # the latter on SMB
+        except BlockingIOError, PermissionError:  # the latter on SMB
             return False
         return True
 
@@ -296,7 +296,7 @@ class Reservation:
         def try_lock() -> bool:
             try:
                 _lock(lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except (BlockingIOError, PermissionError):  # the latter on SMB
+            except BlockingIOError, PermissionError:  # the latter on SMB
                 return False
             return True
 

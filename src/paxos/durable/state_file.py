@@ -146,7 +146,7 @@ def decode_header(path: Path, file: bytes) -> tuple[Owner, int]:
         owner = Owner(*(encoded.decode() for encoded in owner_fields))
         if encode_header(owner, slot_bytes, version) == block:
             return owner, slot_bytes
-    except (UnicodeDecodeError, MisuseError):
+    except UnicodeDecodeError, MisuseError:
         pass
     raise CorruptError(path, 0, "the header has invalid fields")
 

@@ -315,7 +315,7 @@ class WriteAheadLog:
         """Finish a snapshot. Failures are permanent, except a full disk and a deleted file."""
         try:
             finished = snapshot.finish()
-        except (FullError, LostError):
+        except FullError, LostError:
             raise
         except BaseException as failure:
             self._guard.failure = failure

@@ -12,7 +12,7 @@ from weakref import ref
 from paxos.sqlite._guard import READER, Guard, Parameters, RowFactory
 from paxos.sqlite._rowids import MAX_ROWID, MAX_ROWID_REFUSED
 from paxos.sqlite._rules import ATOMIC_SAVEPOINT
-from paxos.sqlite._sql import special_verb, statements_in
+from paxos.sqlite._sql import special_verb, statements_in, uncached_if_blank
 
 _BLOCK: Final = '"with self.db"'
 """The savepoint of a block."""
@@ -23,7 +23,7 @@ _NEEDS_REVISED_RULES: Final = "is not available under `serve_log` without `with_
 class _Cursor(sqlite3.Cursor):
     """A cursor that passes each step through the guard, because any step can fail."""
 
-    __slots__ = ("_guard", "_rest", "_sql")  # Python 3.11.0 would free a `__dict__` twice
+    __slots__ = ("_guard", "_rest", "_sql")
 
     def __init__(self, guard: Guard, connection: sqlite3.Connection) -> None:
         super().__init__(connection)
@@ -146,7 +146,7 @@ class _Cursor(sqlite3.Cursor):
 
         if guard.connection.in_transaction and guard.run_briefly(run_to_end):
             return
-        super().execute("")  # ends its statement
+        super().execute(uncached_if_blank(""))  # ends its statement
         self._rest = None
         row_factory = self.row_factory
         arraysize = self.arraysize

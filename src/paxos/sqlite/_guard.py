@@ -54,6 +54,7 @@ from paxos.sqlite._sql import (
     confined,
     may_count_table,
     names_in,
+    uncached_if_blank,
 )
 from paxos.sqlite._timer import NativeTimer
 from paxos.state_machine._disk.storage import REMEDY
@@ -120,7 +121,7 @@ class Role(StrEnum):
     READER = "\t"
 
 
-# Before Python 3.12, looking up an enum member is slow.
+# A global takes one lookup less than an enum member.
 LIBRARY: Final = Role.LIBRARY
 COMMAND: Final = Role.COMMAND
 MIGRATION: Final = Role.MIGRATION
@@ -483,6 +484,7 @@ class Guard:
             self.refuse(str(error))
         if self.schema.searches:
             text = self._with_safe_searches(sql, text)
+        text = uncached_if_blank(text)
         if self.role is READER:
             # SQLite can count a whole table in one step, without calling the progress handler.
             if may_count_table(sql):

@@ -3,6 +3,7 @@
 import errno
 import os
 import sqlite3
+import weakref
 from contextlib import closing
 from pathlib import Path
 
@@ -14,6 +15,7 @@ class OpenFiles:
 
     def __init__(self, database: Path) -> None:
         self._connection = connect(database, "ro")
+        weakref.finalize(self, self._connection.close)  # a plain instance is never closed
         try:
             self._connection.execute("pragma user_version").fetchall()  # opens the WAL
             paths = [Path(f"{database}{suffix}") for suffix in ("", "-wal", "-shm")]

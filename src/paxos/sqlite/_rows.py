@@ -135,8 +135,6 @@ def _cannot_copy(name: str, reason: str) -> MachineError:
 
 def drop_statistics(execute: Callable[[str], object]) -> None:
     """Undo an ANALYZE, after which this node could read rows in another order than its peers."""
-    execute("delete from sqlite_stat1")
-    execute("analyze sqlite_master")  # makes the query planner forget them
     for name in sorted(STATISTICS):
         execute(f"drop table if exists {name}")
 

@@ -4,7 +4,7 @@ import re
 import sqlite3
 from collections.abc import Container, Iterator
 from functools import lru_cache
-from itertools import islice, pairwise
+from itertools import count, islice, pairwise
 from string import ascii_lowercase, ascii_uppercase
 from typing import Final, NamedTuple
 
@@ -29,6 +29,12 @@ _VERB: Final = re.compile(
     r"(?: [\s;\ufeff] | --[^\n]* | /\*.*?\*/ )*+ (create|alter|drop|savepoint|release|rollback)",
     re.VERBOSE | re.DOTALL | re.IGNORECASE,
 )
+
+_BLANK: Final = re.compile(
+    r"(?: [\s;\ufeff] | --[^\n]* | /\*.*?(?:\*/|\Z) )*+", re.VERBOSE | re.DOTALL
+)
+
+_blank_numbers: Final = count()
 
 SCHEMA_VERBS: Final = frozenset({"alter", "create", "drop"})
 
@@ -224,3 +230,13 @@ def unquoted(word: str) -> str:
 def folded(name: str) -> str:
     """Return a name as SQLite compares it, which ignores the case only of ASCII letters."""
     return name.translate(_LOWERCASE)
+
+
+def uncached_if_blank(sql: str) -> str:
+    """Make SQL without a statement unique, so that `sqlite3` does not take it from its cache.
+
+    It would then raise the connection's last error again, but only on nodes that have it cached.
+    """
+    if _BLANK.fullmatch(sql):
+        return f"/* {next(_blank_numbers)} */{sql}"
+    return sql

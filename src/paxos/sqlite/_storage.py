@@ -232,6 +232,7 @@ class SQLiteStorage(ScriptedStorage):
         self._check_migrations(checksums)
         if _rows.STATISTICS.intersection(names):
             _rows.drop_statistics(execute)
+            self._reconnect()  # the query planner would keep its estimates
         self._check_searches()
         if self._guard.schema.searches and not _index_origin.IS_BEFORE_3_44:
             self._begin()  # so that the indexes are marked before the first export

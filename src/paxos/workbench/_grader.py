@@ -26,7 +26,7 @@ RUNS = {
 class _Schedule(NamedTuple):
     """A way to generate the faults of a run."""
 
-    driver: type[Adversary] | type[Episodes] | type[Terms]
+    driver: type[Adversary | Episodes | Terms]
     four_nodes_from: float
     five_nodes_from: float
     """Shares of a stage. Small clusters come first, since their failures are shorter."""

@@ -51,7 +51,7 @@ def split_name(named: str) -> tuple[Path, str | None]:
     return Path(parsed[1]), parsed[2]
 
 
-def load(named: str) -> "Submission":
+def load(named: str) -> Submission:
     """Import `mine.py:Mine`, or the only subclass of `Process` in `mine.py`."""
     file, class_name = split_name(named)
     with output_to(sys.stderr):  # standard output may be reserved for JSON

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 
 import pytest
 
@@ -257,7 +256,6 @@ async def test_a_waiter_under_a_new_lease_leaves_no_poll_behind(local: DirectClu
     assert other_tasks() == set()
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs eager tasks")
 @without_nodes
 async def test_eager_calls_that_fail_at_once_do_not_recurse(
     local: DirectCluster, monkeypatch: pytest.MonkeyPatch

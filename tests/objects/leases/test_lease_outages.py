@@ -138,7 +138,7 @@ async def write(
     run.arm()
     try:
         await change(keys)
-    except (UnreachableError, OverloadedError):
+    except UnreachableError, OverloadedError:
         allowed = {old}
     except UnknownOutcomeError:
         allowed = {old, new}

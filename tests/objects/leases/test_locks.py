@@ -492,9 +492,9 @@ async def test_a_task_that_lost_a_lock_does_not_release_the_next_holder(
         return (await lock.__aenter__()).fencing_token
 
     lock = local.lock("invoices")
-    await asyncio.wait_for(enter(), 1)  # in a task of its own
+    await asyncio.create_task(enter())
     assert await local.force_release((await local.contenders("invoices"))[0])
-    token = await asyncio.wait_for(enter(), 10)
+    token = await asyncio.create_task(enter())
     with pytest.raises(LockLostError):
         await lock.__aexit__(None, None, None)
     assert [claim.token for claim in await local.contenders("invoices")] == [token]

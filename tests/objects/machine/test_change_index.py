@@ -321,7 +321,7 @@ def test_an_undone_command_leaves_no_gap_for_the_watcher_of_a_missing_object(mon
 
 def test_the_work_of_a_write_does_not_grow_with_a_full_history(monkeypatch):
     work = []
-    for size in (8, 60):
+    for size in (30, 60):  # in a smaller one, Python shares the integer that counts its bytes
         monkeypatch.setattr(Objects, "max_changes", size)
         objects = newest()
         write_others(objects, size + 1)

@@ -51,7 +51,7 @@ class Cat(BaseModel):
 
 
 class Tree(BaseModel):
-    children: list["Tree"] = []
+    children: list[Tree] = []
 
 
 class Page(BaseModel, Generic[T]):

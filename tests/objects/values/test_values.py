@@ -252,7 +252,7 @@ def test_keys_have_equal_bytes_exactly_if_they_are_equal() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", [row[0] for row in KEYS if "Any" not in str(row[0])], ids=str)
-@settings(max_examples=30, derandomize=True, deadline=None, database=None)
+@settings(max_examples=30, deadline=None, database=None)
 @given(data=st.data())
 def test_a_random_key_either_round_trips_or_is_refused(kind: Any, data: st.DataObject) -> None:
     st.register_type_strategy(Price, st.builds(Price, st.decimals(), st.booleans(), st.floats()))

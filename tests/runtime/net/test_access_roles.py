@@ -115,7 +115,7 @@ async def reply_to(
                 reply = await speaker.hear()
                 while not reply.number:  # an announcement of the members
                     reply = await speaker.hear()
-        except (OSError, asyncio.IncompleteReadError):  # this connection or the relay's timed out
+        except OSError, asyncio.IncompleteReadError:  # this connection or the relay's timed out
             continue
         is_transient = isinstance(reply, rpc.Unclear | rpc.Overloaded)
         if isinstance(reply, rpc.NotLeader):

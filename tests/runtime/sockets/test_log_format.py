@@ -44,7 +44,6 @@ DECODERS: tuple[Callable[[bytes], object], ...] = (
 fuzz = settings(
     max_examples=1000,
     deadline=None,
-    derandomize=True,
     suppress_health_check=[HealthCheck.too_slow],  # the clock on the wall proves nothing
 )
 

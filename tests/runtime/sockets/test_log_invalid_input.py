@@ -196,8 +196,8 @@ async def test_a_burst_of_clients_is_admitted_up_to_the_connection_limit(
     asks = CLIENT + protocol.encode(rpc.AskLogStatus(1))
     async with log_of_one.with_cluster(connections=5).serve("A"), AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(log_of_one.speaking("A")) for _ in range(9)]
-        for client in clients:
-            client.writer.write(asks)
+        for each in clients:
+            each.writer.write(asks)
         replies = [await client.hear() for client in clients]
     assert sum(isinstance(reply, rpc.LogStatus) for reply in replies) >= 3  # two are for members
 

@@ -28,7 +28,6 @@ from runtime.log_samples import RAISE_PROTOCOL
 fuzz = settings(
     max_examples=500,
     deadline=None,
-    derandomize=True,
     suppress_health_check=[HealthCheck.too_slow],  # the clock on the wall proves nothing
 )
 

@@ -71,7 +71,7 @@ STEPS = st.lists(
 )
 
 
-@settings(max_examples=150, deadline=None, derandomize=True)
+@settings(max_examples=150, deadline=None)
 @given(STEPS)
 def test_outcomes_and_effects_match_the_model(steps: list[Step]) -> None:
     replica, model = Replica(Journal, limits=LIMITS), Model()
@@ -94,7 +94,7 @@ def test_outcomes_and_effects_match_the_model(steps: list[Step]) -> None:
     assert replica.sessions == len(model.used)
 
 
-@settings(max_examples=80, deadline=None, derandomize=True)
+@settings(max_examples=80, deadline=None)
 @given(st.permutations([0, 1, 2, 0, 1, 2, 0, 1, 2]))
 def test_each_command_is_applied_once_for_any_order_of_retries(order: list[int]) -> None:
     replica = Replica(Journal, limits=LIMITS)

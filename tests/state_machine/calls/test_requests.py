@@ -39,7 +39,7 @@ REQUESTS: tuple[Request, ...] = (
     ActivateVersion(2, 5),
 )
 
-fuzz = settings(max_examples=150, deadline=None, derandomize=True)
+fuzz = settings(max_examples=150, deadline=None)
 
 
 @pytest.mark.parametrize("request_", REQUESTS, ids=repr)

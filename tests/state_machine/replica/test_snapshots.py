@@ -83,7 +83,7 @@ def session_entries() -> st.SearchStrategy[Entry[bytes]]:
 
 
 @pytest.mark.long
-@settings(max_examples=300, deadline=None, derandomize=True)
+@settings(max_examples=300, deadline=None)
 @given(st.lists(session_entries(), max_size=25), st.integers(0, 26))
 def test_restoring_at_any_slot_equals_applying_the_whole_log(
     entries: list[Entry[bytes]], at: int
@@ -373,14 +373,14 @@ def test_an_invalid_description_is_not_encoded() -> None:
         encode_description(replace(description, log_digest=b"short"))
 
 
-@settings(max_examples=60, deadline=None, derandomize=True)
+@settings(max_examples=60, deadline=None)
 @given(st.binary(max_size=200))
 def test_invalid_description_bytes_are_malformed(data: bytes) -> None:
     with pytest.raises(MalformedError):
         decode_description(data)
 
 
-@settings(max_examples=60, deadline=None, derandomize=True)
+@settings(max_examples=60, deadline=None)
 @given(
     st.lists(st.tuples(st.sampled_from(list(PartKind)), st.binary(max_size=40)), max_size=9),
     st.integers(1, 20),

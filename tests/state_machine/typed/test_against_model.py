@@ -258,7 +258,7 @@ class Model:
         if end in {"return", "refuse"}:
             try:
                 self.values = decode(encode([*vars(state).values()]), type=self.whole)
-            except (MsgspecError, OverflowError):
+            except MsgspecError, OverflowError:
                 return MisuseError
         return {"refuse": CommandError, "fail": KeyError}.get(end, seen)
 

@@ -131,7 +131,7 @@ def contents(machine: Everything) -> Any:
     return msgspec.to_builtins({name: getattr(machine, name) for name in Everything._attributes})
 
 
-@settings(max_examples=60, deadline=None, derandomize=True)
+@settings(max_examples=60, deadline=None)
 @given(every_step, every_step)
 def test_a_command_that_fails_leaves_nothing(
     before: list[tuple[str, int, int]], then: list[tuple[str, int, int]]
@@ -144,7 +144,7 @@ def test_a_command_that_fails_leaves_nothing(
     assert list(machine.snapshot()) == was, "in the same order, too"
 
 
-@settings(max_examples=60, deadline=None, derandomize=True)
+@settings(max_examples=60, deadline=None)
 @given(every_step, st.sampled_from(["done", "refuse"]))
 def test_state_containers_behave_like_plain_dicts_and_lists(
     steps: list[tuple[str, int, int]], end: str
@@ -164,7 +164,7 @@ def test_state_containers_behave_like_plain_dicts_and_lists(
 
 
 @pytest.mark.long
-@settings(max_examples=50, deadline=None, derandomize=True)
+@settings(max_examples=50, deadline=None)
 @given(st.lists(st.tuples(every_step, st.sampled_from(["done", "refuse", "fail"]), st.booleans())))
 def test_replicas_stay_equal_under_any_commands_and_restarts(
     commands: list[tuple[list[tuple[str, int, int]], str, bool]],

@@ -85,7 +85,7 @@ class Api:
         except EtcdError as error:
             code = error.code
             raise
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             code = Code.CANCELED
             raise
         finally:

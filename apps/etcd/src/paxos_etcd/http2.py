@@ -154,7 +154,7 @@ class Http2Connection:
         self._tasks[id] = task
         task.add_done_callback(forget)
 
-    async def _run(self, stream: "Http2Exchange") -> None:
+    async def _run(self, stream: Http2Exchange) -> None:
         with suppress(OSError):  # the client is gone
             await self._handler(stream)
 

@@ -117,7 +117,7 @@ def _reason_of(response: http.client.HTTPResponse, path: str) -> str:
     body = response.read()
     try:
         return str(json.loads(body)["message"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         expected = "etcd 3.4 or later with --enable-grpc-gateway"
         if path.startswith("paxos/"):
             expected = "paxos-etcd"

@@ -42,7 +42,7 @@ class KeyRange(NamedTuple):
     end: bytes | None
 
     @classmethod
-    def of(cls, key: bytes, range_end: bytes) -> "KeyRange":
+    def of(cls, key: bytes, range_end: bytes) -> KeyRange:
         """Interpret the `key` and `range_end` of a request."""
         if range_end == b"\0":  # all keys from this one on
             return cls(key, None)

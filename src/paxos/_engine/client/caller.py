@@ -80,7 +80,7 @@ RESERVED_FOR_RENEWALS = 4
 BYPASS_DELAY = 0.25
 """How many seconds a renewal waits behind transfers before it gets a connection of its own."""
 
-# Before Python 3.12, looking up an enum member is slow.
+# A global takes one lookup less than an enum member.
 _ANSWERED = Verdict.ANSWERED
 _EXPIRED = Verdict.SESSION_EXPIRED
 _NORMAL = Priority.NORMAL

@@ -34,7 +34,7 @@ class Answers(Struct, frozen=True, omit_defaults=True):
 
     def after_restart(
         self, ballot: int, ran_below: int, led_below: int, recorded_below: int
-    ) -> "Answers":
+    ) -> Answers:
         """Account for a ballot that has ended with its process.
 
         That process has run no slot from `ran_below` on. Its term has lasted until `led_below`, and
@@ -51,7 +51,7 @@ class Answers(Struct, frozen=True, omit_defaults=True):
         answers = replace(self, ballot=ballot, below=max(self.below, ran_below), led=tuple(led))
         return answers._with_unrecorded(recorded_below)
 
-    def _with_unrecorded(self, recorded_below: int) -> "Answers":
+    def _with_unrecorded(self, recorded_below: int) -> Answers:
         if recorded_below >= self.below:
             return self
         slots = Span(recorded_below, self.below - 1)
@@ -59,7 +59,7 @@ class Answers(Struct, frozen=True, omit_defaults=True):
             return self
         return replace(self, unrecorded=(*self.unrecorded, slots)[-MAX_TERMS:])
 
-    def with_terms(self, terms: Terms) -> "Answers":
+    def with_terms(self, terms: Terms) -> Answers:
         """Add the answers and terms of this process."""
         own = [Span(slots.start, slots.stop - 1) for slots in terms.led]
         led = (*self.led, *own)

@@ -158,7 +158,7 @@ class DigestReport(Struct, frozen=True):
         """How many slots the sender has applied."""
         return max(self.digests or self.states, default=0)
 
-    def withheld(self) -> "DigestReport":
+    def withheld(self) -> DigestReport:
         """Return a report that only says how far the sender is, and so takes no side."""
         states: States = {self.applied_below: {}}
         return DigestReport(self.epoch, {}, states, (), first_run=None, log_end=self.log_end)
@@ -277,7 +277,7 @@ class _Peer:
             if key.name == part and slot >= differs_at
         }
 
-    def disagreements_with(self, other: "_Peer") -> dict[str, int]:
+    def disagreements_with(self, other: _Peer) -> dict[str, int]:
         """Return the parts in which two peers differ, with the last slot that may be the cause."""
         parts: dict[str, _Bounds] = {}
         for slot in sorted(self.states.keys() & other.states.keys()):
@@ -288,10 +288,10 @@ class _Peer:
                     bounds.record(slot, is_equal=checksum == theirs[key])
         return {part: bounds.suspects()[-1] for part, bounds in parts.items() if bounds.suspects()}
 
-    def differs_from(self, other: "_Peer") -> bool:
+    def differs_from(self, other: _Peer) -> bool:
         return bool(self.disagreements_with(other)) or self.has_other_results_than(other)
 
-    def has_other_results_than(self, other: "_Peer") -> bool:
+    def has_other_results_than(self, other: _Peer) -> bool:
         slots = self.differing.keys() & other.differing.keys()
         return any(self.differing[slot] != other.differing[slot] for slot in slots)
 

@@ -33,7 +33,7 @@ class Span(NamedTuple):
     first: Number
     last: Number
 
-    def overlaps(self, other: "Span") -> bool:
+    def overlaps(self, other: Span) -> bool:
         """Whether a slot is in both."""
         return self.first <= other.last and other.first <= self.last
 
@@ -64,7 +64,7 @@ class Difference(Struct, frozen=True):
         text = f"{' and '.join(parts)} differ in {slots}"
         return f"{text} (running {_listed(self.commands)})" if self.commands else text
 
-    def merge(self, other: "Difference | None") -> "Difference":
+    def merge(self, other: Difference | None) -> Difference:
         """Return a difference that covers both."""
         if other is None:
             return self
@@ -147,7 +147,7 @@ class Overwritten(Struct, frozen=True, omit_defaults=True):
     is_possible_only: bool = False
     """Whether the peers have run other code in those slots, and nobody could compare them."""
 
-    def merge(self, earlier: "Overwritten | None") -> "Overwritten":
+    def merge(self, earlier: Overwritten | None) -> Overwritten:
         """Return one notice for both. A known difference takes precedence over a possible one."""
         if earlier is None:
             return self

@@ -63,7 +63,7 @@ class QuorumVerdict(Struct, frozen=True, omit_defaults=True):
         attributes = unique([*present.difference.attributes, *self.attributes])
         return replace(present, difference=replace(present.difference, attributes=attributes))
 
-    def merge(self, earlier: "QuorumVerdict | None") -> "QuorumVerdict":
+    def merge(self, earlier: QuorumVerdict | None) -> QuorumVerdict:
         """Add what an earlier verdict knew."""
         if earlier is None:
             return self
@@ -72,7 +72,7 @@ class QuorumVerdict(Struct, frozen=True, omit_defaults=True):
             parts[name] = earliest_of([span, parts.get(name, span)])
         return replace(self, parts=parts, was_state_equal=earlier.was_state_equal)
 
-    def without(self, resolved: Container[str]) -> "QuorumVerdict | None":
+    def without(self, resolved: Container[str]) -> QuorumVerdict | None:
         """Return the verdict on the other parts, if there are any."""
         parts = {name: span for name, span in self.parts.items() if name not in resolved}
         return replace(self, parts=parts) if parts else None
@@ -108,7 +108,7 @@ class NodeHistory(Struct, frozen=True, omit_defaults=True):
     A comparison with all members clears them. While the node leads, the span has no end.
     """
 
-    def with_run(self, run: Run) -> "NodeHistory":
+    def with_run(self, run: Run) -> NodeHistory:
         """Add or update the present run. Runs that have left no entry are dropped."""
         earlier = [each for each in self.runs if each.start < run.start]
         return replace(self, runs=(*earlier, run)[-MAX_RUNS:])

@@ -86,16 +86,16 @@ class Affiliation(Struct, frozen=True):
         """Return the incarnations under which a member is listed."""
         return {incarnation for member, incarnation in self.members if member == node_id}
 
-    def expects(self, other: "Affiliation") -> bool:
+    def expects(self, other: Affiliation) -> bool:
         """Whether that node may be an initial member whose incarnation is not recorded yet."""
         return self.incarnations_of(other.node_id) == {""} and not is_joiner(other.incarnation)
 
-    def knows_another(self, other: "Affiliation") -> bool:
+    def knows_another(self, other: Affiliation) -> bool:
         """Whether a member has the ID of that node, but another data directory."""
         known = self.incarnations_of(other.node_id) - {""}
         return bool(known) and other.incarnation not in known
 
-    def bound_to(self, peers: Iterable["Affiliation"]) -> Self:
+    def bound_to(self, peers: Iterable[Affiliation]) -> Self:
         """Add what these nodes know. They must belong to this node's cluster."""
         id_source: Affiliation = self
         members = self.recorded  # the others may be a guess, from settings for another cluster

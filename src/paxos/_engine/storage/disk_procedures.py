@@ -10,7 +10,7 @@ from paxos.codec._decision import MalformedError
 from paxos.state_machine._replica.snapshots import SnapshotError
 from paxos.store._task_results import TaskRefusedError
 
-Steps: TypeAlias = Generator[AnyTask | None, Any, None]
+Steps: TypeAlias = Generator[AnyTask | None, Any]
 """A procedure as a generator: it yields a task to receive its result, or yields None to wait."""
 
 REFUSALS = (TaskRefusedError, SnapshotError, MalformedError)

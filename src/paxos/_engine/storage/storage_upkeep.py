@@ -101,7 +101,7 @@ class StorageUpkeep:
         if receipts.is_commit_due:
             receipts.commit()
 
-    def sync(self) -> Generator[SyncStorage, Any, None]:
+    def sync(self) -> Generator[SyncStorage, Any]:
         """Make all applied commands durable. Only then may the log be trimmed."""
         receipts = self.receipts
         self._commit_for_sync()
@@ -126,7 +126,7 @@ class StorageUpkeep:
             raise TaskRefusedError("no member has confirmed the replay yet")
         self.receipts.commit()
 
-    def _replace_files(self) -> Generator[SyncStorage, Any, None]:
+    def _replace_files(self) -> Generator[SyncStorage, Any]:
         storage = self.receipts.storage
         self._requests.replica.finish_entry()  # otherwise, a query might finish it after the copy
         self._commit_for_sync()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec import structs, to_builtins
 
@@ -257,7 +257,7 @@ def _nodes_as_json(
     return described
 
 
-def _metrics_as_json(metrics: NodeMetrics | None) -> dict[str, object]:
+def _metrics_as_json(metrics: NodeMetrics | None) -> dict[str, Any]:
     if metrics is None:
         return dict.fromkeys([*ClassReport._fields, "memory", "headroom_bytes"])
     room = {"memory": metrics.memory._asdict(), "headroom_bytes": metrics.headroom}

@@ -1,5 +1,7 @@
 """The load that a node reports, as `paxos status` shows it."""
 
+from typing import Any
+
 from paxos._wire.reports import Load
 
 
@@ -18,7 +20,7 @@ def describe_round_trips(load: Load) -> str:
     return ", ".join(f"{peer} {duration(seconds)}" for peer, seconds in round_trips)
 
 
-def load_as_json(load: Load | None) -> dict[str, object]:
+def load_as_json(load: Load | None) -> dict[str, Any]:
     """Convert a node's load for `--json`. If it is unknown, each field is null."""
     return dict.fromkeys(Load._fields) if load is None else load._asdict()
 

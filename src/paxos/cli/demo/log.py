@@ -70,7 +70,7 @@ class Writer:
                 await client.call(call, timeout=WRITE_TIMEOUT)
             except UnknownOutcomeError:
                 self.unknown.append(key)
-            except (MisuseError, FaultError):
+            except MisuseError, FaultError:
                 self.refused += 1
                 await asyncio.sleep(0.1)
             else:

@@ -157,6 +157,6 @@ class PaxosTransport(virtual.Transport):
         self._wakeup_reader.settimeout(timeout)
         try:
             self._wakeup_reader.recv(4096)
-        except (BlockingIOError, TimeoutError):
+        except BlockingIOError, TimeoutError:
             return False
         return True

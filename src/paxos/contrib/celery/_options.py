@@ -98,7 +98,7 @@ def seconds_of(setting: str, value: Any) -> float | None:
         return value.total_seconds()
     try:
         return float(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise MisuseError(f"`{setting}` must be a number of seconds, not {value!r:.100}") from None
 
 
@@ -116,7 +116,7 @@ def priority_steps(options: Options) -> list[int]:
     steps = options.get("priority_steps", (0, 3, 6, 9))
     try:
         return sorted({0, *map(int, steps)})
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise MisuseError(f"`priority_steps` must list integers, not {steps!r:.100}") from None
 
 

@@ -136,7 +136,7 @@ class Receiver(threading.Thread):
                 log.warning("no answer about new tasks, retrying: %s", error)
             self._is_unavailable = True
             return []
-        except (TimeoutError, blocking.OverloadedError):
+        except TimeoutError, blocking.OverloadedError:
             jobs = []
         self._is_unavailable = False
         self._batch_sent_after = self._last_empty

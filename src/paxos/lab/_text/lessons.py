@@ -45,10 +45,10 @@ class Exercise(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     story: str = ""
     """The story that shows the removed rule at work, and leads to this lesson."""
 
-    earlier: tuple["Exercise", ...] = ()
+    earlier: tuple[Exercise, ...] = ()
     """Released versions with another task. Saved links still contain their runs."""
 
-    def version_for(self, run: Recording) -> "Exercise":
+    def version_for(self, run: Recording) -> Exercise:
         """Return the version of this lesson in which a run was started."""
         for version in self.earlier:
             if run.text_until(run.last).startswith(version.start):

@@ -340,7 +340,7 @@ class ObjectClient:
             await lease.wait_for_turn(overwrite, timeout)
             try:
                 result = await self._send_overwrite(overwrite, call, holding, sized_as, deadline)
-            except (asyncio.CancelledError, UnknownOutcomeError, RequestError):
+            except asyncio.CancelledError, UnknownOutcomeError, RequestError:
                 may_have_removed = removes
                 raise
             had_no_effect = cast("object", result) is False

@@ -7,7 +7,7 @@ import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from datetime import timedelta
-from functools import partial
+from functools import cached_property, partial
 from inspect import isawaitable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Never, Protocol, TypeVar, Unpack, cast
@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from paxos import runtime
 from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT
 from paxos.errors import MisuseError, PaxosError
-from paxos.objects._client.cached import cached_property
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.contexts import block
 from paxos.objects._client.first_start import ending_on_stop_signal
@@ -167,8 +166,8 @@ class ObjectCluster(ObjectClient):
     :meta private:
     """
 
-    _shared_node: "SharedNode | None" = None
-    _node_check: "NodeCheck | None" = None
+    _shared_node: SharedNode | None = None
+    _node_check: NodeCheck | None = None
 
     @cached_property
     def dict(self) -> DictMaker:

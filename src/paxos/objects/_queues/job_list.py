@@ -113,8 +113,8 @@ async def _read_pages(
     name: str,
     kind: str,
 ) -> list[T]:
-    found: list[T]
-    end, found = await read(page_of(name, kind, None))
+    end, page = await read(page_of(name, kind, None))
+    found: list[T] = page
     while end:
         end, page = await read(page_of(name, kind, end))
         found += page

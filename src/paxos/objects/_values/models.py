@@ -304,5 +304,5 @@ def _record_type(cls: Any) -> inspect.DataclassType:
 def _type_of(annotation: Any) -> inspect.Type:
     try:
         return type_info(annotation)
-    except (TypeError, NameError, NotImplementedError):
+    except TypeError, NameError, NotImplementedError:
         return _BY_VALUE

@@ -117,5 +117,5 @@ def _field_types(cls: Any) -> dict[str, Any]:
         return {name: field.annotation for name, field in cls.model_fields.items()}
     try:
         return get_type_hints(cls)
-    except (NameError, TypeError):  # Pydantic can also resolve the local names of a function
+    except NameError, TypeError:  # Pydantic can also resolve the local names of a function
         return {}

@@ -365,7 +365,7 @@ def _as_text(value: object) -> object:
     """Return the text that stands for a UUID, a URL or the like, or else `UNSET`."""
     try:
         return msgpack.decode(models.encode_part(value))
-    except (TypeError, ValueError, ImportError):
+    except TypeError, ValueError, ImportError:
         return UNSET
 
 
@@ -380,7 +380,7 @@ def _parses_as(given: object, decoded: object) -> bool:
 def _parse(cls: Any, plain: object) -> object:
     try:
         return msgpack_decoder(cls).decode(models.encode_any(plain))
-    except (TypeError, ValueError, NotImplementedError):
+    except TypeError, ValueError, NotImplementedError:
         return models.parse(cls, plain)
 
 
@@ -459,7 +459,7 @@ def _restores_model(given: object, decoded: object) -> bool:
         if type(restored) is not type(given):
             return False
         check_round_trip(given, restored)
-    except (AlteredError, TypeError, ValueError):
+    except AlteredError, TypeError, ValueError:
         return False
     return True
 

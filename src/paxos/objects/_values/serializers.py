@@ -5,7 +5,7 @@ from contextlib import suppress
 from copy import copy
 from dataclasses import fields, is_dataclass
 from datetime import timedelta
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from inspect import isfunction
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
@@ -15,7 +15,6 @@ from msgspec import inspect
 from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
-from paxos.objects._client.cached import cached_property
 from paxos.objects._values.coercion import coerce
 from paxos.objects._values.equality import (
     are_equal,
@@ -119,7 +118,7 @@ class Coder(Generic[T]):
             if type(value) is self._verbatim_type:
                 return _encode_in_order(value)
             return self._encode_as_given(value, to_store=to_store, is_key=is_key)
-        except (TypeError, OverflowError, msgspec.ValidationError):
+        except TypeError, OverflowError, msgspec.ValidationError:
             pass
         except AlteredError:
             if not self._renames_fields:
@@ -277,7 +276,7 @@ def check_seconds(timeout: Timeout, *, is_strict: bool = False) -> float | None:
         return milliseconds("timeout", timeout, may_be_zero=True) / 1000
     try:
         return 0.0 + timeout  # unlike `float`, this rejects a string
-    except (TypeError, OverflowError):
+    except TypeError, OverflowError:
         raise MisuseError(f"`timeout` is a number of seconds, not {timeout!r:.100}") from None
 
 

@@ -189,8 +189,8 @@ class ObjectReader:
         if len(self._backlog) >= MAX_BACKLOG:
             yield 0.0
             return None
-        changes: list[RawChange] | None
-        changes = yield Objects.since.call(self._name, self._kind, self._number, self._prefix)
+        since = Objects.since.call(self._name, self._kind, self._number, self._prefix)
+        changes: list[RawChange] | None = yield since
         self._collect(changes)
         return changes
 

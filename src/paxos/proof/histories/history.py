@@ -165,7 +165,7 @@ def _read_events(file: BinaryIO, ignored: set[str]) -> Iterator[tuple[int, Event
             continue
         try:
             yield line_number, decode(line)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
             if line_number == 1 and _is_header(line):
                 continue
             # This is not our format, so read the rest as a JSON array or as EDN.
@@ -248,7 +248,7 @@ def _is_header(line: bytes) -> bool:
     """Whether this line is our header. Raises `HistoryError` for another version."""
     try:
         header = json_decoder(_Header).decode(line)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return False
     if header.format != FORMAT or header.version != VERSION:
         found = f"{header.format!r}, version {header.version}"

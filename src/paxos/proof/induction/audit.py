@@ -162,7 +162,7 @@ class Audit:
                 raise NotModeledError(f"{place} hides a field")
             if not _is_special(name):
                 self._check_attribute(attribute, place)
-            elif _is_code(attribute) and not name.startswith("__annotate"):  # added by 3.14
+            elif _is_code(attribute) and not name.startswith("__annotate"):
                 raise NotModeledError(f"{place} is a special method, which is not modeled")
         for default in getattr(kind, "__struct_defaults__", ()):
             if default is not NODEFAULT:
@@ -211,7 +211,7 @@ class Audit:
         for statement in source.body:
             self._check_syntax(statement, source)
 
-    def _check_syntax(self, node: ast.AST, source: "_Source") -> None:
+    def _check_syntax(self, node: ast.AST, source: _Source) -> None:
         """Refuse any syntax or object in this subtree that the proof does not model."""
         if type(node) in FORBIDDEN_SYNTAX:
             source.refuse(node, f"uses {FORBIDDEN_SYNTAX[type(node)]}")
@@ -233,7 +233,7 @@ class Audit:
         for child in _children_to_check(node, source):
             self._check_syntax(child, source)
 
-    def _check_comparison(self, node: ast.Compare, source: "_Source") -> None:
+    def _check_comparison(self, node: ast.Compare, source: _Source) -> None:
         operands = [node.left, *node.comparators]
         for index, operator in enumerate(node.ops):
             if not isinstance(operator, ast.Is | ast.IsNot):
@@ -245,7 +245,7 @@ class Audit:
                 source.refuse(node, "uses `is` without None, a marker or a Phase: use ==")
 
 
-def _children_to_check(node: ast.AST, source: "_Source") -> list[ast.AST]:
+def _children_to_check(node: ast.AST, source: _Source) -> list[ast.AST]:
     """Return the parts of an expression, without the harmless uses of `type`, `super` and sets."""
     children = list(ast.iter_child_nodes(node))
     match node:
@@ -261,7 +261,7 @@ def _children_to_check(node: ast.AST, source: "_Source") -> list[ast.AST]:
             return children
 
 
-def _builds_set(node: ast.AST, source: "_Source") -> bool:
+def _builds_set(node: ast.AST, source: _Source) -> bool:
     match node:
         case ast.Set() | ast.SetComp():
             return True
@@ -279,7 +279,7 @@ def _is_dict_view(node: ast.AST) -> bool:
             return False
 
 
-def _without_sets(node: ast.AST, source: "_Source") -> list[ast.AST]:
+def _without_sets(node: ast.AST, source: _Source) -> list[ast.AST]:
     """Return what remains to be checked of an expression whose order has no effect."""
     match node:
         case ast.BinOp(op=ast.BitOr() | ast.BitAnd() | ast.BitXor() | ast.Sub()):
@@ -292,7 +292,7 @@ def _without_sets(node: ast.AST, source: "_Source") -> list[ast.AST]:
             return [node]
 
 
-def _check_access(node: ast.Attribute, source: "_Source") -> None:
+def _check_access(node: ast.Attribute, source: _Source) -> None:
     if not isinstance(node.ctx, ast.Load):
         source.refuse(node, "changes an attribute")
     is_mutable = node.attr == "_weight_of" and source.function.__module__ != Quorums.__module__
@@ -303,7 +303,7 @@ def _check_access(node: ast.Attribute, source: "_Source") -> None:
         source.refuse(node, f"reads the field {node.attr} through super()")
 
 
-def _check_handlers(node: ast.Try, source: "_Source") -> None:
+def _check_handlers(node: ast.Try, source: _Source) -> None:
     """Refuse to catch an exception that a symbol could cause, and a real value would not."""
     if node.finalbody:
         source.refuse(node, "uses finally")

@@ -143,20 +143,20 @@ class ID(NamedTuple):
     node: Term
 
     @classmethod
-    def named(cls, name: str) -> "ID":
+    def named(cls, name: str) -> ID:
         """Return an arbitrary ID."""
         return cls(variable("number", name), variable("node", name))
 
-    def equals(self, other: "ID") -> Term:
+    def equals(self, other: ID) -> Term:
         """Return `self == other`."""
         return and_(equal(self.number, other.number), equal(self.node, other.node))
 
-    def below(self, other: "ID") -> Term:
+    def below(self, other: ID) -> Term:
         """Return `self < other`, in the order of tuples."""
         breaks_tie = and_(equal(self.number, other.number), less(self.node, other.node))
         return or_(less(self.number, other.number), breaks_tie)
 
-    def at_most(self, other: "ID") -> Term:
+    def at_most(self, other: ID) -> Term:
         """Return `self <= other`."""
         return not_(other.below(self))
 

@@ -45,7 +45,7 @@ class Maybe(NamedTuple):
         """Return an arbitrary proposal, or none."""
         return cls(variable("flag", name), ID.named(name), variable("value", name))
 
-    def equals(self, other: "Maybe") -> Term:
+    def equals(self, other: Maybe) -> Term:
         """Return `self == other`."""
         same = and_(self.id.equals(other.id), equal(self.value, other.value))
         return and_(equal(self.exists, other.exists), implies(self.exists, same))

@@ -259,7 +259,7 @@ class SymbolicNumber(_IDPart):
     def __bool__(self) -> bool:
         return self != 0
 
-    def __add__(self, other: object) -> "SymbolicNumber":
+    def __add__(self, other: object) -> SymbolicNumber:
         path = path_of(self)
         return SymbolicNumber(path, plus(term_of(self), number_term(path, other)))
 

@@ -66,7 +66,7 @@ class CountsTheWholeFirstTick(Objects):
     """Measures a TTL or a renewed lease from the tick before it was set."""
 
     @command(since=3)
-    def elapse(self: TimerStore, seen: int, passed: int, timers_set: int) -> bool:
+    def elapse(self: TimerStore, seen: int, passed: int, timers_set: int) -> bool:  # pyright: ignore[reportIncompatibleVariableOverride] - only `self` differs
         is_next = TimerStore.elapse.function(self, seen, 1, timers_set)
         return is_next and TimerStore.elapse.function(self, seen + 1, passed - 1, timers_set)
 
@@ -75,7 +75,7 @@ class CountsEveryTick(Objects):
     """Applies a tick even if another tick has already advanced from the same log time."""
 
     @command(since=3)
-    def elapse(self: TimerStore, seen: int, passed: int, timers_set: int) -> bool:
+    def elapse(self: TimerStore, seen: int, passed: int, timers_set: int) -> bool:  # pyright: ignore[reportIncompatibleVariableOverride] - only `self` differs
         return TimerStore.elapse.function(self, self.now, passed, timers_set)
 
     @command(since=4)
@@ -89,7 +89,7 @@ class StartsUnseenTimers(Objects):
     """Lets a tick start the timers that were set while it was in flight."""
 
     @command(since=3)
-    def elapse(self: TimerStore, seen: int, passed: int, timers_set: int) -> bool:
+    def elapse(self: TimerStore, seen: int, passed: int, timers_set: int) -> bool:  # pyright: ignore[reportIncompatibleVariableOverride] - only `self` differs
         is_next = TimerStore.elapse.function(self, seen, passed, self.timers_set)
         self.last_tick = (seen, passed, timers_set) if is_next else self.last_tick
         return is_next

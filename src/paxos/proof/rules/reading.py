@@ -151,5 +151,5 @@ def _arguments(text: str, place: str) -> dict[str, Any]:
     try:
         call: Any = ast.parse(f"_({text})", mode="eval").body
         return {keyword.arg: ast.literal_eval(keyword.value) for keyword in call.keywords}
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         raise MisuseError(f"{place}: write Bounds like `ballots=3, crashes=1`") from None

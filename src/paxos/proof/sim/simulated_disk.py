@@ -127,7 +127,7 @@ class SimulatedDisk:
         self._next_handle = 0
 
     @contextmanager
-    def recorded(self) -> Generator[Record, None, None]:
+    def recorded(self) -> Generator[Record]:
         """Record the disk's calls and states for the duration of a `with` block.
 
         Raises:

@@ -53,7 +53,7 @@ class LogReplay:
         self.text = render(rewrite(blocks, self._play))
         """The scenario with the output of each step: new messages, and violations."""
 
-    def __copy__(self) -> "LogReplay":
+    def __copy__(self) -> LogReplay:
         """Return an independent replay. The table is only a cache, so it is shared."""
         copied = object.__new__(LogReplay)
         vars(copied).update(vars(self))

@@ -74,7 +74,7 @@ def _try_lock(file: IO[bytes], *, wait: bool = False) -> bool:
         import fcntl  # noqa: PLC0415 - Windows has none
 
         fcntl.flock(file, fcntl.LOCK_EX if wait else fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except (ImportError, OSError):
+    except ImportError, OSError:
         return False
     return True
 

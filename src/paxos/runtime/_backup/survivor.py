@@ -197,7 +197,7 @@ def newest_state(directory: Directory) -> tuple[bytes, bool]:
         image = _read(file, 0, min(file.size, BLOCK_BYTES + 2 * MAX_SLOT_BYTES))
     try:
         _, slot_bytes = state_file.decode_header(file.path, image)
-    except (CorruptError, ForeignError):
+    except CorruptError, ForeignError:
         if state_file.is_good(image[:BLOCK_BYTES]):  # another format, and no damage
             raise
         slot_bytes = max(1, len(image) // BLOCK_BYTES // 2) * BLOCK_BYTES

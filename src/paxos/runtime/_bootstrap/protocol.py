@@ -173,7 +173,7 @@ class BootstrapServer:
             if isinstance(fault, ProtocolMismatchError):  # its sender may be unable to explain it
                 self._refusals.log("a connection", str(fault))
             writer.write(encode_refusal(fault))
-        except (OSError, PaxosError):
+        except OSError, PaxosError:
             pass  # the other side will retry
         finally:
             del self._open[writer]

@@ -14,7 +14,7 @@ def _function(name: str) -> Any:
         import ctypes  # noqa: PLC0415 - rarely needed, and some builds lack it
 
         return getattr(ctypes.CDLL(None), name)
-    except (ImportError, OSError, TypeError, AttributeError):
+    except ImportError, OSError, TypeError, AttributeError:
         return None
 
 

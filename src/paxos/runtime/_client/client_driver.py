@@ -66,7 +66,7 @@ from paxos.state_machine._calls.sessions import Verdict
 
 NO_REASON = "the node gave no reason, so check its log"
 
-_ANSWERED = Verdict.ANSWERED  # before Python 3.12, looking up an enum member is slow
+_ANSWERED = Verdict.ANSWERED  # one lookup less for each reply
 
 TIMER_RESOLUTION = 0.001
 """Seconds by which a timer may fire early."""
@@ -277,7 +277,7 @@ class ClientDriver:
                 "the client is not open: use it inside the `async with` block of `LogClient`, "
                 "`join` or `connect`"
             )
-        loop = asyncio.get_running_loop()  # before Python 3.12, this is a system call
+        loop = asyncio.get_running_loop()
         if loop is not self._loop:
             self.check_loop()
         started_at = loop.time()

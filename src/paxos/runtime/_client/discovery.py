@@ -86,7 +86,7 @@ async def cluster_expecting(
         except ProtocolMismatchError as error:  # it may be a member of this node's cluster
             if not found.done():
                 found.set_exception(MisuseError(f"{node_id} was dialed, and {error}"))
-        except (OSError, FaultError):
+        except OSError, FaultError:
             pass
         writer.transport.abort()
         writers.remove(writer)

@@ -58,7 +58,7 @@ WATCH_RETRY_DELAY = 0.1
 
 _UNSENT = rpc.Submit(UNNUMBERED, b"")
 
-# Before Python 3.12, looking up an enum member is slow.
+# A global takes one lookup less than an enum member.
 _NORMAL = Priority.NORMAL
 _ANSWERED = Verdict.ANSWERED
 

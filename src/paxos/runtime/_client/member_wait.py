@@ -96,7 +96,7 @@ class MemberWait:
                 # This changes nothing, and is answered only once the last change is in effect.
                 await client.change_members(members, expected=members, timeout=self._timeout)
                 break
-            except (AccessDeniedError, ClusterMismatchError):
+            except AccessDeniedError, ClusterMismatchError:
                 raise
             except RefusedError:  # a later change has followed
                 break

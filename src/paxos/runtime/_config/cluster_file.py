@@ -517,7 +517,7 @@ def _parse(data: bytes, directory: Path) -> Cluster:
 
 def _table_of(data: bytes) -> dict[str, Any]:
     """Parse the TOML, and convert the sizes that have a unit to bytes."""
-    table = decode_toml(data, dict[str, Any])
+    table = decode_toml(data.decode(), dict[str, Any])
     if isinstance(table.get("limits"), dict):
         limits: dict[str, Any] = table["limits"]
         for key in _SIZE_FIELDS:
@@ -530,7 +530,7 @@ def _table_of(data: bytes) -> dict[str, Any]:
 
 def _with_quoted_line(message: str, data: bytes) -> str:
     """Append the line that a syntax error refers to, because the mistake may be invisible."""
-    position = re.search(r"\(at line ([0-9]+),", message)  # no attribute has it before Python 3.14
+    position = re.search(r"\(at line ([0-9]+),", message)  # msgspec keeps only the text
     if position is None:
         return message
     lines = data.decode().split("\n")

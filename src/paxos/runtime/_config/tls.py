@@ -139,7 +139,7 @@ def expiry_warning(tls: TLS, now: float) -> tuple[str, bool]:
         if error.verify_code != X509_V_ERR_CERT_HAS_EXPIRED:
             return f"this node's own certificate is not valid: {problem_of(error)}", True
         return "its certificate or its CA has expired, so new connections fail. Renew it", True
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         return "", False
     for certificate in _with_signers(tls, certificates):
         expiry = _expiry_of(certificate)
@@ -160,7 +160,7 @@ def first_expiry(tls: TLS) -> int:
     try:
         certificates = _with_signers(tls, tls.certificates())
         return min(map(_expiry_of, certificates), default=0)
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         return 0
 
 
@@ -222,7 +222,7 @@ def client_certificate_hint(context: ssl.SSLContext | None) -> str:
         TLS(listening, connecting, host=CLIENT).certificates()
     except ssl.SSLCertVerificationError as error:
         return f". Check {context.files.certificate}: {problem_of(error)}"
-    except (ssl.SSLError, ValueError, MisuseError):
+    except ssl.SSLError, ValueError, MisuseError:
         pass
     return ""
 

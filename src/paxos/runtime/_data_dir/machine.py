@@ -61,7 +61,7 @@ def _has_foreign_command(entries: Iterable[Entry[bytes]]) -> bool:
                 continue
             try:
                 machine.apply(command)
-            except (UnknownCommandError, MalformedCommandError):
+            except UnknownCommandError, MalformedCommandError:
                 return True
             except CommandError:  # such as removing a missing key
                 continue

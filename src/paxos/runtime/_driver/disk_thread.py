@@ -338,7 +338,7 @@ async def off_the_loop(call: Callable[[], R], discard: Discard[R] = lambda _: No
         raise
 
 
-_current_call: "ContextVar[_Call[Any] | None]" = ContextVar("paxos worker", default=None)
+_current_call: ContextVar[_Call[Any] | None] = ContextVar("paxos worker", default=None)
 """The call that this thread runs for `off_the_loop`, if any."""
 
 

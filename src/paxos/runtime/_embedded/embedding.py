@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Generic, cast
+from typing import TYPE_CHECKING, Generic, TypeVar, cast
 
 from paxos.runtime._embedded.callbacks import ChangeCallbacks
 from paxos.runtime._errors import OverloadedError, UnreachableError
@@ -13,15 +13,10 @@ from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk.stored import as_given
 from paxos.state_machine._replica.replica import Replica
 
-if TYPE_CHECKING:  # before Python 3.13, only type checkers know the default of a type variable
+if TYPE_CHECKING:
     from prometheus_client.core import Metric
-    from typing_extensions import TypeVar
 
-    M_co = TypeVar("M_co", bound=StateMachine, covariant=True, default=StateMachine)
-else:
-    from typing import TypeVar
-
-    M_co = TypeVar("M_co", bound=StateMachine, covariant=True)
+M_co = TypeVar("M_co", bound=StateMachine, covariant=True, default=StateMachine)
 
 RETRY_DELAY = 0.25
 """Seconds between two attempts to catch up."""
@@ -71,7 +66,7 @@ class Embedding(ABC, Generic[M_co]):
         while not self._has_caught_up:
             try:
                 await self.read_barrier()
-            except (UnreachableError, OverloadedError):
+            except UnreachableError, OverloadedError:
                 await asyncio.sleep(RETRY_DELAY)
             else:
                 self._has_caught_up = True

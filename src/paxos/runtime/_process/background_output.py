@@ -87,7 +87,7 @@ class BackgroundWriter(io.RawIOBase):
     def _has_room(self) -> bool:
         try:
             _, writable, _ = select.select([], [self.name], [], 0)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
         return bool(writable)
 

@@ -213,7 +213,7 @@ async def is_trusted(address: Address, tls: ssl.SSLContext) -> bool:
         _, writer = await open_streams(address, tls)
     except ssl.SSLCertVerificationError:
         return False
-    except (ssl.SSLError, ConnectionResetError):
+    except ssl.SSLError, ConnectionResetError:
         return True
     except OSError:
         return False

@@ -122,7 +122,7 @@ class Refusals:
             def do_handshake(self) -> None:
                 try:
                     super().do_handshake()
-                except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+                except ssl.SSLWantReadError, ssl.SSLWantWriteError:
                     raise  # the handshake continues later
                 except ssl.SSLError as error:
                     if error.reason == "HTTP_REQUEST":

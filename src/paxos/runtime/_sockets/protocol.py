@@ -145,8 +145,8 @@ def length_of(data: bytes, max_bytes: int, at: int = 0) -> int:
     Raises `ProtocolMismatchError` for another protocol number, `OtherProtocolError` for HTTP or
     TLS, and `MalformedError` for a body larger than `max_bytes`.
     """
-    length: int
-    length, version = FRAME.unpack_from(data, at)
+    header: tuple[int, int] = FRAME.unpack_from(data, at)
+    length, version = header
     if version == PROTOCOL and length <= max_bytes:
         return length
     for name, prefixes in FIRST_BYTES.items():  # their fifth byte may happen to be `PROTOCOL`

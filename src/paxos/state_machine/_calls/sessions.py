@@ -221,7 +221,7 @@ class Verdict(Enum):
 
 SUCCESSES: Final = (Verdict.ANSWERED, Verdict.TOO_LARGE)
 
-_ANSWERED: Final = Verdict.ANSWERED  # before Python 3.12, looking up a member is slow
+_ANSWERED: Final = Verdict.ANSWERED  # one lookup less for each command
 
 
 class Outcome(Struct, frozen=True, array_like=True, gc=False):

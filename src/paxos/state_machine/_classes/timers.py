@@ -52,7 +52,7 @@ class Timers(EffectHandle):
         delay_ms = milliseconds("seconds", seconds, may_be_zero=True)
         try:
             method, arguments = self._machine._commands.decode(call.payload, NEWEST)
-        except (AttributeError, CommandError):
+        except AttributeError, CommandError:
             owner = type(self._machine).__name__
             raise MisuseError(
                 f"a timer needs the call of a command, as in `{owner}.my_command.call(...)`, "

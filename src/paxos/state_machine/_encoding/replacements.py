@@ -74,7 +74,7 @@ def _field_types(cls: Any) -> list[Any]:
         return []
     try:
         return [*get_type_hints(cls).values()]
-    except (NameError, TypeError):
+    except NameError, TypeError:
         return []
 
 

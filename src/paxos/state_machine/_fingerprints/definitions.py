@@ -24,9 +24,7 @@ from paxos.state_machine._source.user_code import Namespace, UserCode
 class _Definition:
     """A node of the graph."""
 
-    def __init__(
-        self, number: int, read: "Callable[[], Iterable[_Part]]", *, is_group: bool
-    ) -> None:
+    def __init__(self, number: int, read: Callable[[], Iterable[_Part]], *, is_group: bool) -> None:
         self.number = number
         """The same for all the classes through which it is reached."""
 
@@ -36,7 +34,7 @@ class _Definition:
         self._read = read
 
     @cached_property
-    def parts(self) -> "list[_Part]":
+    def parts(self) -> list[_Part]:
         """Its own texts, and what it names."""
         return list(dict.fromkeys(self._read()))
 

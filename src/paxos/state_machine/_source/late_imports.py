@@ -78,7 +78,7 @@ class LateImports:
     def _add_import(self, origin: str, package: str, attributes: _Path) -> None:
         try:
             parts = resolve_name(origin, package).split(".")
-        except (ImportError, ValueError):  # a relative import outside of a package
+        except ImportError, ValueError:  # a relative import outside of a package
             return
         self._add_module((*parts, *attributes), parent=None)
 
@@ -114,7 +114,7 @@ class LateImports:
 def _find_top(name: str) -> ModuleSpec | None:
     try:
         return find_spec(name)  # this imports nothing for a name without dots
-    except (ImportError, ValueError):  # such as for `__main__`
+    except ImportError, ValueError:  # such as for `__main__`
         return None
 
 

@@ -10,7 +10,6 @@ from types import FunctionType
 from typing import Any, Final
 
 from paxos.errors import MisuseError
-from paxos.state_machine._source.syntax import parse
 from paxos.state_machine._typed.effects import effect_attributes
 from paxos.state_machine._typed.heaps import HEAP_FUNCTIONS
 
@@ -170,8 +169,8 @@ def _module_variables(function: FunctionType) -> set[str]:
 
 def _source_of(function: Callable[..., object]) -> ast.Module:
     try:
-        return parse(dedent(getsource(function)))
-    except (OSError, TypeError, SyntaxError):  # code typed in the REPL has no source
+        return ast.parse(dedent(getsource(function)))
+    except OSError, TypeError, SyntaxError:  # code typed in the REPL has no source
         return ast.Module([], [])
 
 

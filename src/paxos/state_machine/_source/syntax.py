@@ -5,7 +5,6 @@ import ast
 import linecache
 import warnings
 from collections.abc import Iterator
-from contextlib import suppress
 from itertools import groupby
 from types import CodeType
 from typing import Any, Final, TypeAlias, cast
@@ -16,9 +15,8 @@ Function: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
 
 _IGNORED_FIELDS: Final = frozenset({"ctx", "kind", "type_comment", "returns"})
 
-_PARSE_RETRIES: Final = 3
-
 _parser_lock = _thread.RLock()
+"""Guards `catch_warnings`, which changes the filters of the whole process."""
 
 
 def _replace_lock() -> None:
@@ -28,15 +26,6 @@ def _replace_lock() -> None:
 
 
 call_in_children(_replace_lock)
-
-
-def parse(text: str) -> ast.Module:
-    """Call `ast.parse`, working around a race between threads in CPython 3.11 (gh-106905)."""
-    with _parser_lock:
-        for _ in range(_PARSE_RETRIES):
-            with suppress(SystemError):  # the application's threads do not take the lock
-                return ast.parse(text)
-        return ast.parse(text)
 
 
 class Source:
@@ -58,8 +47,8 @@ class Source:
         try:
             # Importing the file has shown its warnings. `catch_warnings` is not thread-safe.
             with _parser_lock, warnings.catch_warnings(action="ignore"):
-                tree = parse(text)
-        except (SyntaxError, ValueError):  # the file was replaced after its import
+                tree = ast.parse(text)
+        except SyntaxError, ValueError:  # the file was replaced after its import
             return
         self._index(tree, scope="")
 

@@ -28,7 +28,7 @@ def undone_on_error(state: State, arguments: object, journal: Journal) -> Genera
         if journal.heaps is not None:
             journal.heaps.make_undoable()
         yield
-    except (RecursionError, MemoryError):  # undo could fail here, so leave it to the outer command
+    except RecursionError, MemoryError:  # undo could fail here, so leave it to the outer command
         raise
     except Exception:
         journal.undo_after(steps, records, max_reordered=SMALL_DICT)

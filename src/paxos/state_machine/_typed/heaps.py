@@ -79,8 +79,7 @@ class HeapGuard:
         finally:
             self._is_watching = False
             if self._large:
-                sys.setprofile(profiler if callable(profiler) else None)
-                _resume_cprofile(profiler)
+                sys.setprofile(profiler)
 
     def save(self, value: Any) -> None:
         """Save a list before the command gets it. Other values are ignored."""
@@ -283,12 +282,6 @@ def _error_of(check: Callable[..., object], *arguments: object) -> Exception | N
     except Exception as error:  # noqa: BLE001 - a `__post_init__` may raise anything
         return error
     return None
-
-
-def _resume_cprofile(profiler: Any) -> None:
-    """In Python 3.11, `cProfile` uses the same hook, but cannot be passed to `setprofile`."""
-    if not callable(profiler) and hasattr(profiler, "enable"):
-        profiler.enable()
 
 
 def _path_to_root(place: int) -> list[int]:

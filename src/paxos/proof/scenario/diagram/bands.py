@@ -30,7 +30,7 @@ class Label(NamedTuple):
     center: float
     width: float
 
-    def overlaps(self, other: "Label") -> bool:
+    def overlaps(self, other: Label) -> bool:
         """Whether the two texts would touch."""
         return abs(self.center - other.center) < (self.width + other.width) / 2
 

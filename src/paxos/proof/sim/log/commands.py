@@ -81,7 +81,7 @@ class CallNode(OfNode):
             client = int(options.pop("client", 0))
             call = _parse_call(words[2 + len(option_words) :])
             return cls(parse_node_id(words[1]), _with_timing(call, options), client)
-        except (IndexError, TypeError, ValueError):
+        except IndexError, TypeError, ValueError:
             return None
 
 

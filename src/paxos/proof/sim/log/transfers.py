@@ -49,7 +49,7 @@ class Transfers(Activity):
             self._busy.add(holder)
             resume()
 
-    def _transact(self, *, is_audit: bool) -> Generator[Call[Any], Any, None]:
+    def _transact(self, *, is_audit: bool) -> Generator[Call[Any], Any]:
         """Yield the calls of one transaction, and receive their results.
 
         `BANK` is the name and type of the shared dict, and `self.claim` is the invariant's ID.
