@@ -55,7 +55,11 @@ class Storm:
             if server.machine is None:
                 world.start(node_id)
             world.free_disk(node_id)
-        assert world.run(timeout, until=self._is_settled), self.picture()
+        if world.run(timeout / 2, until=self._is_settled):
+            return
+        if world.leader:  # a single node has too few events for `_is_settled` to append by chance
+            self.append(world.leader)
+        assert world.run(timeout / 2, until=self._is_settled), self.picture()
 
     def _is_settled(self) -> bool:
         world = self.world

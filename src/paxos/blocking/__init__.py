@@ -20,7 +20,7 @@ import random
 from collections.abc import Callable, Generator, Iterable
 from contextvars import Context
 from datetime import timedelta
-from functools import cached_property, partial
+from functools import partial
 from inspect import iscoroutine
 from pathlib import Path
 from typing import TypeVar
@@ -49,6 +49,7 @@ from paxos.blocking._loop_thread import ClosedError
 from paxos.blocking._portal import ThreadBlock
 from paxos.objects._client import client
 from paxos.objects._client import cluster as async_cluster
+from paxos.objects._client.cached import cached_property
 from paxos.objects._client.first_start import recording_for_another_thread
 from paxos.objects._containers.changed import Changed
 from paxos.objects._errors import (

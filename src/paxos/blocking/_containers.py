@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping
 from datetime import timedelta
-from functools import cached_property, partial
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast, get_args, overload
 
 from paxos.blocking._base import Blocking, BlockingMaker
@@ -20,6 +20,7 @@ from paxos.blocking._portal import ThreadBlock
 from paxos.blocking._watches import Watch
 from paxos.errors import MisuseError
 from paxos.objects._client import cluster as async_cluster
+from paxos.objects._client.cached import cached_property
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.contexts import timed
 from paxos.objects._containers import base as async_base

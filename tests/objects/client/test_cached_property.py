@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import cached_property
+from paxos.objects._client.cached import cached_property
 
 
 class Shop:

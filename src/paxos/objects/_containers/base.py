@@ -4,10 +4,11 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing
-from functools import cached_property, partial
+from functools import partial
 from typing import Any, ClassVar, Final, TypeVar, cast, get_args
 
 from paxos.errors import FaultError, MisuseError
+from paxos.objects._client.cached import cached_property
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.contexts import timed
 from paxos.objects._client.deadlines import no_change_error

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from datetime import timedelta
-from functools import cached_property, partial
+from functools import partial
 from typing import Any, ClassVar, Generic, TypeVar, overload
 
 from msgspec.inspect import BoolType, BytesType, IntType, StrType
 from msgspec.msgpack import encode
 
 from paxos.errors import MisuseError
+from paxos.objects._client.cached import cached_property
 from paxos.objects._client.deadlines import no_change_error, one_deadline, waiting_for_change
 from paxos.objects._containers.base import SharedObject, paced
 from paxos.objects._containers.changed import Changed

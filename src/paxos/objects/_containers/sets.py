@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from datetime import timedelta
-from functools import cached_property
 from typing import ClassVar, Generic, TypeVar
 
+from paxos.objects._client.cached import cached_property
 from paxos.objects._client.deadlines import one_deadline
 from paxos.objects._containers.base import SharedObject, paced
 from paxos.objects._containers.changed import Changed

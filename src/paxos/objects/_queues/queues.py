@@ -4,10 +4,11 @@ from collections.abc import AsyncGenerator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
-from functools import cached_property, partial
+from functools import partial
 from typing import Any, ClassVar, Generic, TypedDict, TypeVar, cast
 
 from paxos.errors import MisuseError
+from paxos.objects._client.cached import cached_property
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.contexts import ReusableContext
 from paxos.objects._client.deadlines import one_deadline

@@ -5,7 +5,7 @@ from contextlib import suppress
 from copy import copy
 from dataclasses import fields, is_dataclass
 from datetime import timedelta
-from functools import cached_property, lru_cache
+from functools import lru_cache
 from inspect import isfunction
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
@@ -15,6 +15,7 @@ from msgspec import inspect
 from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
+from paxos.objects._client.cached import cached_property
 from paxos.objects._values.coercion import coerce
 from paxos.objects._values.equality import (
     are_equal,

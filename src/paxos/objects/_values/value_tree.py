@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
 from itertools import chain, repeat
 from typing import Any, cast
 
 from msgspec import UNSET, inspect
 
 from paxos.codec._decoders import type_info
+from paxos.objects._client.cached import cached_property
 from paxos.objects._values.equality import Fields, fields_of
 from paxos.objects._values.models import as_record, dump_model, encode_part, is_model_class
 from paxos.state_machine._encoding import encoded

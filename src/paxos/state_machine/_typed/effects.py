@@ -151,8 +151,7 @@ def check_needs_no_objects(cls: type) -> None:
         raise MisuseError(
             f"{cls.__name__}.{attributes[0].name} needs the shared objects: run the class with "
             f"`paxos.objects.join(..., machine={cls.__name__})`. Or pass "
-            f"`with_objects({cls.__name__})` instead of the class, and run each node of "
-            "`serve_log` inside `async with ticking(server):`"
+            f"`with_objects({cls.__name__})` to `serve_log`"
         )
 
 
