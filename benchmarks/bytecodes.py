@@ -29,7 +29,6 @@ from types import FrameType
 from typing import Any
 
 from paxos.objects import connect, with_objects
-from paxos.objects._node.ticking import ticking
 from paxos.runtime import Cluster, create_store, read_cluster_file, serve_log
 from paxos.runtime._driver.disk_thread import InlineDisk, WhenDone
 from paxos.state_machine import TypedStateMachine, command, query
@@ -172,8 +171,7 @@ async def running_cluster() -> AsyncGenerator[dict[str, Callable[[str], Awaitabl
                 worker=DiskOnTheLoop,
                 jitter=Random(node).random,
             )
-            server = await stack.enter_async_context(serving)
-            await stack.enter_async_context(ticking(server))
+            await stack.enter_async_context(serving)
         await asyncio.sleep(2)
         objects = await stack.enter_async_context(connect(cluster, rng=Random(1)))
         await objects.client.transfer_leadership("A")

@@ -14,7 +14,7 @@ from pathlib import Path
 import uvloop
 
 from paxos.durable.disk import Disk, PosixDisk, real_disk
-from paxos.objects import ticking, with_objects
+from paxos.objects import with_objects
 from paxos.runtime import read_cluster_file, serve_log
 from paxos.state_machine import TypedStateMachine, command
 
@@ -58,10 +58,7 @@ async def serve(cluster_file: Path, node: str, data_dir: Path, disk: Disk) -> No
     """Run the node until it is killed."""
     cluster = read_cluster_file(cluster_file)
     machine = with_objects(Computer)
-    async with (
-        serve_log(cluster, data_dir, machine, node_id=node, disk=disk) as server,
-        ticking(server),
-    ):
+    async with serve_log(cluster, data_dir, machine, node_id=node, disk=disk):
         await asyncio.Event().wait()
 
 

@@ -20,7 +20,7 @@ from paxos._engine.cluster.bootstrap import BootstrapPlan, BootstrapRecord
 from paxos.cli import main
 from paxos.objects import connect, join
 from paxos.runtime import Cluster, read_cluster_file, write_cluster_file
-from paxos.runtime._bootstrap.first_start import prepare
+from paxos.runtime._bootstrap.first_start import inspect_bootstrap, prepare
 from runtime.event_loop import in_real_time
 from runtime.loopback import free_addresses
 
@@ -85,25 +85,23 @@ def test_inspect_fails_if_a_restored_directory_has_lost_its_backup(directory: Pa
     assert "founding/backup" in capsys.readouterr().err
 
 
-def test_init_does_not_overwrite_a_node_that_joined_a_bootstrap_plan(
-    directory: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_init_does_not_overwrite_a_node_that_joined_a_bootstrap_plan(directory: Path) -> None:
     file = directory / "cluster.toml"
     cluster = read_cluster_file(file)
     prepare(cluster, "A", directory / "a")
     with durable.open(directory / "a" / "founding") as store:
         card = BootstrapRecord("A", "disk", plan=BootstrapPlan(0, cluster.initial_configuration))
         store.save(msgspec.msgpack.encode(card))
-    assert main(["init", "--node", "A", str(directory / "a"), "--cluster", str(file)]) == 1
-    assert "is already bootstrapping, and does not need `paxos init`" in capsys.readouterr().err
+    assert main(["init", "--node", "A", str(directory / "a"), "--cluster", str(file)]) == 0
+    assert inspect_bootstrap(directory / "a").plan == card.plan
     assert not (directory / "a" / "state").exists()
 
 
-def test_init_replaces_a_node_that_has_not_joined_a_bootstrap_plan(directory: Path) -> None:
+def test_init_marks_the_directory_of_an_earlier_start(directory: Path) -> None:
     file = directory / "cluster.toml"
     prepare(read_cluster_file(file), "A", directory / "a")
     assert main(["init", "--node", "A", str(directory / "a"), "--cluster", str(file)]) == 0
-    assert (directory / "a" / "state").exists()
+    assert inspect_bootstrap(directory / "a").is_initialized
 
 
 @pytest.mark.long

@@ -194,7 +194,7 @@ def test_certs_claims_that_kept_certificates_name_their_hosts(admin):
         "get",
         "objects list",
         "objects set stock tea 3 --type dict[str,int]",
-        "objects delete stock",
+        "objects delete stock --all",
         "objects dump output",
         "objects load input",
         "locks",

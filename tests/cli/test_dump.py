@@ -40,7 +40,7 @@ def contents(cluster):
 def reload(cluster, paxos, file):
     paxos("dump", str(file))
     for info in cluster.list_objects():
-        paxos("delete", info.name)
+        paxos("delete", info.name, "--all")
     return paxos("load", str(file))
 
 
@@ -312,3 +312,36 @@ def test_a_dump_in_utf_16_is_refused_by_name(cluster, capsys, tmp_path, encoding
     assert "is in UTF-16" in error
     assert "`paxos objects dump FILE`" in error
     assert cluster.list_objects() == []
+
+
+def test_a_dump_is_one_point_in_the_log(cluster, paxos, tmp_path, monkeypatch):
+    accounts = [cluster.counter(name) for name in "ab"]
+    for account in accounts:
+        account.add(50)
+
+    async def then_transfer(shared, read=dump._lines_of):
+        lines = await read(shared)
+        accounts[0].add(-1)
+        accounts[1].add(1)
+        return lines
+
+    monkeypatch.setattr(dump, "_lines_of", then_transfer)
+    paxos("dump", str(tmp_path / "dump"))
+    lines = (tmp_path / "dump").read_text().splitlines()
+    assert sum(json.loads(line)["value"] for line in lines) == 100
+
+
+@pytest.mark.parametrize(
+    ("earlier", "is_kept"),
+    [
+        ('{"name":"hits","type":"counter","value":1}\n', False),
+        ('{"name":"other","type":"counter","value":1}\n', True),
+        ("my notes\n", True),
+        ("", False),
+    ],
+)
+def test_a_dump_keeps_an_unrelated_file(cluster, tmp_path, earlier, is_kept):
+    cluster.counter("hits").add(2)
+    (tmp_path / "dump").write_text(earlier)
+    assert main(["objects", "dump", str(tmp_path / "dump")]) == 0
+    assert [file.read_text() for file in tmp_path.glob("*.kept")] == [earlier] * is_kept

@@ -32,6 +32,7 @@ COMMANDS = {
     "init": "new --node A --cluster {root}/idle.toml",
     "node": "new --node A --cluster {root}/idle.toml",
     "inspect": "{root}/backup",
+    "secret": "new",
     "certs": "--cluster {root}/log.toml",
     "tokens": "--cluster {root}/access.toml",
     "status": "--cluster {root}/log.toml",

@@ -115,16 +115,6 @@ def test_each_command_is_the_same_if_unrelated_ones_are_left_out() -> None:
         assert related[name].format_help() == command.format_help()
 
 
-def test_a_missing_cryptography_package_is_reported_with_its_extra(
-    monkeypatch: pytest.MonkeyPatch, capsys: Capture
-) -> None:
-    monkeypatch.delitem(sys.modules, "paxos.cli.certs", raising=False)
-    monkeypatch.setitem(sys.modules, "cryptography", None)
-    assert main(["certs"]) == 1
-    remedy = "needs the cryptography package: pip install 'plain-paxos[certificates]'"
-    assert remedy in capsys.readouterr().err
-
-
 def test_import_and_help_load_no_heavy_modules() -> None:
     """Each command imports what it needs, so that `--help` is fast."""
     program = (

@@ -41,7 +41,7 @@ def cluster(node, monkeypatch):
     monkeypatch.setenv("PAXOS_CLUSTER", url)
     yield opened
     for info in opened.list_objects():
-        assert main(["objects", "delete", info.name]) == 0
+        assert main(["objects", "delete", info.name, "--all"]) == 0
 
 
 @pytest.fixture
@@ -165,14 +165,16 @@ def test_delete_removes_an_item_or_the_whole_object(cluster, paxos):
     seen.add(2)
     paxos("delete", "seen", "1")
     assert seen.copy() == {2}
-    paxos("delete", "seen")
+    paxos("delete", "seen", "--all")
     assert cluster.list_objects() == []
 
 
 MISTAKES = [
     ("get nothing", "there is no object 'nothing'"),
     ("get report", "`paxos locks`"),
-    ("delete nothing", "there is no object 'nothing'"),
+    ("delete nothing --all", "there is no object 'nothing'"),
+    ("delete stock", "pass --all"),
+    ("delete stock bolt --all", "name one KEY"),
     ("set nothing a 1", "create a dict with `set --type"),
     ("get stock nut", "'stock' has no key 'nut'"),
     ("delete stock nut", "'stock' has no key 'nut'"),
@@ -244,7 +246,7 @@ def test_deleting_a_whole_object_says_how_much_it_held(cluster, capsys):
     cluster.queue[int]("jobs").put(2, delay=6000)
     held = {"stock": "3 keys", "seen": "1 item", "hits": "the value 7", "jobs": "2 items"}
     for name, contents in held.items():
-        assert main(["objects", "delete", name]) == 0
+        assert main(["objects", "delete", name, "--all"]) == 0
         out, err = capsys.readouterr()
         assert out == ""
         assert f"{name!r}, with {contents}" in err
@@ -262,3 +264,11 @@ def test_delete_key_never_deletes_a_whole_object(cluster, capsys):
     assert main(["objects", "delete-key", "stock", "a"]) == 0
     assert capsys.readouterr() == ("", "")
     assert stock.copy() == {"b": 1}
+
+
+@pytest.mark.parametrize("words", [[], ["tea", "--all"]])
+def test_delete_needs_either_a_key_or_all(cluster, paxos, words):
+    stock = cluster.dict[str, int]("stock")
+    stock.set("tea", 1)
+    assert "pass --all" in paxos("delete", "stock", *words, code=1)
+    assert stock.get("tea") == 1

@@ -162,7 +162,7 @@ def test_a_union_is_ambiguous_only_for_its_own_kinds(capsys):
         ("paxos://a:1,/shop", "empty"),
         ("paxos://a:1, b:1/shop", "whitespace"),
         ("paxos://a:1;b:1/shop", "separator"),
-        ("paxos://me:secret@a:1/shop", "user name"),
+        ("paxos://me:secret@a:1/shop", "does not belong in a URL"),
         ("paxos://::1:7000/shop", "brackets"),
     ],
 )

@@ -39,6 +39,7 @@ DEPLOY = ROOT / "deploy"
 CONTAINERFILE = (DEPLOY / "container" / "Containerfile").read_text()
 BIN = Path(sys.executable).parent
 PLACEHOLDER = "<choose a name>"
+SECRET = "0123456789abcdef" * 4
 TIMEOUT = 120.0
 """Seconds for a start. Only a bug makes it matter."""
 
@@ -58,6 +59,7 @@ def of_systemd() -> Deployment:
     unit = (DEPLOY / "systemd" / "paxos@.service").read_text()
     command = re.findall(r"^ExecStart=(.*)$", unit, re.MULTILINE)[0]
     files = {"cluster.toml": (DEPLOY / "systemd" / "cluster.toml").read_text()}
+    files["secret"] = SECRET
     return Deployment({name: command.replace("%i", name).split() for name in "ABC"}, files, {})
 
 
@@ -66,7 +68,10 @@ def of_compose() -> Deployment:
     services = yaml.safe_load((DEPLOY / "container" / "compose.yaml").read_text())["services"]
     files = {"cluster.toml": (DEPLOY / "container" / "cluster.toml").read_text()}
     commands = {each["command"][0]: entry + each["command"] for each in services.values()}
-    return Deployment(commands, files, {})
+    variables = {
+        each["command"][0]: dict.fromkeys(each["environment"], SECRET) for each in services.values()
+    }
+    return Deployment(commands, files, variables)
 
 
 def resources() -> dict[str, dict[str, Any]]:
@@ -80,9 +85,11 @@ def of_kubernetes() -> Deployment:
     (container,) = spec["template"]["spec"]["containers"]
     pods = {files[pod]: pod for pod in (f"paxos-{number}" for number in range(spec["replicas"]))}
     command = container["command"] + container["args"]
-    return Deployment(
-        dict.fromkeys(pods, command), files, {name: {"POD": pod} for name, pod in pods.items()}
-    )
+    secrets = {
+        each["name"]: SECRET for each in container["env"] if "secretKeyRef" in each["valueFrom"]
+    }
+    variables = {name: {"POD": pod} | secrets for name, pod in pods.items()}
+    return Deployment(dict.fromkeys(pods, command), files, variables)
 
 
 def named(text: str) -> str:
@@ -159,7 +166,9 @@ def installed(deployment: Deployment, root: Path) -> Generator[Callable[..., str
 
     def paxos(*words: str) -> str:
         command = [str(BIN / "paxos"), *words, "--cluster", str(file)]
-        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+        return subprocess.check_output(
+            command, text=True, env=os.environ | {"PAXOS_SECRET": SECRET}
+        )
 
     with free_addresses(3) as addresses:
         here = dict(zip(cluster.addresses, addresses, strict=True))
@@ -170,7 +179,7 @@ def installed(deployment: Deployment, root: Path) -> Generator[Callable[..., str
 @pytest.mark.long
 @pytest.mark.parametrize("read", [of_systemd, of_compose, of_kubernetes])
 def test_three_nodes_start_from_the_files(tmp_path: Path, read: Callable[[], Deployment]) -> None:
-    """They start together, without `paxos init`, and restart from their data directories."""
+    """They start together, with their secret, and restart from their data directories."""
     deployment = read()
     with installed(deployment, tmp_path) as paxos:
         for value in ("hot", "cold"):

@@ -53,6 +53,8 @@ RESTORE, START_RESTORED = section("Restore")
 RECOVER, COMPARE = section("Recover from a data directory")
 (MERGE,) = section("Merge several directories")
 (SALVAGE,) = section("Salvage a damaged directory")
+(MAKE_SECRET,) = section("The secret")
+ADD_SECRET, REMOVE_SECRET = section("Rotate the secret")
 ACCESS, CERTS = section("Set up a new cluster")
 CREATE_TOKEN, USE_TOKEN = section("Give a client a token")
 (REVOKE,) = section("Revoke a token")
@@ -251,7 +253,7 @@ def test_recover_from_a_data_directory_as_a_failed_backup_advises(hosts):
     hosts.lose("B")
     hosts.lose("C")
     advice, if_still_running = advice_in(hosts.refusal("paxos backup shop.backup --timeout 1"))
-    assert if_still_running == "paxos repair DIR --from NODE"
+    assert if_still_running == "paxos backup --node NODE FILE"
     assert [advice.replace("DIR FILE", "./shop-A survivor.backup")] == commands_in(RECOVER)
     hosts.run(RECOVER, "A")
     shutil.copy(hosts.path("A", "survivor.backup"), hosts.path(ADMIN))
@@ -305,6 +307,22 @@ def test_salvage_a_damaged_directory_as_a_failed_backup_advises(stopped):
 
 
 # Access control.
+
+
+def test_rotate_the_secret(stopped):
+    hosts = stopped
+    hosts.run(MAKE_SECRET)
+    hosts.distribute("shop.secret")
+    old = shutil.copy(hosts.path(ADMIN, "shop.secret"), hosts.path("client"))
+    hosts.configure(replace(hosts.settings, top='secret_file = "shop.secret"\n'))
+    hosts.start_all()
+    for step in ADD_SECRET, REMOVE_SECRET:
+        hosts.run(step)
+        hosts.distribute("shop.secret")
+        restart_one_by_one(hosts)
+        hosts.check()
+    url = f"paxos://{hosts.settings.nodes['A']}/shop?secret_file={old}"
+    assert "a different secret" in hosts.refusal(f"paxos objects list --cluster {url}", "client")
 
 
 def set_up_access(hosts, more=""):
@@ -374,5 +392,5 @@ def test_only_files_without_data_or_secrets_are_readable_by_others(stopped):
     hosts.configure(replace(hosts.settings, name="shop-2", joining=frozenset()))
     hosts.run(f"{RESTORE}paxos restore - --node B shop-2-B < shop.backup")
     readable = {path.name for path in hosts.root.glob("*/**/*") if path.stat().st_mode & 0o077}
-    public = {"cluster.toml", "log", "certificates", "revoked-tokens.txt"}
+    public = {".gitignore", "cluster.toml", "log", "certificates", "revoked-tokens.txt"}
     assert {name for name in readable if not name.endswith(".pem")} <= public

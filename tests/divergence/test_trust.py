@@ -13,6 +13,7 @@ FORBIDDEN = {
     Doubt.UNCOMPARED: {"regular_snapshot"},
     Doubt.OUTVOTED: {"send_snapshot"},
     Doubt.DIVERGED: {"lead"},
+    Doubt.NO_DIRECTORY: {"regular_snapshot", "lead", "vote", "follow"},
 }
 
 

@@ -22,7 +22,7 @@ INTERNAL = [
     r"(Counter|Dict|Election|Queue|ReadWriteLock|Set|ThreadBlock)\.__init__",
     r"(AcquiredLock|ReceivedJob|Transaction|LogServer|NodeServer|(Log)?Result|Restored)\.__init__",
     r"(Database|Mirror|Store|LogStore|SnapshotReader)\.__init__",
-    r"LogClient\.(heard|lost|other_protocol|snapshot_part)|(Log)?Result\.by|DiskState\.with_file",
+    r"LogClient\.(heard|lost|incompatible|snapshot_part)|(Log)?Result\.by|DiskState\.with_file",
     r"Stats\.observe",
     r"Player\.(__init__|delivery_of|servers)",
     r"\w+Suite\.(crashes|failing|network|open|some)",

@@ -111,20 +111,20 @@ def test_the_first_steps_print_what_the_tutorial_shows(tmp_path):
 
 
 @pytest.mark.long
-def test_the_tutorial_goes_to_three_empty_hosts_with_tls(tmp_path):
-    settings, certs, _, status = BLOCKS["Run it on a real cluster"]
+def test_the_tutorial_goes_to_three_empty_hosts_with_a_secret(tmp_path):
+    settings, secret, init, _, status = BLOCKS["Run it on a real cluster"]
     for number, port in enumerate(free_ports(3), 1):
         settings = settings.replace(f"10.0.0.{number}:7000", f"{HOST}:{port}")
     laptop = tmp_path / "laptop"
     laptop.mkdir()
     (laptop / "cluster.toml").write_text(settings)
-    run_in(laptop, *commands_in(certs))
+    run_in(laptop, *commands_in(secret))
     with shop_hosts(tmp_path, "ABC") as hosts:
         for host in hosts:
             (host.directory / "cluster.toml").write_text(settings)
-            (host.directory / "certificates").mkdir()
-            for name in "authority.pem", f"{host.node}.pem", f"{host.node}.key":
-                shutil.copy(laptop / "certificates" / name, host.directory / "certificates")
+            shutil.copy(laptop / "shop.secret", host.directory)
+        assert run_in(hosts[0].directory, *commands_in(init)).split() == output_in(init).split()
+        for host in hosts:
             host.start(uvicorn, "--workers=2")
         for host in hosts:
             host.wait_until_ready()

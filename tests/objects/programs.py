@@ -22,7 +22,7 @@ from uuid import UUID
 
 import paxos
 from objects.samples import CONTAINERS, SAMPLES, Color, Html, Level, Mean, Shade, Size
-from paxos import blocking, cli
+from paxos import blocking, cli, runtime
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 
 VALUES = [value for values in SAMPLES.values() for value in values]
@@ -248,7 +248,8 @@ def dump_and_load(cluster, rng, object_count):
     def dump_and_delete():
         assert shell("dump", "dump.jsonl") is None
         for info in cluster.list_objects():
-            assert shell("delete", info.name) is None
+            flags = ["--all"] if hasattr(runtime, "init_cluster") else []  # as of 0.12.0
+            assert shell("delete", info.name, *flags) is None
         return [*map(json.loads, Path("dump.jsonl").read_text().splitlines())]
 
     before = dump_and_delete()

@@ -58,6 +58,7 @@ def backups(root, one, other) -> None:
         restored = runtime.restore(one(root / "live"), new, "A", other(root / "new"))
         assert restored == runtime.read_backup(other(root / "live"))
         runtime.rename_restored(new, "A", one(root / "new"))
+        assert runtime.init_cluster(shop.cluster, "A", one(root / "initialized")) is not None
         assert runtime.read_membership(one(root / "new")).cluster == "shop-2"
         enter(runtime.serve_log(new, one(root / "new"), Ledger))
 

@@ -36,9 +36,11 @@ class Settings:
     nodes: dict[str, Address]
     joining: frozenset[str] = frozenset()
     more: str = ""
+    top: str = ""
 
     def __str__(self):
         text = f'cluster = "{self.name}"\nmode = "log"\nlimits.snapshot_entries = 200\n'
+        text += self.top
         for node, address in self.nodes.items():
             text += f'[nodes.{node}]\naddress = "{address}"\n'
             if node in self.joining:

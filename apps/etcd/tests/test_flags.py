@@ -288,3 +288,12 @@ def test_a_node_joins_with_initial_cluster_state_existing(static_cluster):
     assert status == 0, output
     assert eventually(lambda: cluster["infra2"].get("key")) == "value"
     assert "infra2" in json.dumps(cluster["infra0"]("cluster/member/list", linearizable=True))
+
+
+def test_a_peer_port_beyond_loopback_needs_a_secret_or_a_flag(monkeypatch):
+    line = "--name=A --listen-peer-urls=http://0.0.0.0:2380"
+    with pytest.raises(MisuseError, match="`paxos secret FILE`"):
+        settings(line)
+    assert settings(f"{line} --peer-insecure").cluster.insecure
+    monkeypatch.setenv("PAXOS_SECRET", "0123" * 8)
+    assert settings(line).cluster.load_tls("A") is not None

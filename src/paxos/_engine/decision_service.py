@@ -19,6 +19,7 @@ from paxos.messages import (
     Envelope,
     HeartbeatAnswer,
     Message,
+    Name,
     Proposal,
     ValueChosen,
 )
@@ -35,6 +36,18 @@ class Decide(Wire, tag="decide", frozen=True):
 
 class AskStatus(Wire, tag="status", frozen=True):
     """Report this node's status."""
+
+
+class AskIfKnown(Wire, tag="if known", frozen=True):
+    """Report whether this node has met a data directory of that one since it started."""
+
+    node_id: Name
+
+
+class Known(Wire, tag="known", frozen=True):
+    """The reply to `AskIfKnown`."""
+
+    is_known: bool
 
 
 class Watch(Wire, tag="watch", frozen=True):
@@ -72,8 +85,8 @@ class Happened(Wire, tag="event", frozen=True):
     text: Reason
 
 
-Call: TypeAlias = Decide | AskStatus | Watch
-Reply: TypeAlias = ChosenOutcome | Status | Happened
+Call: TypeAlias = Decide | AskStatus | AskIfKnown | Watch
+Reply: TypeAlias = ChosenOutcome | Status | Known | Happened
 
 
 class ClientLost(Immutable, gc=True):
@@ -200,6 +213,9 @@ class DecisionService:
                     self._replies.append((client, outcome_of(chosen)))
             case AskStatus():
                 self._replies.append((client, self.status(self._now)))
+            case AskIfKnown(node_id):
+                is_known = node_id in dict(self._machine.node.node.incarnations)
+                self._replies.append((client, Known(is_known)))
             case Watch():
                 self._replies.append((client, self.status(self._now)))
                 self._watching.append(client)

@@ -107,6 +107,9 @@ class ReportedUnreachable(Immutable):
     last_client_at: float
     """When a client last connected to this node."""
 
+    drops_large_packets: bool = False
+    """Whether the peer can connect, but loses large packets on the way to this node alone."""
+
 
 class Measured(Immutable):
     """Input: the free memory and disk space of this node."""

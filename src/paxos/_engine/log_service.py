@@ -535,7 +535,7 @@ class LogService(Generic[M]):
         if isinstance(part, DatabaseMessage):
             self._database.receive(sender, part)
             self._advance_migrations()
-        else:
+        elif self._trust.may.follow:
             self._catch_up.allow_for(self.node.heartbeats.timing)
             self._catch_up.receive(sender, part, self.node.log.chosen_below, self._now)
 
@@ -593,7 +593,8 @@ class LogService(Generic[M]):
         machine = self._machine
         message = envelope.message
         now = self._now
-        if not self._trust.may.vote and isinstance(message, _ASKS_FOR_VOTE):
+        may = self._trust.may
+        if not may.vote and (not may.follow or isinstance(message, _ASKS_FOR_VOTE)):
             return False
         if isinstance(message, (HeartbeatAnswer, TakeOver)):
             if self._avoids_leading(message):
@@ -810,7 +811,7 @@ class LogService(Generic[M]):
     def _submit(self, client: Client, call: Submit) -> None:
         number = call.number
         request = call.request
-        if self._leader_transfer.is_stopping:
+        if self._leader_transfer.is_stopping or not self._trust.may.follow:
             self._reply(client, self._not_leader(number))
         elif len(request) > self._value_bytes + REQUEST_OVERHEAD:
             reason = (
@@ -947,7 +948,7 @@ class LogService(Generic[M]):
 
     def _on_doubt(self, doubt: Doubt) -> None:
         """Send the waiting clients elsewhere, if this node no longer serves them."""
-        if doubt is Doubt.UNCONFIRMED:
+        if doubt in {Doubt.UNCONFIRMED, Doubt.NO_DIRECTORY}:
             self.give_up()
         elif doubt is Doubt.DIVERGED:
             self._is_dirty = True

@@ -127,6 +127,9 @@ class Unreachable(Wire, tag="unreachable", frozen=True):
     has_new_client: bool
     """Whether a new connection has just reached the sender itself."""
 
+    drops_large_packets: bool = False
+    """Whether only large requests fail, although they get from the sender to another member."""
+
 
 class Digests(Wire, tag="digests", frozen=True):
     """Carries an encoded `DigestReport`, with which replicas compare themselves."""

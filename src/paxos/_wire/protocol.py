@@ -50,6 +50,9 @@ class RefusalKind(Enum):
     STALE_DIRECTORY = "stale directory"
     """The peer runs from an old copy of its data directory."""
 
+    NO_SECRET = "no secret"  # noqa: S105 - only a name
+    """The node has a secret, and the connection does not use TLS."""
+
 
 class Refused(Wire, tag="refused", frozen=True):
     """The last message of a connection that a node refuses. Its requests had no effect."""

@@ -57,7 +57,7 @@ class TrustStatus(Struct, frozen=True):
     """One page of the revoked IDs."""
 
     unlisted: tuple[str, ...] = ()
-    """Some of the revoked IDs missing from the node's file. A restart would forget them."""
+    """Some of the revoked IDs missing from the node's file. The node itself remembers them."""
 
     is_list_damaged: bool = False
 
@@ -129,6 +129,7 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
     has_findings: bool = False
     """Whether it knows of a divergence, or of a replay that needs attention."""
 
+    has_lost_directory: bool = False
     not_ready_reason: str = ""
     ids: dict[str, float] = {}
     """Hashes of its data directory and its code, by which a worker recognizes its own node."""

@@ -146,6 +146,18 @@ class AskForMetrics(Inquiry, tag="metrics", frozen=True):
     """Request: report the node's counters, load and health."""
 
 
+ECHO_BYTES: Final = 16 << 10
+"""More than a jumbo frame holds."""
+
+Padding = Annotated[bytes, Meta(max_length=ECHO_BYTES)]
+
+
+class Echo(Inquiry, tag="echo", frozen=True):
+    """Request: send these bytes back, to show that large packets get through."""
+
+    padding: Padding
+
+
 class AskForFindings(Inquiry, tag="findings", frozen=True):
     """Request: report what the node knows about divergence."""
 
@@ -194,6 +206,13 @@ class Identified(Wire, tag="identified", frozen=True):
 
     number: int
     node: NodeInfo
+
+
+class Echoed(Wire, tag="echoed", frozen=True):
+    """Reply to `Echo`."""
+
+    number: int
+    padding: Padding
 
 
 class MetricsReport(Wire, tag="metrics", frozen=True):
@@ -320,6 +339,7 @@ LogCall: TypeAlias = (
     | AskLogStatus
     | Identify
     | AskForMetrics
+    | Echo
     | AskForFindings
     | AskForTrust
     | AskForSnapshot
@@ -339,6 +359,7 @@ LogReply: TypeAlias = (
     | LogStatus
     | Identified
     | MetricsReport
+    | Echoed
     | FindingsReport
     | TrustReport
     | SnapshotPart

@@ -39,7 +39,7 @@ SEPARATE_STORE = "To share data with Python programs, use `paxos objects` instea
 GROUPS = {
     "use a cluster": "objects call timers lock locks decide",
     "operate a cluster": (
-        "node init status members transfer activate backup restore inspect certs tokens"
+        "node init status members transfer activate backup restore inspect secret certs tokens"
     ),
     "deploy your own class": "try-deploy acknowledge repair",
     "learn and check Paxos": "demo lab grade rules replay sim explore prove check",
@@ -65,7 +65,7 @@ def program(command: str | None = None) -> Command:
     )
     builders = {
         _add_demo: "demo",
-        _add_node_commands: "init node inspect certs",
+        _add_node_commands: "init node inspect secret certs",
         _add_tokens: "tokens",
         _add_client_commands: "status decide put get watch members transfer activate",
         _add_call: "call",
@@ -258,11 +258,12 @@ def _add_demo(commands: Subparsers) -> None:
 
 
 def _add_node_commands(commands: Subparsers) -> None:
-    text = "create the data directory of a new node"
-    init = _command(commands, "init", "node:init", text, example="--node A ./a")
+    text = "let a new cluster start: run this once, on one host"
+    init = _command(commands, "init", "_init:init", text, example="--node A")
     _add(init, "--node ID", "the node's ID in the cluster", required=True)
     _add_cluster(init)
-    init.add_argument("data_dir", type=file_name, metavar="DIR", help="the new data directory")
+    text = "the node's data directory (default: that of the waiting node, or else NAME-ID)"
+    init.add_argument("data_dir", type=file_name, metavar="DIR", nargs="?", help=text)
 
     node = _command(
         commands, "node", "node:run_node", "run a node until SIGTERM", example="--node A"
@@ -281,6 +282,10 @@ def _add_node_commands(commands: Subparsers) -> None:
     inspect = _command(commands, "inspect", "node:inspect", text, example="./a")
     text = "a node's data directory, or a backup; - reads a backup from standard input"
     inspect.add_argument("data_dir", type=file_to_read, metavar="DIR", help=text)
+
+    text = "make the secret that a cluster's nodes and clients share"
+    secret = _command(commands, "secret", "_secret:make_secret", text, example="shop.secret")
+    secret.add_argument("file", type=file_name, metavar="FILE", help="the file to create")
 
     text = "create a cluster's TLS certificates, and the authority that signs its tokens"
     certs = _command(commands, "certs", "certs:make_certificates", text, example="")
@@ -392,6 +397,7 @@ def _add_timers(commands: Subparsers) -> None:
     _add(timers, "KEY", "only the timers with these keys", nargs="*", default=[])
     _add_flag(timers, "--retry", "run their commands again")
     _add_flag(timers, "--discard", "forget them")
+    _add_flag(timers, "--all", "with --discard, in place of keys: all failed timers")
     _add_flag(timers, "--reset-clock", "move now() back to the leader's time, after a wrong clock")
     _add(timers, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration, default=10.0)
     _add_connection(timers)
@@ -411,7 +417,7 @@ def _add_objects(commands: Subparsers) -> None:
         ("requeue", "move all items of a dead-letter queue to another queue"),
         ("set", "set the value of a key in a dict"),
         ("delete-key", "delete one key of a dict, or one item of a set"),
-        ("delete", "delete a whole object; with a KEY, the same as delete-key"),
+        ("delete", "delete one KEY, or with --all a whole object"),
         ("watch", "print each entry and then each change as a line of JSON, until Ctrl-C"),
         ("dump", "write the contents of all objects as JSON Lines"),
         ("load", "create the objects of a dump, none of which may exist"),
@@ -432,6 +438,8 @@ def _add_objects(commands: Subparsers) -> None:
     _add(set_key, "--type TYPE", "create the dict if needed, with a type such as 'dict[str, int]'")
     _add(set_key, "--ttl TIME", "remove the key after this time, like 1h", type=duration(0.1))
 
+    _add_flag(actions.choices["delete"], "--all", "delete the whole object")
+
     states = "ready", "delayed", "in_progress"
     _add(actions.choices["jobs"], "--state STATE", f"only: {', '.join(states)}", choices=states)
     _add(actions.choices["cancel"], "ID", "the ID that `paxos objects jobs` shows")
@@ -447,7 +455,7 @@ def _add_objects(commands: Subparsers) -> None:
     for command in (objects, *actions.choices.values()):
         _add_connection(command)
         _add(command, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration)
-    objects.set_defaults(timeout=10.0, type=None, ttl=None, state=None)
+    objects.set_defaults(timeout=10.0, type=None, ttl=None, state=None, all=False)
 
 
 def _add_lock_commands(commands: Subparsers) -> None:

@@ -3,11 +3,18 @@
 from __future__ import annotations
 
 import argparse
+import os
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar, cast
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from paxos._wire.grants import Grant
 from paxos.cli.output import FAILED, OK, Answer, Output
@@ -24,17 +31,7 @@ from paxos.runtime._config.tls import (
     read_token_authority,
 )
 from paxos.runtime._config.tokens import Access, encode_token
-
-try:
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes, serialization
-    from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
-    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-    from cryptography.x509.oid import ExtendedKeyUsageOID
-except ModuleNotFoundError as error:
-    raise MisuseError(
-        "this command needs the cryptography package: pip install 'plain-paxos[certificates]'"
-    ) from error
+from paxos.runtime._process.private_files import hide_directory_from_git, hide_file_from_git
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
@@ -43,6 +40,7 @@ T = TypeVar("T")
 
 LIFETIME = timedelta(days=3650)
 
+PRIVATE_MODE = 0o600
 PUBLIC_MODE = 0o666
 """The mode of a file that holds no secret. Only the umask restricts it."""
 
@@ -294,7 +292,9 @@ def _load_or_create_key(path: Path) -> CertificateIssuerPrivateKeyTypes:
     """Load a private key, generating it first if the file does not exist."""
     if not path.exists():
         key = ec.generate_private_key(ec.SECP256R1())
-        _write(path, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), 0o600)
+        _write(
+            path, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), PRIVATE_MODE
+        )
     found = _read(path, lambda data: serialization.load_pem_private_key(data, None))
     return cast("CertificateIssuerPrivateKeyTypes", found)  # other key types cannot sign
 
@@ -309,9 +309,16 @@ def _read(path: Path, load: Callable[[bytes], T]) -> T:
 
 def _write(path: Path, content: bytes, mode: int) -> None:
     """Write a file atomically, because the next run keeps any file that exists."""
-    path.parent.mkdir(parents=True, exist_ok=True)
+    if not path.parent.exists():
+        path.parent.mkdir(parents=True)
+        hide_directory_from_git(path.parent)
+    if mode == PRIVATE_MODE:
+        hide_file_from_git(path)
     temporary = path.with_name(f"{path.name}.new")
     temporary.unlink(missing_ok=True)  # a leftover would keep its own mode
     temporary.touch(mode, exist_ok=False)
-    temporary.write_bytes(content)
+    with temporary.open("wb") as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
     temporary.rename(path)

@@ -7,28 +7,33 @@ import os
 import shutil
 import stat
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import IO, Annotated, Any, Final, NamedTuple
 
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType, json, msgpack
 
+from paxos.cli._frozen_objects import FrozenObjects
 from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.objects import Untyped
-from paxos.cli.output import OK, Answer, Output, name_of_file
+from paxos.cli.output import OK, Answer, Output, keep_aside, name_of_file
 from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import json_decoder, msgpack_decoder
 from paxos.errors import MisuseError, PaxosError
-from paxos.objects import ObjectCluster, connect
+from paxos.objects import AccessDeniedError, CommandError, ObjectCluster, connect
+from paxos.objects._client.client import ObjectClient
 from paxos.objects._containers.base import first_that_fit
 from paxos.objects._machine.keys import THERE, TRANSIENT
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import LARGEST, ONLY
 from paxos.objects._queues.job_list import read_jobs
 from paxos.objects._values.serializers import check_integer
+from paxos.runtime import Cluster
 from paxos.runtime._backup.format import sync_directory
+from paxos.runtime._client.inquiries import ask_applied_below
 from paxos.runtime._process.private_files import for_owner_only
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._classes.durations import milliseconds
@@ -85,18 +90,12 @@ class Write(NamedTuple):
 
 def dump(options: argparse.Namespace, out: Output) -> Answer:
     """Write the contents of all objects to a file."""
-
-    async def read() -> list[Line]:
-        async with connect(read_log_cluster(options), timeout=options.timeout) as cluster:
-            lines: list[Line] = []
-            for info in await cluster.list_objects():
-                lines += await _lines_of(Untyped(cluster, info.name, info.type))
-            return lines
-
-    lines = run_request(read())  # first, so that an outage does not leave a partial file
+    settings = read_log_cluster(options)
+    lines = run_request(_read(settings, options.timeout))  # first: an outage must leave no file
     encoded_lines = _encode_lines(lines)
     if _is_replaceable(options.file):
-        _replace_file(options.file.resolve(), encoded_lines)
+        path = options.file.resolve()
+        _replace_file(path, encoded_lines, keeps_old=not _supersedes(lines, path))
     else:
         with _opened(options.file, "wb") as file:
             file.writelines(encoded_lines)
@@ -123,7 +122,7 @@ def load(options: argparse.Namespace, out: Output) -> Answer:
                 if info.name in names:
                     raise MisuseError(
                         f"the object {info.name!r} exists, so nothing was loaded: delete it with "
-                        "`paxos objects delete`, or remove its lines from the dump and "
+                        "`paxos objects delete --all`, or remove its lines from the dump and "
                         f"{REMOVE_MARKS}"
                     )
             try:
@@ -146,6 +145,45 @@ def _opened(file: Path | IO[bytes], mode: str) -> IO[bytes] | nullcontext[IO[byt
 # Dumping.
 
 
+async def _read(settings: Cluster, timeout: float) -> list[Line]:
+    """Return the lines of all objects, at one point of the log."""
+    async with connect(settings, timeout=timeout) as cluster:
+        position = partial(ask_applied_below, cluster.client, timeout=timeout)
+        before = await position()
+        kinds = {info.name: info.type for info in await cluster.list_objects()}
+        with suppress(CommandError):  # an object may have been replaced by another type
+            lines = await _lines_of_all(cluster, kinds)
+            if await position() == before:
+                return lines
+        frozen = FrozenObjects(settings, cluster.client)
+        try:
+            await frozen.fetch(await position())
+        except AccessDeniedError as error:
+            raise AccessDeniedError(
+                "the objects changed during the dump, so it needs a snapshot, which only an admin "
+                "may take: use such a token, or pause the writers"
+            ) from error
+        return await _lines_of_all(frozen, frozen.kinds())
+
+
+async def _lines_of_all(client: ObjectClient, kinds: Mapping[str, str]) -> list[Line]:
+    lines: list[Line] = []
+    for name, kind in kinds.items():
+        lines += await _lines_of(Untyped(client, name, kind))
+    return lines
+
+
+def _supersedes(lines: list[Line], path: Path) -> bool:
+    """Whether this file is missing or empty, or is a dump with one of these objects."""
+    names = {line.name for line in lines}
+    with suppress(FileNotFoundError):
+        if path.stat().st_size:
+            with suppress(MisuseError, OSError), path.open("rb") as file:
+                return any(line.name in names for line in _read_lines(file, str(path)).values())
+            return False
+    return True
+
+
 def _encode_lines(lines: list[Line]) -> Iterator[bytes]:
     endings = {0: START_MARK, len(lines) - 1: END_MARK} if len(lines) > 1 else {}
     for index, line in enumerate(lines):
@@ -158,23 +196,25 @@ def _is_replaceable(file: Path | IO[bytes]) -> bool:
     return isinstance(file, Path) and (file.is_file() or not file.exists())
 
 
-def _replace_file(path: Path, texts: Iterable[bytes]) -> None:
+def _replace_file(path: Path, texts: Iterable[bytes], *, keeps_old: bool = False) -> None:
     """Write all of a file, or leave it unchanged. An existing file keeps its mode."""
-    partial = path.with_name(f"{path.name}.{os.getpid()}.partial")
+    unfinished = path.with_name(f"{path.name}.{os.getpid()}.partial")
     try:
-        partial.unlink(missing_ok=True)  # a leftover would keep its own mode
-        with open(partial, "xb", opener=for_owner_only) as file:
+        unfinished.unlink(missing_ok=True)  # a leftover would keep its own mode
+        with open(unfinished, "xb", opener=for_owner_only) as file:
             if path.exists():
-                shutil.copymode(path, partial)
+                shutil.copymode(path, unfinished)
             file.writelines(texts)
             file.flush()
             os.fsync(file.fileno())
-        partial.replace(path)
+        if keeps_old:
+            keep_aside(path)
+        unfinished.replace(path)
         sync_directory(path.parent)
     except OSError as error:
         raise MisuseError(f"cannot write {path}: {error.strerror}. Choose another file") from error
     finally:
-        partial.unlink(missing_ok=True)
+        unfinished.unlink(missing_ok=True)
 
 
 async def _lines_of(shared: Untyped) -> list[Line]:

@@ -1,4 +1,4 @@
-"""`paxos init`, `node` and `inspect`: the commands that run on a node's host."""
+"""`paxos node` and `inspect`: the commands that run on a node's host."""
 
 import argparse
 import asyncio
@@ -20,19 +20,16 @@ from paxos.cli.signals import stop_on_signal
 from paxos.cli.status import status_as_json
 from paxos.durable import write_ahead_log
 from paxos.durable.disk import real_disk
-from paxos.durable.errors import LostError, StorageError
+from paxos.durable.errors import LostError
 from paxos.errors import MisuseError
 from paxos.messages import NOTHING_ACCEPTED
-from paxos.runtime import Cluster, LogServer, create_store, read_cluster_file, serve, serve_log
+from paxos.runtime import Cluster, LogServer, read_cluster_file, serve, serve_log
 from paxos.runtime._backup.format import read_backup, regular_path
 from paxos.runtime._bootstrap.first_start import (
     BOOTSTRAP_DIR,
     data_dir_of,
-    discover_members,
-    forget_unjoined,
     inspect_bootstrap,
     is_unused,
-    settings_for_joining,
 )
 from paxos.runtime._bootstrap.from_backup import BACKUP
 from paxos.runtime._capacity.allocator import use_one_arena
@@ -52,62 +49,17 @@ DESCRIPTOR_DIRS = Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd")
 """Directories of file descriptors, such as /dev/stdin. A data directory cannot go there."""
 
 
-def init(options: argparse.Namespace, out: Output) -> Answer:
-    """Create the data directory of a node that has never run."""
-    real_disk()  # fail at once on a platform that cannot run nodes
-    cluster = on_network(read_cluster_file(options.cluster), options.message_network)
-    if cluster.is_log:
-        if options.node not in cluster.addresses:
-            raise MisuseError(
-                f"{options.cluster} has no node {options.node}: add [nodes.{options.node}] with "
-                "its address, and with joins = true if the cluster has run before"
-            )
-        members = asyncio.run(discover_members(cluster, options.node))
-        if members and options.node not in cluster.joining:
-            out.print(
-                f"The cluster runs without {options.node}, so this is a joining node. Set joins = "
-                f"true under [nodes.{options.node}] in {options.cluster}"
-            )
-        cluster = settings_for_joining(cluster, options.node, members)
-        # A refused or interrupted first start may have left a bootstrap record.
-        forget_unjoined(options.data_dir)
-        if inspect_bootstrap(options.data_dir) is not None:
-            raise MisuseError(
-                f"{options.data_dir} is already bootstrapping, and does not need `paxos init`. "
-                f"Start it with: paxos node --node {options.node} {options.data_dir}"
-            )
-    try:
-        owner = create_store(cluster, options.node, options.data_dir)
-    except StorageError as error:
-        if not isinstance(error.__cause__, OSError):
-            raise
-        reason = error.__cause__.strerror
-        parent = options.data_dir.parent
-        if not parent.exists():
-            reason = f"there is no directory {parent}. Create it first"
-        raise MisuseError(f"cannot create {options.data_dir}: {reason}") from error
-    out.print(
-        f"Created data directory {options.data_dir} for node {owner.node_id} of cluster "
-        f'"{cluster.name}"'
-    )
-    _warn_of_second_cluster(cluster, owner.node_id, options.data_dir)
-    return OK, {"folder": str(options.data_dir), "owner": owner}
-
-
-def _warn_of_second_cluster(cluster: Cluster, node_id: str, data_dir: Path) -> None:
-    """Warn of what no check can rule out: members that are down may know an earlier directory."""
-    initial_members = cluster.addresses.keys() - cluster.joining
-    if cluster.is_log and node_id in initial_members and len(initial_members) > 1:
-        Output(stderr=True).print(
-            f"paxos: warning: if {node_id} has run before, it can now form a second cluster with "
-            f"members that never met it. In that case, move {data_dir} aside, and replace the "
-            "member with `paxos members`, which needs a quorum. A new cluster is safer without "
-            f"`paxos init`: start each member as in `paxos node --node {node_id}`, which waits for "
-            "all the others"
+def default_data_dir(cluster: Cluster, options: argparse.Namespace) -> Path:
+    """Return the data directory of a node for which the command line names none."""
+    if not options.cluster.is_file() or options.cluster.parent in DESCRIPTOR_DIRS:
+        raise MisuseError(
+            "there is no default data directory when the cluster file is a stream: "
+            f"name the data directory, as in: paxos {options.command} --node {options.node} "
+            f"--cluster {options.cluster} ./{cluster.name}-{options.node}"
         )
-
-
-# Running.
+    directory = data_dir_of(cluster, options.node)
+    beside_file: Path = options.cluster.parent / directory.name  # as short as the user wrote it
+    return beside_file
 
 
 def run_node(options: argparse.Namespace, out: Output) -> Answer:
@@ -122,13 +74,7 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
     if data_dir is None:
         if node_id is None:
             raise MisuseError("name the node, as in: paxos node --node A")
-        if not options.cluster.is_file() or options.cluster.parent in DESCRIPTOR_DIRS:
-            raise MisuseError(
-                "there is no default data directory when the cluster file is a stream: "
-                "name the data directory, as in: paxos node "
-                f"--node {node_id} --cluster {options.cluster} ./{cluster.name}-{node_id}"
-            )
-        data_dir = data_dir_of(cluster, node_id, options.cluster.parent)
+        data_dir = default_data_dir(cluster, options)
     elif node_id is None and cluster.is_log and is_unused(data_dir):
         if str(data_dir) in cluster.addresses:  # `paxos node A` was meant as `--node A`
             suggested_command = f"paxos node --node {data_dir}"
@@ -155,7 +101,10 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
             "it again. Only for a single decision, run: "
             f"paxos init --node {node_id or 'A'} {data_dir}"
         ) from error
-    return OK, {"node": status.node_id, **status_as_json(status)}
+    answer = {"node": status.node_id, **status_as_json(status)}
+    if is_unused(data_dir):
+        return FAILED, answer | {"error": f"{data_dir} is gone, so this node cannot start again"}
+    return OK, answer
 
 
 def _share_memory_under_ulimit() -> None:
@@ -178,18 +127,12 @@ async def _serve_until_signal(
             signals.enter_context(stop_on_signal(stop, server.world.disk))
             await _run_until(stop, server.identity.node_id, cluster, out)
             return server.status()
-    # Importing the objects is slow, and not every node needs them.
-    from paxos.objects._node.combined import MachineWithObjects  # noqa: PLC0415 - see above
-    from paxos.objects._node.ticking import ticking  # noqa: PLC0415 - see above
-
     serving = partial(serve_log, cluster, data_dir, node_id=node_id, worker=InlineDisk)
     async with AsyncExitStack() as signals, AsyncExitStack() as stack:
         if machine is None:
             log = await _serve_built_in(stack, serving)
         else:
             log = await stack.enter_async_context(serving(machine))
-        if isinstance(log.machine, MachineWithObjects):
-            await stack.enter_async_context(ticking(log))
         tasks = await stack.enter_async_context(asyncio.TaskGroup())
         removal = tasks.create_task(_stop_once_removed(log, stop, out))
         # Handle signals only now, so that they can still interrupt a long startup. `signals` is

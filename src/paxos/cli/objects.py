@@ -44,6 +44,9 @@ def objects(options: argparse.Namespace, out: Output) -> Answer:
     """List all objects, or run an action on one."""
     if options.action == "set":
         options.value = value_of(options)  # before the event loop runs: reading may block
+    if options.action == "delete" and options.all == (options.key is not None):
+        # A script's unset variable may have dropped the key.
+        raise MisuseError(f"name one KEY of {options.name!r}, or pass --all to delete all of it")
 
     async def run() -> Answer:
         async with connect(read_log_cluster(options), timeout=options.timeout) as cluster:
@@ -275,13 +278,11 @@ async def _set(shared: Untyped, options: argparse.Namespace) -> Answer:
 async def _delete(shared: Untyped, options: argparse.Namespace) -> Answer:
     if options.key is not None:
         return await _delete_key(shared, options)
-    # A script's unset variable may have dropped the key, so say what was lost.
     contents = await _describe_contents(shared)
     await shared.delete()
-    notice = f"paxos: deleted the whole {shared.sort} {shared.name!r}, with {contents}"
-    if shared.sort in {"dict", "set"}:
-        notice += ". For a single key, use `paxos objects delete-key`"
-    Output(stderr=True).print(notice)
+    Output(stderr=True).print(
+        f"paxos: deleted the whole {shared.sort} {shared.name!r}, with {contents}"
+    )
     return OK, {}
 
 

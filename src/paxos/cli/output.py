@@ -5,12 +5,13 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import re
 import signal
 import sys
 import textwrap
 from collections.abc import Iterable
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, TypeAlias
+from typing import IO, TYPE_CHECKING, Any, Final, TypeAlias
 
 import msgspec
 from rich.console import Console, ConsoleOptions, RenderableType
@@ -39,6 +40,9 @@ Answer: TypeAlias = tuple[int, dict[str, Any] | list[Any] | None]
 
 WIDTH_IN_A_PIPE = 80
 """The line width of tables and prose when the output is not a terminal."""
+
+_OPENING: Final = re.compile(r"^[^#\s]\S*( *=)?", re.MULTILINE)
+"""The first word of a line. The sign tells a cluster file from a scenario."""
 
 
 class InconclusiveError(FaultError):
@@ -184,6 +188,25 @@ def name_of_file(file: Path | IO[bytes]) -> str:
     return str(file) if isinstance(file, Path) else "-"
 
 
+def keep_aside(path: Path) -> None:
+    """Rename a file that an empty or unrelated one would replace, and say so. Raises `OSError`."""
+    kept = path.with_name(f"{path.name}.kept")
+    number = 1
+    while kept.exists():
+        number += 1
+        kept = path.with_name(f"{path.name}.kept-{number}")
+    path.rename(kept)
+    Output(stderr=True).print(f"paxos: {path} held something else, which is now in {kept}")
+
+
+def _looks_like(path: Path, text: str) -> bool:
+    """Whether a file is empty, or begins as this scenario or diagram does, apart from comments."""
+    with path.open(encoding="utf-8-sig", errors="replace") as file:
+        old = _OPENING.search(file.read(1 << 16))
+    new = _OPENING.search(text)
+    return old is None or (new is not None and old[0] == new[0])
+
+
 def write_text(path: Path | IO[bytes], text: str, out: Console) -> None:
     """Write a file and print its name. Raises `MisuseError` on failure."""
     if not isinstance(path, Path):
@@ -193,6 +216,8 @@ def write_text(path: Path | IO[bytes], text: str, out: Console) -> None:
         path.flush()
         return
     try:
+        if path.is_file() and not _looks_like(path, text):
+            keep_aside(path)
         path.write_text(text, encoding="utf-8")
     except OSError as error:
         raise MisuseError(f"cannot write {path}: {error.strerror}. Choose another file") from error

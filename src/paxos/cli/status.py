@@ -20,7 +20,7 @@ from paxos._engine.divergence.findings import (
     describe_unchecked,
 )
 from paxos._engine.pacing.timeouts import stretched
-from paxos._engine.reports.advice import RESTORE
+from paxos._engine.reports.advice import RESTORE, lost_directory
 from paxos._wire import rpc
 from paxos._wire.reports import Load, NodeInfo, NodeMetrics, TrustStatus
 from paxos._wire.rpc import LogStatus
@@ -147,6 +147,9 @@ def problems_in_details(
 ) -> list[str]:
     """List the replicas, cluster IDs and CAs that differ, and the members that went silent."""
     problems = _reported_differences(members, details)
+    for name, node in details.items():
+        if node.metrics is not None and node.metrics.has_lost_directory:
+            problems.append(f"{name} neither votes nor serves: {lost_directory(name)}")
     unchecked = [name for name in members if name in details and not details[name].has_answered]
     if unchecked:
         problems.append(f"{', '.join(unchecked)} stopped answering during the check: try again")

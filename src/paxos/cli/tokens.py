@@ -47,7 +47,7 @@ def tokens(options: argparse.Namespace, out: Output) -> Answer:
 
 
 def _create(tls: TLSFiles, access: Access, name: str, role: Role, out: Output) -> Answer:
-    from paxos.cli.certs import issuer_of, make_token  # noqa: PLC0415 - needs `cryptography`
+    from paxos.cli.certs import issuer_of, make_token  # noqa: PLC0415 - a slow import
 
     token_id = f"{name}-{secrets.token_hex(4)}"
     if not TOKEN_ID.fullmatch(token_id):

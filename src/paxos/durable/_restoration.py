@@ -5,6 +5,7 @@ from typing import Final
 
 from paxos.durable.disk import Directory, File, Guard
 from paxos.durable.errors import LostError
+from paxos.durable.state_file import SECTOR_BYTES
 
 UNFINISHED_COPY: Final = "restored.new"
 
@@ -17,6 +18,19 @@ def require_same_directory(directory: Directory, manifest: File | None) -> None:
             is_same = present.read(manifest.size) == manifest.read(manifest.size)
     if not is_same:
         raise LostError(directory.path, "the directory was moved while the log was open")
+
+
+def is_replaced(directory: Directory, segment: File, end: int) -> bool:
+    """Whether the name of an open segment leads to a copy that lacks the bytes before `end`."""
+    start = end - SECTOR_BYTES
+    try:
+        present = directory.open(segment.path.name)
+    except LostError:
+        return False
+    with closing(present):
+        if present.size < end:
+            return True
+        return present.read_at(start, SECTOR_BYTES) != segment.read_at(start, SECTOR_BYTES)
 
 
 def restore(directory: Directory, file: File, guard: Guard) -> None:

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Self
 
 from paxos.durable import store as durable
-from paxos.durable._restoration import UNFINISHED_COPY, require_same_directory, restore
+from paxos.durable._restoration import UNFINISHED_COPY, is_replaced, require_same_directory, restore
 from paxos.durable.disk import Directory, Disk, File, Guard, real_disk
 from paxos.durable.errors import (
     CorruptError,
@@ -355,9 +355,9 @@ class WriteAheadLog:
             return note_in(self._directory)
 
     def missing_files(self) -> list[str]:
-        """Return the names of the log's files that another program has deleted.
+        """Return the names of the log's files that another program has deleted or replaced.
 
-        Raises `LostError` if the directory itself is gone.
+        Raises `LostError` if the directory itself is gone, or if a copy has taken its place.
         """
         needed = [durable.STATE_FILE, *map(segment_name, self.segments)]
         if self._spare is not None:
@@ -367,8 +367,9 @@ class WriteAheadLog:
         with self._guard.turn():
             present = set(self._directory.names())
             missing = [name for name in needed if name not in present]
-            if missing:
-                require_same_directory(self._directory, self._manifest_file)
+            require_same_directory(self._directory, self._manifest_file)
+            if self._file is not None and is_replaced(self._directory, self._file, self._end):
+                missing.append(self._file.path.name)
         self.known_missing = missing
         return missing
 

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from paxos.runtime._backup.create import create_backup, create_backup_from_dir
     from paxos.runtime._backup.format import BackupError, read_backup
     from paxos.runtime._backup.metadata import LogBackup
+    from paxos.runtime._bootstrap.first_start import init_cluster
     from paxos.runtime._bootstrap.membership import StoredMembership, read_membership
     from paxos.runtime._bootstrap.restore import rename_restored, restore
     from paxos.runtime._capacity.process_memory import memory_quota
@@ -59,6 +60,7 @@ else:  # the client of a log does not need these
         "_backup.format",
         "_backup.create",
         "_data_dir.create",
+        "_bootstrap.first_start",
         "_bootstrap.restore",
         "_bootstrap.membership",
         "_capacity.process_memory",
@@ -105,6 +107,7 @@ __all__ = [
     "create_store",
     "decide",
     "find_cluster",
+    "init_cluster",
     "log_status",
     "memory_quota",
     "new_event_loop",

@@ -316,3 +316,11 @@ def test_a_late_reply_is_ignored_once_the_copy_of_a_renewal_is_answered():
     client.copy_answered(renewal, reply)
     client.heard(answer_to(sent), 0.0)
     assert (client.ready(0.0).ended, renewal.reply) == ([renewal], reply)
+
+
+@pytest.mark.parametrize("writes", [0, 1])
+def test_a_late_renewal_is_copied_once_if_it_may_be_behind_a_write(writes):
+    client = caller()
+    renewal = write(priority=Priority.RENEWAL)
+    in_session(client, *(write() for _ in range(writes)), renewal)
+    assert [client.is_stuck(renewal) for _ in range(2)] == [writes > 0, False]

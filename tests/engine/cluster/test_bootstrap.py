@@ -132,7 +132,7 @@ def test_a_late_node_learns_that_the_cluster_was_bootstrapped_without_it() -> No
 
 
 def test_a_peer_created_by_paxos_init_requires_the_same_of_this_node() -> None:
-    with pytest.raises(MisuseError, match="paxos init --node B DIR"):
+    with pytest.raises(MisuseError, match="with `create_store`"):
         having_heard(B, Voter("A", (("A", "a"), ("B", ""), ("C", ""))))
 
 
@@ -247,3 +247,12 @@ def test_a_peer_that_has_joined_does_not_recommend_paxos_init() -> None:
     with pytest.raises(MisuseError, match="replace the node") as refusal:
         having_heard(B, joined)
     assert "paxos init" not in str(refusal.value)
+
+
+@pytest.mark.parametrize("initialized", ["", "A", "C"])
+def test_a_plan_needs_one_initialized_disk(initialized: str) -> None:
+    own, *others = (replace(it, is_initialized=it.node_id == initialized) for it in (A, B, C))
+    bootstrapper = Bootstrapper(own, FILE, needs_init=True)
+    for other in others:
+        bootstrapper.receive(other)
+    assert (bootstrapper.to_save is not None) == bool(initialized)

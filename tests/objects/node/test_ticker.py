@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -24,6 +25,7 @@ from paxos.objects._node.ticking import (
     TIMEOUT,
     Ticker,
     interval,
+    start_clock,
 )
 from paxos.state_machine._typed.versions import version_of
 from paxos.testing import run_in_virtual_time
@@ -175,20 +177,22 @@ def test_only_the_leader_wakes_up_for_a_deadline(now: float, leads: bool, pause:
 
 
 def running_node() -> tuple[Any, list[Any]]:
-    """Return what `ticking` needs of a node, and the list of the calls that it feeds to it."""
+    """Return what the clock needs of a node, and the list of the calls that it feeds to it."""
     calls: list[Any] = []
     machine = with_objects(Ledger)()
     machine.active_version = version_of(Objects.version, 1)
     world = SimpleNamespace(is_closed=False, feed_soon=lambda called: calls.append(called.call))
     replica = SimpleNamespace(machine=machine)
-    return SimpleNamespace(replica=replica, world=world, leads=True), calls
+    node = Mock(replica=replica, world=world, leads=True)
+    start_clock(node)
+    return node, calls
 
 
 @in_virtual_time
 async def test_a_node_sees_new_timers_at_once_but_at_most_once_per_interval() -> None:
+    await asyncio.sleep(START)
     node, _ = running_node()
     objects = node.replica.machine.objects
-    await asyncio.sleep(START)
     async with ticking(node) as ticker:
         for number in range(3):
             objects.put_for(*SEEN, b"%d" % number, b"1", DAY)
@@ -209,6 +213,6 @@ async def test_a_short_timer_does_not_wait_for_the_regular_poll() -> None:
 
 
 def test_ticking_needs_a_node_with_objects() -> None:
-    server = SimpleNamespace(replica=SimpleNamespace(machine=Ledger()))
+    server = Mock()
     with pytest.raises(MisuseError, match=r"has no objects: pass `with_objects\(...\)`"):
         run_in_virtual_time(ticking(server).__aenter__())

@@ -226,7 +226,7 @@ async def test_bootstrap_next_to_an_initialized_node_names_the_remedy(
     three.create_stores("A")
     async with AsyncExitStack() as stack:
         await started(stack, three, "A")
-        with pytest.raises(MisuseError, match="paxos init --node B"):
+        with pytest.raises(MisuseError, match="with `create_store`"):
             await started(stack, three, "B")
 
 

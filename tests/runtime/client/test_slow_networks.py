@@ -386,7 +386,7 @@ COMMANDS = [
     "objects requeue jobs later {timeout}",
     "objects dump shop.jsonl {timeout}",
     "objects delete-key numbers one {timeout}",
-    "objects delete numbers {timeout}",
+    "objects delete numbers --all {timeout}",
     "objects load hits.jsonl {timeout}",
     "timers {timeout}",
     "locks {timeout}",

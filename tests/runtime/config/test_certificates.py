@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import os
 import shutil
 import ssl
 import time
@@ -94,16 +95,15 @@ def certified(shop: Loopback | LogLoopback, directory: Path) -> TLSFiles:
 def test_certificates_can_be_made_once_a_full_disk_has_room(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write = Path.write_bytes
+    sync = os.fsync
 
-    def write_nothing(path: Path, data: bytes) -> int:
-        if path.name.startswith(name):
-            write(path, b"")
+    def fail_for_this_file(descriptor: int) -> None:
+        if any(tmp_path.rglob(f"{name}.new")):
             raise OSError(errno.ENOSPC, "No space left on device")
-        return write(path, data)
+        sync(descriptor)
 
     with loopback(tmp_path, "A") as shop:
-        monkeypatch.setattr(Path, "write_bytes", write_nothing)
+        monkeypatch.setattr(os, "fsync", fail_for_this_file)
         with pytest.raises(AssertionError):
             certified(shop, tmp_path)
         monkeypatch.undo()

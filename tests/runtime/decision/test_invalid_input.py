@@ -431,7 +431,7 @@ async def test_listening_publicly_without_tls_logs_a_warning(
     alone: Loopback, caplog: pytest.LogCaptureFixture, host: str
 ) -> None:
     bind = replace(alone.address("A"), host=host)
-    async with alone.with_cluster(binds={"A": bind}).serve("A"):
+    async with alone.with_cluster(binds={"A": bind}, insecure=True).serve("A"):
         assert f"A listens at {bind}, and its links are unauthenticated" in caplog.text
 
 

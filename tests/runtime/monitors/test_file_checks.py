@@ -154,7 +154,7 @@ def test_a_lost_directory_is_reported(node, caplog):
     node.delete("state")
     node.data_dir.rename(node.data_dir.with_name("moved"))
     node.check()
-    assert "Take a backup" in caplog.text
+    assert "`paxos backup --node A FILE`" in caplog.text
     assert node.failures == []
 
 

@@ -6,7 +6,6 @@ import os
 import shutil
 import sqlite3
 from contextlib import asynccontextmanager, closing
-from itertools import groupby
 from pathlib import Path
 
 import pytest
@@ -14,15 +13,11 @@ import pytest
 from paxos._engine.events import SnapshotWanted
 from paxos.durable.write_ahead_log import SEGMENT_BYTES
 from paxos.log.entries import NO_OP
-from paxos.objects import with_objects
 from paxos.runtime import (
-    UnknownOutcomeError,
     UnreachableError,
     create_backup,
-    create_backup_from_dir,
 )
 from paxos.runtime._monitors.file_watch import CHECK_INTERVAL, LAST_CHECK_TIMEOUT, FileWatch
-from paxos.runtime._recovery.repair import repair
 from paxos.sqlite import export_backup
 from paxos.state_machine import query
 from paxos.testing import AsyncLocalCluster
@@ -77,7 +72,7 @@ async def test_a_moved_data_directory_is_reported(log_of_one, caplog):
     path = log_of_one.data_dir("A")
     async with log_of_one.serving("A"):
         moved = path.rename(path.with_name("moved"))
-        await until(lambda: "for a restart: its data directory" in caplog.text, CHECK_INTERVAL)
+        await until(lambda: "neither votes nor serves" in caplog.text, CHECK_INTERVAL)
         moved.rename(path)
 
 
@@ -125,7 +120,7 @@ def leader_of(shop):
 @in_event_loop
 async def test_a_lagging_peer_stops_no_node_without_a_data_directory(tmp_path, snapshot_entries):
     async with shop_with_lagging_peer("AB", tmp_path, snapshot_entries) as shop:
-        await create_backup(shop.cluster, tmp_path / "shop.backup")
+        await create_backup(shop.cluster, tmp_path / "shop.backup", node_id="A")
         await shop.stop("C")  # it cannot catch up
     assert orders_in(tmp_path / "shop.backup") == 11
 
@@ -138,33 +133,13 @@ async def test_a_leader_without_a_data_directory_strands_no_peer(tmp_path):
 
 @pytest.mark.long
 @in_event_loop
-async def test_two_nodes_without_data_directories_rarely_swap_leadership(tmp_path, caplog):
-    async with shop_with_lagging_peer("AB", tmp_path) as shop:
-        leaders = []
-        for second in range(120):
-            await shop.place(str(second))
-            await asyncio.sleep(1)
-            leaders.append(leader_of(shop))
-        await shop.stop("C")
-    assert len(list(groupby(leaders))) <= 10
-    assert caplog.text.count("needs files that were deleted") < 120  # not with each heartbeat
-
-
-@pytest.mark.long
-@in_event_loop
 async def test_the_advice_from_a_failed_backup_saves_the_last_copy(tmp_path):
     async with shop_with_lagging_peer("AB", tmp_path) as shop:
-        for _ in range(shop.cluster.log_limits.reach):  # until C is too far behind to vote
-            await shop.nodes["A"].counter("filler").add()
         await shop.stop("B")
-        with pytest.raises(UnknownOutcomeError):
-            await shop.place("in doubt")
-        with pytest.raises(UnreachableError, match="first run `paxos repair DIR --from NODE`"):
+        with pytest.raises(UnreachableError, match="`paxos backup --node NODE FILE`"):
             await create_backup(shop.cluster, tmp_path / "shop.backup")
+        await create_backup(shop.cluster, tmp_path / "shop.backup", node_id="A")
         await shop.stop("C")
-        await repair(shop.cluster, tmp_path / "C", "A", timeout=60)
-        await shop.stop("A")
-    create_backup_from_dir(tmp_path / "C", tmp_path / "shop.backup", with_objects(Orders))
     assert orders_in(tmp_path / "shop.backup") == 11
 
 

@@ -28,6 +28,7 @@ class Node:
         self.last_client_at = -NEVER
         self.connected = {"A", "B"}
         self.reachable = reachable
+        self.drops_large_packets = ""
         self.dialed = []
         self.sent = []
         self.inputs = []
@@ -38,7 +39,7 @@ class Node:
             address_of=str,
             send_control=lambda *message: self.sent.append(message),
         )
-        self.reachability = Reachability(self, self, self.connected.__contains__)
+        self.reachability = Reachability(self, self, self.connected.__contains__, lambda: "ABC")
 
     def now(self):
         return self.time
@@ -46,6 +47,9 @@ class Node:
     async def status_of(self, node_id, _address, _timeout):
         self.dialed.append((self.time, node_id))
         return "a status" if node_id in self.reachable else None
+
+    async def echoes(self, node_id, _address, _timeout):
+        return node_id in self.reachable and node_id not in self.drops_large_packets
 
     def _start(self, _key, work):
         with suppress(StopIteration):
@@ -129,3 +133,18 @@ def test_a_report_counts_only_if_its_sender_gets_new_connections(report, reachab
     node.last_client_at = -5.0
     node.reachability.record_report("B", report)
     assert node.inputs == ([ReportedUnreachable("B", -5.0)] if counts else [])
+
+
+@pytest.mark.parametrize(("dropping", "is_reported"), [("", False), ("A", True), ("AB", False)])
+def test_lost_large_packets_are_reported_only_if_they_reach_another_member(dropping, is_reported):
+    node = Node(reachable="AB")
+    node.drops_large_packets = dropping
+    node.redirect(0, 2)
+    report = part_body(Unreachable(has_new_client=False, drops_large_packets=True))
+    assert node.sent == [("A", report)] * is_reported
+
+
+def test_a_leader_accepts_a_report_of_lost_large_packets_without_a_check():
+    node = Node()
+    node.reachability.record_report("B", Unreachable(False, drops_large_packets=True))
+    assert [(it.node_id, it.drops_large_packets) for it in node.inputs] == [("B", True)]

@@ -6,7 +6,7 @@ import pytest
 
 from objects.rentals import Rentals
 from paxos import MisuseError
-from paxos.objects import join, ticking, with_objects
+from paxos.objects import connect, join, ticking, with_objects
 from paxos.runtime import serve_log
 from runtime.event_loop import in_event_loop
 from runtime.metrics.test_health import get, one
@@ -16,7 +16,7 @@ __all__ = ["one"]
 
 @in_event_loop
 async def test_a_plain_log_refuses_the_class_before_it_creates_a_directory(one, tmp_path):
-    with pytest.raises(MisuseError, match=r"with_objects\(Rentals\).*ticking"):
+    with pytest.raises(MisuseError, match=r"with_objects\(Rentals\).*serve_log"):
         await serve_log(one.cluster, tmp_path / "new", Rentals, node_id="A").__aenter__()
     assert not (tmp_path / "new").exists()
 
@@ -49,3 +49,13 @@ async def test_a_failed_timer_is_logged_and_counted(one, tmp_path, caplog):
             _, body = await get(one, "/metrics")
     assert {"paxos_timers 1.0", "paxos_timer_failures_total 1.0"} <= set(body.splitlines())
     assert "overdue failed, and is not retried: no" in caplog.text
+
+
+@in_event_loop
+async def test_a_ttl_ends_without_ticking(one, tmp_path):
+    serving = serve_log(one.cluster, tmp_path / "new", with_objects(Rentals), node_id="A")
+    async with serving, connect(one.cluster) as cluster:
+        stock = cluster.dict[str, int]("stock")
+        await stock.set("tea", 1, ttl=1)
+        await asyncio.sleep(3)
+        assert await stock.get("tea") is None

@@ -67,7 +67,7 @@ async def test_a_port_conflict_releases_the_store_for_the_next_attempt(alone: Lo
 @pytest.mark.parametrize("host", ["192.0.2.1", "no-such-host.invalid"])
 @in_real_time
 async def test_a_nonlocal_address_is_reported(alone: Loopback, host: str) -> None:
-    elsewhere = alone.with_cluster(binds={"A": Address(host, 7000)})
+    elsewhere = alone.with_cluster(binds={"A": Address(host, 7000)}, insecure=True)
     with pytest.raises(MisuseError, match=f"cannot listen at {host}:7000: ") as caught:
         await start(elsewhere)
     assert not str(caught.value).endswith("None")
@@ -134,6 +134,7 @@ async def test_a_peer_whose_name_cannot_be_resolved_does_not_stop_a_node(pair: L
     nowhere = pair.with_cluster(
         addresses={"A": pair.address("A"), "B": Address("no..where", 7000)},
         quorums=Quorums.majority("A"),
+        insecure=True,
     )
     async with nowhere.serve("A") as (a,):
         await a.decide(b"a value")

@@ -90,7 +90,7 @@ async def test_listening_publicly_without_tls_logs_a_warning(
     log_of_one: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     bind = replace(log_of_one.cluster.addresses["A"], host="0.0.0.0")  # noqa: S104 - to see it
-    async with log_of_one.with_cluster(binds={"A": bind}).serve("A"):
+    async with log_of_one.with_cluster(binds={"A": bind}, insecure=True).serve("A"):
         assert f"A listens at {bind}, and its links are unauthenticated" in caplog.text
 
 
@@ -99,7 +99,7 @@ async def test_an_unreachable_address_triggers_a_warning_without_a_cluster_file(
     log_of_one: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     everywhere = replace(log_of_one.cluster.addresses["A"], host="0.0.0.0")  # noqa: S104 - to see it
-    async with log_of_one.with_cluster(addresses={"A": everywhere}).serve("A"):
+    async with log_of_one.with_cluster(addresses={"A": everywhere}, insecure=True).serve("A"):
         assert f"other hosts cannot reach A at {everywhere}" in caplog.text
 
 

@@ -97,7 +97,8 @@ async def test_a_tls_client_at_a_node_without_tls_is_named_in_the_log(
         reply = protocol.decode_reply((await answer_to(TLS_CLIENT, log_of_one))[5:])
     assert isinstance(reply, protocol.Refused)
     assert reply.reason == (
-        "received a TLS handshake, but this node does not use TLS: use [tls] everywhere or nowhere"
+        "received a TLS handshake, but this node does not use TLS: use a secret or [tls] "
+        "everywhere or nowhere"
     )
     assert reply.reason in caplog.text
 

@@ -14,7 +14,16 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from paxos._engine.decision_service import AskStatus, ChosenOutcome, Decide, Happened, Status, Watch
+from paxos._engine.decision_service import (
+    AskIfKnown,
+    AskStatus,
+    ChosenOutcome,
+    Decide,
+    Happened,
+    Known,
+    Status,
+    Watch,
+)
 from paxos._wire.handshakes import ClientHandshake, PeerHandshake
 from paxos._wire.protocol import PROTOCOL, ProtocolMismatchError, Refused
 from paxos.codec import MalformedError
@@ -39,6 +48,7 @@ CALLS: dict[str, protocol.Call] = {
     "decide": Decide(b"a value"),
     "decide, empty value": Decide(b""),
     "ask for the status": AskStatus(),
+    "ask if known": AskIfKnown("B"),
     "watch": Watch(),
 }
 REPLIES: dict[str, protocol.Reply] = {
@@ -49,6 +59,7 @@ REPLIES: dict[str, protocol.Reply] = {
     "status of a leader": Status(
         "A", "a1b2c3d4", "7.A", True, "7.A", "7.A", ChosenOutcome(7, "A", b"a value")
     ),
+    "known": Known(is_known=True),
     "happened": Happened("ValueChosen", "knows"),
 }
 

@@ -16,6 +16,7 @@ CLUSTER_FLAGS = (
     "listen-peer-urls",
     "heartbeat-interval",
     "election-timeout",
+    "peer-insecure",
 )
 """The flags that describe the cluster, as a cluster file does."""
 
@@ -90,7 +91,7 @@ SWITCHES = frozenset(
     auto-tls client-cert-auth debug enable-distributed-tracing enable-grpc-gateway
     enable-log-rotation enable-pprof enable-v2 force-new-cluster initial-election-tick-advance
     memory-mlock peer-auto-tls peer-client-cert-auth peer-skip-client-san-verification pre-vote
-    socket-reuse-address socket-reuse-port strict-reconfig-check unsafe-no-fsync
+    peer-insecure socket-reuse-address socket-reuse-port strict-reconfig-check unsafe-no-fsync
     """.split()  # noqa: SIM905 - a list would take a line for each
 )
 """The flags that take a value only after `=`."""

@@ -60,8 +60,22 @@ def cluster_from_flags(flags: Flags, name: str, data_dir: Path) -> tuple[Cluster
         binds=_binds(flags, node_id, peers[node_id]),
         timing=_timing(flags),
         tls=_tls_for(flags, peers),
+        insecure="peer-insecure" in flags and flags["peer-insecure"].value == "true",
     )
+    _check_peer_access(cluster)
     return cluster, node_id
+
+
+def _check_peer_access(cluster: Cluster) -> None:
+    """Refuse an open peer port as the library would, but with the remedies of the flags."""
+    addresses = *cluster.addresses.values(), *cluster.binds.values()
+    is_local = all(address.is_loopback for address in addresses)
+    if not (is_local or cluster.insecure or cluster.tls or cluster.load_client_tls()):
+        raise MisuseError(
+            "the members have no secret, so anyone who reaches the peer port could read and "
+            "overwrite everything. Make one with `paxos secret FILE`, and give it to all members "
+            "as $PAXOS_SECRET. Otherwise, use --peer-cert-file, or pass --peer-insecure"
+        )
 
 
 def _take_name(

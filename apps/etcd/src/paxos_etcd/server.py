@@ -1,11 +1,12 @@
 """Runs a node: the replicated log, and the ports for clients and for monitoring."""
 
+import asyncio
 import logging
 import ssl
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from paxos.runtime import TLS, Address, Cluster, serve_log
+from paxos.runtime import TLS, Address, Cluster, init_cluster, serve_log
 from paxos_etcd.admission import follow_membership
 from paxos_etcd.api import Api
 from paxos_etcd.first_start import HOW_TO_ADD, JoinCheck, consult_peers
@@ -66,6 +67,8 @@ async def serve(settings: Settings) -> None:
     if settings.is_from_flags:
         cluster = await consult_peers(cluster, node_id, data_dir, peer_tls)
         save_cluster(cluster, data_dir)
+    if not cluster.joining:  # as in etcd, the first start creates the cluster
+        await asyncio.to_thread(init_cluster, cluster, node_id, data_dir)
     lease_clock = LeaseClock()
     async with serve_log(
         replace(cluster, value_bytes=COMMAND_BYTES),

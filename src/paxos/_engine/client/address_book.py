@@ -34,11 +34,11 @@ class AddressBook:
         """Those at which the latest attempt has reached a node of another cluster."""
 
         self._mismatched: set[str] = set()
-        """Those at which it has reached a node with another protocol number."""
+        """Those at which it has reached a node with another protocol number or secret."""
 
     @property
-    def has_other_protocol(self) -> bool:
-        """Whether most nodes have another protocol number. A single one may have been forgotten."""
+    def is_incompatible(self) -> bool:
+        """Whether most nodes have another protocol or secret. A single one may be misconfigured."""
         configured = set(self._configured.values())
         return 2 * len(self._mismatched & configured) > len(configured)
 
@@ -70,8 +70,8 @@ class AddressBook:
         self._foreign.add(address)
         self.unreachable[address] = "a node of another cluster has that address"
 
-    def reached_other_protocol(self, address: str) -> None:
-        """Record that a node with another protocol number has this address."""
+    def reached_incompatible(self, address: str) -> None:
+        """Record that a node with another protocol number or secret has this address."""
         self._mismatched.add(address)
 
     def after(self, current: str) -> str:

@@ -284,15 +284,18 @@ class Caller:
         self._fail_attempts(reason)
         self._dialer.redirected("", "", now)
 
-    def other_protocol(self, reason: str, now: float) -> None:
-        """Leave a node with another protocol number. If most have one, fail the current calls."""
-        if not self._dialer.is_connected:
+    def incompatible(self, reason: str, now: float) -> None:
+        """Leave a node with another protocol number or secret. If most have one, fail the calls."""
+        if self._dialer.must_hang_up:
             return
         reason = f"{self.target} refused this client: {reason}"
         addresses = self._dialer.addresses
-        addresses.reached_other_protocol(self.target)
-        self.turned_away(reason, now)
-        if self._pinned or addresses.has_other_protocol:
+        addresses.reached_incompatible(self.target)
+        if self._dialer.is_connected:
+            self.turned_away(reason, now)
+        else:
+            self.lost(now, reason)
+        if self._pinned or addresses.is_incompatible:
             for operation in [*self._pending]:
                 if not operation.has_ended:
                     self._declined(operation, reason)
@@ -396,6 +399,16 @@ class Caller:
                     operation.is_unclear = True
                     blocked.append(operation)
         return blocked
+
+    def is_stuck(self, renewal: PendingOperation) -> bool:
+        """Whether to copy a late renewal to a new connection. A command may be lost ahead of it."""
+        if renewal.has_copy or renewal not in self._pending:
+            return False
+        if not (self._commands.in_flight or self._commands.retries):
+            return False
+        renewal.has_copy = True
+        renewal.is_unclear = True
+        return True
 
     def copy_answered(self, operation: PendingOperation, reply: LogReply) -> None:
         """End a renewal with the reply to its copy, unless it has ended already."""

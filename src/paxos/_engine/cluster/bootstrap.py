@@ -8,6 +8,9 @@ no data is left to lose.
 A member may lose its disk before the bootstrap completes. The others then abandon the plan. They
 join a new one only after so many have abandoned the old one that the rest could decide nothing.
 
+Empty disks cannot tell a new cluster from missing volumes. So with `needs_init`, they form no plan
+until an operator has initialized one of them.
+
 `Bootstrapper` tolerates delayed, duplicated and lost messages.
 """
 
@@ -70,6 +73,9 @@ class BootstrapRecord(Encodable):
     first_slot: Number = 0
     """The values that this node proposes for the plan's `state` and `first_slot`."""
 
+    is_initialized: bool = False
+    """Whether an operator has said, on this disk, that the cluster is new."""
+
     @property
     def joined(self) -> BootstrapPlan | None:
         """The plan that this disk has joined and not abandoned, if any."""
@@ -115,7 +121,9 @@ class Bootstrapper:
     replies to `receive`. Once `may_vote` is true, create the log from `record.joined`.
     """
 
-    def __init__(self, record: BootstrapRecord, file: Configuration) -> None:
+    def __init__(
+        self, record: BootstrapRecord, file: Configuration, *, needs_init: bool = False
+    ) -> None:
         """Resume from a saved record. `file` is the initial membership in the cluster file.
 
         Raises `MisuseError` if a backup was restored for other members.
@@ -134,6 +142,8 @@ class Bootstrapper:
         """The latest reply of each initial member that is currently responding."""
 
         self._file = file
+        self._needs_init = needs_init
+        self._is_init_requested = False
         self._decide()
 
     def _restored_members(self, record: BootstrapRecord) -> tuple[str, ...]:
@@ -146,6 +156,14 @@ class Bootstrapper:
         plan = self.record.plan
         asked = self._file if plan is None else plan.configuration
         return tuple(member for member in asked.members if member.node_id != self.record.node_id)
+
+    @property
+    def awaits_init(self) -> bool:
+        """Whether this disk may not join a plan yet, because no operator has asked for one."""
+        own = self.record
+        if not self._needs_init or own.state or own.plan is not None:  # a restore is such a request
+            return False
+        return not any(record.is_initialized for record in (own, *self._peer_records()))
 
     @property
     def conflict(self) -> str | None:
@@ -177,10 +195,12 @@ class Bootstrapper:
         """What this node is waiting for, and what the operator can do about it."""
         own_record = self.record
         plan = self.record.plan
-        if not self.others:
-            return f"{own_record.node_id} is bootstrapping a single-node cluster"
         if (conflict := self.conflict) is not None:
             return conflict
+        if self.awaits_init:
+            return _not_initialized(own_record.node_id)
+        if not self.others:
+            return f"{own_record.node_id} is bootstrapping a single-node cluster"
         peer_records = self._peer_records()
         ready = {peer.node_id for peer in peer_records if plan is None or peer.joined == plan}
         others = [peer.node_id for peer in self.others]
@@ -205,6 +225,11 @@ class Bootstrapper:
             raise MisuseError(_differing_states(self.record, answer))
         self._decide()
 
+    def initialize(self) -> None:
+        """Handle an operator's request to start a new cluster."""
+        self._is_init_requested = True
+        self._decide()
+
     def missed(self, node_id: str) -> None:
         """Forget the reply of an unresponsive member, which may have started voting since."""
         self.replies.pop(node_id, None)
@@ -220,7 +245,9 @@ class Bootstrapper:
             return
         record = self.record
         plan = self.record.plan
-        if plan is None:
+        if self._is_init_requested and not record.is_initialized:
+            self.to_save = replace(record, is_initialized=True)
+        elif plan is None:
             if record.initial_members != self._file.quorums.members:
                 raise MisuseError(_restored_for_others(record, self._file))
             self.to_save = self._next_record()
@@ -240,6 +267,8 @@ class Bootstrapper:
 
     def _next_record(self) -> BootstrapRecord | None:
         """Return the next record to save if this disk can join or propose a plan, or None."""
+        if self.awaits_init:
+            return None
         records = self._peer_records()
         newest = max(record.round for record in (self.record, *records))
         for record in records:
@@ -376,9 +405,9 @@ def why_too_late(node_id: str, other: str, known: str | None, *, is_joiner: bool
         )
     if not known and not is_joiner:
         return (
-            f"{other} was created with `paxos init`, so it does not know the data directory of "
+            f"{other} was created without a bootstrap, so it does not know the data directory of "
             f"{node_id}. If {node_id} has run before, replace it. {NEEDS_QUORUM}. If {node_id} is "
-            f"new, create it in the same way: paxos init --node {node_id} DIR"
+            "new, create it in the same way, with `create_store`"
         )
     return (
         f"{node_id} was already bootstrapped with another data directory (reported by {other}). "
@@ -389,6 +418,14 @@ def why_too_late(node_id: str, other: str, known: str | None, *, is_joiner: bool
 
 
 _listing = " and ".join
+
+
+def _not_initialized(own: str) -> str:
+    return (
+        f"{own} has no data, and waits for `paxos init`. If the cluster is new, run `paxos init "
+        f"--node {own}`, on one host only. If it has run before, the data directory is missing: "
+        "stop the node, and check its path and its volume"
+    )
 
 
 def _differing_files(own: BootstrapRecord, other: BootstrapRecord) -> str:

@@ -86,17 +86,22 @@ class HostHealth:
                 self._back_off(now)
 
     def record_unreachable(self, report: ReportedUnreachable, now: float) -> None:
-        """Hand over to the peer that reports this, unless a client has recently connected."""
+        """Hand over to the peer that reports this, unless new clients prove it wrong."""
         node = self._machine.node
         client_time = stretched(CLIENT_TIME, node.heartbeats.timing)
-        has_new_client = now < report.last_client_at + client_time
-        if has_new_client or now < self._next_report_at or report.node_id not in node.log.voters:
+        is_reachable = now < report.last_client_at + client_time and not report.drops_large_packets
+        if is_reachable or now < self._next_report_at or report.node_id not in node.log.voters:
             return
         if now >= self._next_report_at + GRACE_RESET_TIME:
             self._report_delay = MIN_GRACE
         self._next_report_at = now + self._report_delay
         self._report_delay = min(2 * self._report_delay, MAX_GRACE)
-        self._warn(f"{report.node_id} cannot connect to it. Check its firewall and any proxy", now)
+        if report.drops_large_packets:
+            self._warn(f"large packets from {report.node_id} get lost. Check its MTU", now)
+        else:
+            self._warn(
+                f"{report.node_id} cannot connect to it. Check its firewall and any proxy", now
+            )
         others = [name for name in node.log.voters if name != report.node_id]
         self._transfer.hand_over(now, unfit=others)
 

@@ -13,3 +13,12 @@ NEEDS_QUORUM: Final = f"Changing the members needs a quorum. {RESTORE}"
 TWO_MEMBERS: Final = (
     "a cluster of two members survives no failure: it stops if either one does. Add a third"
 )
+
+
+def lost_directory(node_id: str) -> str:
+    """Return what to do about a node that runs on without its data directory."""
+    return (
+        "its data directory was deleted or moved. Move it back. If it is lost, save the state "
+        f"with `paxos backup --node {node_id} FILE` before any node stops, and replace the node. "
+        f"{NEEDS_QUORUM}"
+    )

@@ -87,8 +87,8 @@ def revocation_problems(
             yield f"{name} cannot read its list of revoked tokens: copy the complete list to it"
         elif trust.unlisted:
             yield (
-                f"{name} would accept {_abbreviated(trust.unlisted)} again after a restart: put "
-                "each ID back into its list of revoked tokens"
+                f"the list of {name} has lost {_abbreviated(trust.unlisted)}, which a new node "
+                "would accept: put each ID back into its list of revoked tokens"
             )
     if cluster.access is None or not _is_readable(cluster.access.revoked):
         return

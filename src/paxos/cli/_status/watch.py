@@ -138,7 +138,7 @@ def _print(view: Comparison, options: argparse.Namespace, out: Output) -> bool:
 
 async def _sample(cluster: Cluster, nodes: list[str], *, all_members: bool) -> Sample:
     """Query these nodes and, with `all_members`, the members that the cluster file omits."""
-    has_tls = cluster.tls is not None or cluster.token_context is not None
+    has_tls = cluster.load_client_tls() is not None
     seconds = CONNECT_TIMEOUT if has_tls else TIMEOUT  # TLS takes another round trip
     cluster, statuses = await survey(cluster, nodes, all_members=all_members, seconds=seconds)
     details = await details_of(cluster, statuses, seconds, with_checksums=False)

@@ -82,12 +82,12 @@ def require_tls(setting: str, url: str, options: Options) -> None:
         _warn_once(setting, "the given `cluster` has its own connection")
         return
     cluster = find_cluster(url)
-    if cluster.tls is None and cluster.token_context is None:
+    if cluster.load_client_tls() is None:
         raise MisuseError(
-            f"`{setting}` asks for TLS, but this connection would not be encrypted: put a token "
-            "into PAXOS_TOKEN, name certificates in the URL, or remove the setting"
+            f"`{setting}` asks for TLS, but this connection would not be encrypted: set "
+            "PAXOS_SECRET or PAXOS_TOKEN, name certificates in the URL, or remove the setting"
         )
-    _warn_once(setting, "TLS uses the token, or the certificates in the URL")
+    _warn_once(setting, "TLS uses the secret, the token, or the certificates in the URL")
 
 
 def seconds_of(setting: str, value: Any) -> float | None:

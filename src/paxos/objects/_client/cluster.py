@@ -7,7 +7,7 @@ import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from datetime import timedelta
-from functools import cached_property, partial
+from functools import partial
 from inspect import isawaitable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Never, Protocol, TypeVar, Unpack, cast
@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from paxos import runtime
 from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT
 from paxos.errors import MisuseError, PaxosError
+from paxos.objects._client.cached import cached_property
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.contexts import block
 from paxos.objects._client.first_start import ending_on_stop_signal
@@ -42,6 +43,7 @@ from paxos.objects._waiting.watch import ChangePoller
 from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._config.cluster_file import Cluster, read_cluster_file
 from paxos.runtime._config.cluster_url import find_cluster
+from paxos.runtime._config.exposure import require_credentials
 from paxos.runtime._driver.cleanup import run_to_completion
 from paxos.runtime._errors import UnreachableError
 from paxos.runtime._message_network.network import MessageNetwork
@@ -579,10 +581,7 @@ async def join(
     if shared and (network is not None or settings.network is not None):
         raise MisuseError("workers reach a shared node over TCP: omit either `shared` or `network`")
     settings = on_network(settings, network)
-    cluster_file_dir = Path() if isinstance(cluster, Cluster) else Path(cluster).parent
-    directory = (
-        data_dir_of(settings, node, cluster_file_dir) if data_dir is None else Path(data_dir)
-    )
+    directory = data_dir_of(settings, node) if data_dir is None else Path(data_dir)
     open_cluster = _sharing_node if shared else _owning_node
     opening = open_cluster(settings, node, directory, machine, timeout, _checked_ttl(session_ttl))
     with cancel_on_sigterm():
@@ -643,13 +642,10 @@ async def _sharing_node(
     own = machine()
     _command_code.read_code(own)
 
-    @asynccontextmanager
-    async def serve() -> AsyncGenerator[runtime.LogServer]:
-        serving = runtime.serve_log(settings, directory, combined, node_id=node)
-        async with serving as server, ticking(server):
-            yield server
+    serve = partial(runtime.serve_log, settings, directory, combined, node_id=node)
 
     settings.require_log()
+    require_credentials(settings)
     tls = settings.load_tls(settings.require(node))
     connecting = None if tls is None else tls.connecting
     without_token = dataclasses.replace(settings, token_context=None)

@@ -2,7 +2,7 @@
 
 
 class LocalClock:
-    """The clock of a node that has no ticker. `ticking` replaces it.
+    """The clock of a node that has no ticker. `start_clock` replaces it.
 
     It is not replicated, so only queries may read it.
     """

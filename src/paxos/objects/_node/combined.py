@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain, groupby
-from typing import ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final
 
 from paxos._engine.calls.long_poll import Topic, Topics
 from paxos._history.heap_checks import CHECKS_HEAPS
@@ -21,6 +21,7 @@ from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import SERVES_MACHINES, Timer
 from paxos.objects._node.effect_host import EffectHost, change
 from paxos.objects._node.memory import adds_data, largest_of, usage_of
+from paxos.objects._node.ticking import start_clock
 from paxos.state_machine._calls.composite import Composite, TimerCounts, Usage
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, name_of
 from paxos.state_machine._classes.collisions import check_identity
@@ -37,6 +38,9 @@ from paxos.state_machine._typed.versions import (
     parts_of,
     version_of,
 )
+
+if TYPE_CHECKING:
+    from paxos.runtime import LogServer
 
 MARK: Final = OBJECTS_MARK
 
@@ -251,6 +255,10 @@ class MachineWithObjects(StateMachine, Topics, Composite):
         """Whether this is a command that enlarges the objects."""
         return command[:1] == MARK and adds_data(self.objects, command[1:])
 
+    def start_clock(self, server: LogServer) -> Callable[[], None]:
+        """Advance the log's clock whenever this node leads. Return what stops that."""
+        return start_clock(server)
+
     def snapshot(self) -> Iterator[bytes]:
         """Yield the chunks of your machine, and then those of the objects, if they are active."""
         own = self._active.snapshot()
@@ -302,7 +310,7 @@ class EmptyMachine(TypedStateMachine):
 def with_objects(own: type[TypedStateMachine] = EmptyMachine) -> type[MachineWithObjects]:
     """Return a state machine class that runs yours together with the objects.
 
-    `join` does this for you. Use it with `ticking` to serve objects from `serve_log`.
+    `join` does this for you. Use it to serve objects from `serve_log`.
 
     Args:
         own: Your subclass of `TypedStateMachine`. By default, there are only objects.

@@ -7,11 +7,12 @@ ticks at each deadline. Without a leader, log time stops.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager
 from itertools import islice
 from math import floor
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from weakref import WeakKeyDictionary
 
 from paxos._engine.events import Called
 from paxos._wire.rpc import LogReply, Submit
@@ -21,9 +22,10 @@ from paxos.objects._machine.local_clock import LocalClock
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import Wait
 from paxos.objects._machine.timers import LEASE, LONGEST_TICK, RESOLUTION, waited_for
-from paxos.objects._node.combined import MARK, MachineWithObjects
+from paxos.state_machine._calls.composite import Composite
 from paxos.state_machine._calls.sessions import ClientRequest, encode_request
 from paxos.state_machine._classes.application import Call
+from paxos.state_machine._typed.versions import OBJECTS_MARK
 
 if TYPE_CHECKING:
     from paxos.runtime._server.log_server import LogServer
@@ -90,7 +92,7 @@ class Ticker:
         if call is None:
             return None
         self._retry_at = now + TIMEOUT
-        return Submit(0, encode_request(ClientRequest(None, 0, 0, MARK + call.payload)))
+        return Submit(0, encode_request(ClientRequest(None, 0, 0, OBJECTS_MARK + call.payload)))
 
     def answered(self, objects: Objects, now: float) -> None:
         """Allow the next tick."""
@@ -192,12 +194,18 @@ def _lull(objects: Objects) -> float:
     return min(max(TICK, left / 10), RARE_TICK)
 
 
+_tickers: WeakKeyDictionary[LogServer, Ticker] = WeakKeyDictionary()
+
+
+def start_clock(server: LogServer) -> Callable[[], None]:
+    """Advance the clock whenever this node leads. Return a function that stops it."""
+    _tickers[server] = Ticker()
+    return _Clock(server, _tickers[server]).stop
+
+
 @asynccontextmanager
 async def ticking(server: LogServer) -> AsyncGenerator[Ticker]:
-    """Advance the clock that expires leases and keys, whenever this node is the leader.
-
-    `join` does this for you. If you serve objects from `serve_log`, run every node inside this
-    context manager. Otherwise, a crashed client keeps its locks forever, and no key expires.
+    """Check that a node has shared objects. Their clock runs with or without this block.
 
     Args:
         server: A node whose state machine comes from `with_objects`.
@@ -205,15 +213,9 @@ async def ticking(server: LogServer) -> AsyncGenerator[Ticker]:
     Raises:
         MisuseError: The node has no objects.
     """
-    # A variable would keep this state in memory after a snapshot has replaced it.
-    if not isinstance(server.replica.machine, MachineWithObjects):
+    if server not in _tickers:
         raise MisuseError("this node has no objects: pass `with_objects(...)` to `serve_log`")
-    ticker = Ticker()
-    clock = _Clock(server, ticker)
-    try:
-        yield ticker
-    finally:
-        clock.stop()
+    yield _tickers[server]
 
 
 class _Clock(LocalClock):
@@ -230,13 +232,13 @@ class _Clock(LocalClock):
         self._next_sample: asyncio.TimerHandle | None = None
         self._sampled_at = -NEVER
         self._is_stopped = False
-        self._machine.objects.local_clock = self
+        self._objects.local_clock = self
         self._poll_in(TICK / 2)
 
     def stop(self) -> None:
         """Send no more ticks."""
         self._is_stopped = True
-        self._machine.objects.local_clock = LocalClock()
+        self._objects.local_clock = LocalClock()
         self._next_poll.cancel()
         if self._next_sample is not None:
             self._next_sample.cancel()
@@ -247,14 +249,14 @@ class _Clock(LocalClock):
             self._next_sample = self._loop.call_later(delay, self._sample)
 
     def since_tick(self) -> int:
-        return max(0, self._ticker.elapsed(self._machine.objects, self._loop.time()))
+        return max(0, self._ticker.elapsed(self._objects, self._loop.time()))
 
     def since_set(self, number: int) -> int:
         return waited_for(number, self._ticker.waits(self._loop.time()))
 
     def reply(self, _: LogReply) -> None:
         """Pass the reply to a tick on to the ticker."""
-        self._ticker.answered(self._machine.objects, self._loop.time())
+        self._ticker.answered(self._objects, self._loop.time())
         self._poll_sooner()
 
     def _sample(self) -> None:
@@ -263,10 +265,9 @@ class _Clock(LocalClock):
         self._poll_sooner()
 
     def _poll(self) -> None:
-        machine = self._machine
-        machine.objects.local_clock = self
+        self._objects.local_clock = self
         self._poll_in(TICK / 2)
-        tick = self._ticker.poll(machine.objects, self._loop.time(), leads=self._leads)
+        tick = self._ticker.poll(self._objects, self._loop.time(), leads=self._leads)
         if tick is not None:
             self._server.world.feed_soon(Called(self, tick))
         self._poll_sooner()
@@ -276,7 +277,7 @@ class _Clock(LocalClock):
         if self._is_stopped:
             return
         now = self._loop.time()
-        pause = self._ticker.pause(self._machine.objects, now, leads=self._leads)
+        pause = self._ticker.pause(self._objects, now, leads=self._leads)
         if now + pause < self._poll_at:
             self._next_poll.cancel()
             self._poll_in(pause)
@@ -290,7 +291,8 @@ class _Clock(LocalClock):
         return not self._server.world.is_closed and self._server.leads  # a failed node raises
 
     @property
-    def _machine(self) -> MachineWithObjects:
+    def _objects(self) -> Objects:
         machine = self._server.replica.machine  # loading a snapshot replaces it
-        assert isinstance(machine, MachineWithObjects)  # noqa: S101 - checked at the start
-        return machine
+        assert isinstance(machine, Composite)  # noqa: S101 - only such a machine starts a clock
+        objects: Objects = machine.objects
+        return objects

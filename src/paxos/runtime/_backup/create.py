@@ -49,7 +49,7 @@ from paxos.runtime._backup.recorded import check_replay, why_outvoted
 from paxos.runtime._backup.round_trip import checked_chunks
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.runtime._backup.survivor import Survivor, newest_state
-from paxos.runtime._client.inquiries import ask_applied_below
+from paxos.runtime._client.inquiries import ask_applied_below, ask_metrics
 from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._data_dir.machine import machine_for_entries
@@ -113,7 +113,8 @@ async def create_backup(
         cluster: The cluster to back up.
         file: A path or an open binary stream. An existing backup at that path is replaced. If it
             may have data that the new one lacks, it is kept under another name, with a warning.
-        node_id: The node that takes the snapshot. By default, any node.
+        node_id: The node that takes the snapshot. By default, any node. One that has lost its
+            data directory needs no quorum, but may lack the latest commands.
         tls: A client context that overrides `[tls]` in the cluster file.
         timeout: Seconds that the node may take to create the snapshot.
         network: Your own network, to use instead of TCP.
@@ -131,6 +132,8 @@ async def create_backup(
     if not cluster.is_log:
         raise MisuseError("this is a single-decision cluster: only a log has backups")
     cluster = on_network(cluster, network, tls)
+    if node_id is not None and await _has_lost_directory(cluster, node_id, tls, timeout):
+        return await _rescue(cluster, node_id, file, tls, timeout)
     async with AsyncExitStack() as stack:
         if client is None:
             client = await stack.enter_async_context(LogClient(cluster, tls=tls))
@@ -142,8 +145,7 @@ async def create_backup(
             raise UnreachableError(
                 f"{error}. Start the missing nodes. If too many disks are lost, run `paxos backup "
                 "--data-dir DIR FILE`, with one --data-dir for each remaining data directory. If a "
-                "node is still running without its directory, first run "
-                "`paxos repair DIR --from NODE` on a stopped node's directory"
+                "node is still running without its directory, run `paxos backup --node NODE FILE`"
             ) from error
         if node_id is None:
             return await _fetch(client, cluster, file, applied_below, timeout)
@@ -151,6 +153,32 @@ async def create_backup(
     source.cluster_id = client.cluster_id
     async with source:
         return await _fetch(source, cluster, file, applied_below, timeout)
+
+
+async def _has_lost_directory(
+    cluster: Cluster, node_id: str, tls: ssl.SSLContext | None, timeout: float
+) -> bool:
+    """Ask the node. Raises `UnreachableError` if it is down, as its snapshot would."""
+    async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as node:
+        longest = stretched(DEFAULT_TIMEOUT, cluster.timing)
+        metrics = await ask_metrics(node, timeout=min(timeout, longest))
+    return metrics.has_lost_directory
+
+
+async def _rescue(
+    cluster: Cluster, node_id: str, file: File, tls: ssl.SSLContext | None, timeout: float
+) -> LogBackup:
+    """Save the state of a node that has lost its data directory. This needs no quorum."""
+    async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as node:
+        status = await node.status()
+        backup = await _fetch(node, cluster, file, status.applied_below, timeout)
+    log.warning(
+        "%s has lost its data directory, so this backup ends at slot %d, and may lack later "
+        "writes. Back up each such node, and restore the backup with the most slots",
+        node_id,
+        backup.chosen_below,
+    )
+    return backup
 
 
 async def _fetch(

@@ -9,14 +9,15 @@ import asyncio
 import logging
 import secrets
 import shutil
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from ssl import SSLContext, SSLError
+from ssl import SSLContext
 from typing import Final
 
+from msgspec import structs
 from msgspec.msgpack import Encoder
 
 from paxos import durable
@@ -32,7 +33,6 @@ from paxos._engine.pacing.timeouts import stretched
 from paxos._engine.peers.affiliation import is_chosen_id
 from paxos._engine.peers.cluster_guard import SURVEY_TIMEOUT, without_foreign
 from paxos._engine.reports.advice import NEEDS_QUORUM, TWO_MEMBERS
-from paxos._wire.protocol import ProtocolMismatchError
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.segments import SECRET_BYTES
 from paxos.durable.store import STATE_FILE, UNFINISHED_FILE
@@ -44,11 +44,13 @@ from paxos.runtime._bootstrap.protocol import BootstrapServer, SilentError, ask,
 from paxos.runtime._client.log_client import ProbeClient
 from paxos.runtime._config.address import Address
 from paxos.runtime._config.cluster_file import Cluster
+from paxos.runtime._config.exposure import is_exposed
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.create import create_store, require_cluster
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._peers.queries import QUERY_TIMEOUT
 from paxos.runtime._process.log_once import log_once
+from paxos.runtime._process.private_files import hide_directory_from_git
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._replica.replica import Make
 from paxos.store import create_log_store
@@ -75,9 +77,24 @@ log = logging.getLogger("paxos.runtime")
 _encode = Encoder().encode
 
 
-def data_dir_of(cluster: Cluster, node_id: str, beside: Path) -> Path:
-    """Return a node's default data directory, such as `shop-A` next to the cluster file."""
-    return beside / f"{cluster.name}-{cluster.require(node_id)}"
+def data_dir_of(cluster: Cluster, node_id: str) -> Path:
+    """Return a node's default data directory, such as `shop-A` next to the cluster file.
+
+    Settings that come from no file have it in the current directory. Raises `MisuseError` if the
+    node's data is there instead of next to its file.
+    """
+    in_current = Path(f"{cluster.name}-{cluster.require(node_id)}")
+    if cluster.source is None:
+        return in_current
+    beside_file = cluster.source.parent / in_current
+    if in_current.resolve() == beside_file.resolve():
+        return beside_file
+    if STATE_FILE in _names(in_current, None):
+        raise MisuseError(
+            f"{node_id} has data in {in_current.absolute()}, but its default data directory is "
+            f"{beside_file}. Move the data there, or name the directory that you want"
+        )
+    return beside_file
 
 
 # The data directory.
@@ -107,6 +124,8 @@ def prepare(
     if disk is None and not data_dir.absolute().parent.exists():
         raise MisuseError(f"there is no directory {data_dir.absolute().parent}: create it first")
     Directory.make(disk or real_disk(), data_dir)
+    if disk is None:
+        hide_directory_from_git(data_dir)
     durable.init(
         data_dir / BOOTSTRAP_DIR,
         owner,
@@ -114,6 +133,34 @@ def prepare(
         slot_bytes=MANIFEST_BYTES,
         disk=disk,
     )
+
+
+def init_cluster(cluster: Cluster, node_id: str, data_dir: Path | str) -> durable.Owner | None:
+    """Let a new cluster start, as `paxos init` does. Call this once, for one of its nodes.
+
+    A cluster that other hosts can reach waits for this, because nodes with empty data directories
+    cannot tell a first start from missing volumes. It still starts only with all initial members.
+
+    Returns:
+        The identity of the directory, or None if that already holds a log.
+
+    Raises:
+        MisuseError: The node is not an initial member, or the directory is not its own.
+        StorageError: The directory cannot be written, or its node is running.
+    """
+    cluster.require_log()
+    data_dir = Path(data_dir)
+    if node_id in cluster.joining:
+        raise MisuseError(f"{node_id} joins an existing cluster, so it cannot start a new one")
+    if not _names(data_dir, None):
+        prepare(cluster, node_id, data_dir)
+    store = _open(cluster, node_id, data_dir, None)
+    if store is None:
+        return None
+    with store:
+        record = decode_record(store.state)
+        store.save(_encode(structs.replace(record, is_initialized=True)))
+        return store.owner
 
 
 def is_unused(data_dir: Path, disk: durable.Disk | None = None) -> bool:
@@ -383,10 +430,12 @@ async def bootstrap_log(
         return
     with store:
         record = decode_record(store.state)
-        bootstrapper = Bootstrapper(record, cluster.initial_configuration)
+        bootstrapper = Bootstrapper(
+            record, cluster.initial_configuration, needs_init=is_exposed(cluster)
+        )
         if record.state and not record.initial_members:  # a record without its members
             await _save(store, worker, bootstrapper.record)
-        if bootstrapper.others:
+        if bootstrapper.others or bootstrapper.awaits_init:
             on_waiting()
         hint = ""
         if not record.state:
@@ -439,9 +488,7 @@ async def _agree(
     last_change = loop.time()
     requests: dict[str, asyncio.Task[Answer]] = {}
     client_context = None if tls is None else tls.connecting
-    server = BootstrapServer(
-        cluster, lambda: bootstrapper.record, lambda: bootstrapper.not_ready_reason
-    )
+    server = BootstrapServer(cluster, bootstrapper)
     async with server.listening(bootstrapper.record.node_id, tls):
         try:
             while not bootstrapper.may_vote:
@@ -453,9 +500,7 @@ async def _agree(
                     if node.node_id not in requests:
                         poll = _answer_of(cluster, node, client_context, bootstrapper.missed)
                         requests[node.node_id] = asyncio.create_task(poll)
-                await asyncio.wait(
-                    requests.values(), timeout=WARN_AFTER, return_when=asyncio.FIRST_COMPLETED
-                )
+                await _wait_for_one(requests.values())
                 answered = [node_id for node_id, task in requests.items() if task.done()]
                 for node_id in answered:
                     request = requests.pop(node_id)
@@ -466,12 +511,19 @@ async def _agree(
                     last_change = loop.time()
                 elif loop.time() - last_change > WARN_AFTER:
                     reason = bootstrapper.not_ready_reason
-                    if bootstrapper.conflict is None:
+                    if bootstrapper.conflict is None and not bootstrapper.awaits_init:
                         reason += ". For a new cluster, this is normal: start the other nodes"
                     warn(reason + hint)
         finally:
             for task in requests.values():
                 task.cancel()
+
+
+async def _wait_for_one(requests: Collection[asyncio.Task[Answer]]) -> None:
+    if requests:
+        await asyncio.wait(requests, timeout=WARN_AFTER, return_when=asyncio.FIRST_COMPLETED)
+    else:  # a single node waits only for `paxos init`
+        await asyncio.sleep(RETRY_DELAY)
 
 
 async def _answer_of(
@@ -493,8 +545,7 @@ async def _answer_of(
 def _log_silence(node: Member, error: SilentError) -> None:
     """Warn if something is wrong with a node. That it has not started yet is normal."""
     where = f"{node.node_id} at {node.address}"
-    is_running = isinstance(error.__cause__, SilentError | SSLError | ProtocolMismatchError | None)
-    if is_running:
+    if error.is_running:
         log.warning("%s does not answer as an initial member: %s", where, str(error))
     else:
         log.info("%s does not answer: %s", where, str(error))
@@ -588,12 +639,9 @@ async def machine_of_peers(cluster: Cluster, node_id: str, tls: TLS | None) -> s
 
 
 def _check_not_awaited(record: BootstrapRecord, cluster: Cluster, node_id: str) -> None:
-    """Raise `MisuseError` if the bootstrapping peer expects this node to start differently."""
+    """Raise `MisuseError` if this node is set to join, but a bootstrapping peer waits for it."""
     if node_id not in cluster.joining:
-        raise MisuseError(
-            f"{record.node_id} is bootstrapping without `paxos init`. Start this node in the same "
-            f"way: paxos node --node {node_id}"
-        )
+        return
     is_in_plan = record.plan is not None and record.plan.disk_of(node_id) is not None
     if is_in_plan or node_id in record.initial_members:
         raise MisuseError(

@@ -10,17 +10,18 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import AsyncGenerator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from typing import Final, TypeAlias
 
 from paxos._engine.access.authentication import require_cluster
-from paxos._engine.cluster.bootstrap import Answer, BootstrapRecord, Voter
+from paxos._engine.cluster.bootstrap import Answer, Bootstrapper, BootstrapRecord, Voter
 from paxos._engine.pacing.timeouts import stretched
 from paxos._wire import rpc
 from paxos._wire.handshakes import LogClientHandshake, LogPeerHandshake
-from paxos._wire.protocol import ProtocolMismatchError, RefusalError, Refused
+from paxos._wire.protocol import MAX_REASON_LENGTH, ProtocolMismatchError, RefusalError, Refused
 from paxos.codec._decision import Wire
-from paxos.errors import FaultError, PaxosError
+from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.log.entries import Member, is_joiner
 from paxos.messages import Number
 from paxos.runtime._config.address import Address
@@ -28,7 +29,8 @@ from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._config.tokens import grant_of
 from paxos.runtime._sockets import log_protocol as wire
-from paxos.runtime._sockets.dial import close, open_streams, reason_of
+from paxos.runtime._sockets.accept import AcceptLoop
+from paxos.runtime._sockets.dial import abort, close, open_streams, reason_of
 from paxos.runtime._sockets.http import refusal
 from paxos.runtime._sockets.listen import (
     HANDSHAKE_TIMEOUT,
@@ -61,7 +63,14 @@ class AskForRecord(Wire, tag="card", frozen=True):
     number: Number
 
 
-Call: TypeAlias = rpc.LogCall | AskForRecord
+class AskToInitialize(Wire, tag="initialize", frozen=True):
+    """Request: start a new cluster, and send the record. Only for a bootstrapping node."""
+
+    number: Number
+
+
+Call: TypeAlias = rpc.LogCall | AskForRecord | AskToInitialize
+RecordRequest: TypeAlias = type[AskForRecord] | type[AskToInitialize]
 
 _decode_call: Callable[[bytes], Call] = decoder(Call)
 decode_record: Callable[[bytes], BootstrapRecord] = decoder(BootstrapRecord)
@@ -70,8 +79,51 @@ decode_record: Callable[[bytes], BootstrapRecord] = decoder(BootstrapRecord)
 class SilentError(FaultError):
     """A node did not reply, or its reply was invalid."""
 
+    @property
+    def is_running(self) -> bool:
+        """Whether something did answer at the node's address."""
+        return isinstance(self.__cause__, SilentError | ssl.SSLError | ProtocolMismatchError | None)
 
-async def ask(cluster: Cluster, node: Member, tls: ssl.SSLContext | None) -> Answer:
+
+async def waiting_record(cluster: Cluster, node_id: str) -> BootstrapRecord | None:
+    """Return the record of a node that is bootstrapping, or None if it does not run.
+
+    Raises `MisuseError` if it has finished, or if something else answers at its address.
+    """
+    try:
+        answer = await _ask_as_node(cluster, node_id, AskForRecord)
+    except SilentError as error:
+        if not error.is_running:
+            return None
+        raise MisuseError(
+            f"cannot ask {node_id} at {cluster.addresses[node_id]}: {error}"
+        ) from error
+    if isinstance(answer, Voter):
+        raise MisuseError(f"{node_id} runs in a cluster that exists, and needs no `paxos init`")
+    return answer
+
+
+async def ask_to_initialize(cluster: Cluster, node_id: str) -> None:
+    """Tell a bootstrapping node that its cluster is new. Raises `SilentError`."""
+    await _ask_as_node(cluster, node_id, AskToInitialize)
+
+
+async def _ask_as_node(cluster: Cluster, node_id: str, request: RecordRequest) -> Answer:
+    """Ask a node with its own credentials, which its host has."""
+    try:
+        tls = cluster.load_tls(node_id)
+    except MisuseError:  # they may not exist yet, and then the node cannot be running
+        tls = None
+    node = Member(node_id, incarnation="", address=str(cluster.addresses[node_id]))
+    return await ask(cluster, node, None if tls is None else tls.connecting, request)
+
+
+async def ask(
+    cluster: Cluster,
+    node: Member,
+    tls: ssl.SSLContext | None,
+    request: RecordRequest = AskForRecord,
+) -> Answer:
     """Ask a node for its bootstrap record or, if it has finished, for its members.
 
     Raises `SilentError`.
@@ -80,7 +132,7 @@ async def ask(cluster: Cluster, node: Member, tls: ssl.SSLContext | None) -> Ans
         address = Address.parse(node.address)
         reader, writer = await open_streams(address, tls, cluster.network, cluster.timing)
         try:
-            answer = await _ask(cluster, reader, writer)
+            answer = await _ask(cluster, reader, writer, request)
         finally:
             await close(writer)
     except OSError as error:
@@ -93,7 +145,10 @@ async def ask(cluster: Cluster, node: Member, tls: ssl.SSLContext | None) -> Ans
 
 
 async def _ask(
-    cluster: Cluster, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    cluster: Cluster,
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+    request: RecordRequest,
 ) -> Answer:
     handshake = LogClientHandshake(cluster.name)
     writer.write(encode(handshake) + encode(rpc.AskLogStatus(number=1)))
@@ -110,7 +165,7 @@ async def _ask(
                 is_joiner(reply.incarnation),
             )
         case rpc.Declined():  # it is bootstrapping
-            writer.write(encode(AskForRecord(number=2)))
+            writer.write(encode(request(number=2)))
             return decode_record(await _read_reply(cluster, reader))
         case Refused(reason):
             raise SilentError(f"the peer rejected this node: {reason}")
@@ -126,17 +181,10 @@ async def _read_reply(cluster: Cluster, reader: asyncio.StreamReader) -> bytes:
 class BootstrapServer:
     """Answers requests at a node's address during bootstrap, until the log server starts."""
 
-    def __init__(
-        self,
-        cluster: Cluster,
-        record: Callable[[], BootstrapRecord],
-        not_ready_reason: Callable[[], str],
-    ) -> None:
-        """`record` returns the reply for peers, and `not_ready_reason` the one for clients."""
+    def __init__(self, cluster: Cluster, bootstrapper: Bootstrapper) -> None:
         self._cluster = cluster
-        self._record = record
-        self._not_ready_reason = not_ready_reason
-        self._refusals = Refusals(cluster, record().node_id)
+        self._bootstrapper = bootstrapper
+        self._refusals = Refusals(cluster, bootstrapper.record.node_id)
         self._max_connections = connection_limit(cluster)
         self._open: dict[asyncio.StreamWriter, None] = {}  # ordered, so that seeded runs repeat
 
@@ -147,17 +195,25 @@ class BootstrapServer:
         def protocol() -> asyncio.StreamReaderProtocol:
             return asyncio.StreamReaderProtocol(asyncio.StreamReader(), self._connected)
 
-        context = None if tls is None else tls.listening
-        listener = await listen(self._cluster, node_id, protocol, context)
+        accepting = AcceptLoop(
+            protocol,
+            None if tls is None else tls.listening,
+            room=lambda: self._max_connections,  # `_connected` closes those beyond the limit
+            on_error=lambda error: self._refusals.log("a connection", reason_of(error)),
+            on_refusal=partial(self._refusals.log, "a connection"),
+            timing=self._cluster.timing,
+        )
+        listener = await listen(self._cluster, node_id, protocol, start=accepting.start)
         warn_if_open(self._cluster, node_id, tls)
-        try:
+        async with AsyncExitStack() as stack:
+            stack.callback(self._abort_connections)
+            stack.push_async_callback(stop_listening, listener)
+            stack.push_async_callback(accepting.close)
             yield
-        finally:
-            try:
-                await stop_listening(listener)
-            finally:
-                for writer in self._open:
-                    writer.transport.abort()
+
+    def _abort_connections(self) -> None:
+        for writer in self._open:
+            abort(writer.transport)
 
     async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._open[writer] = None
@@ -167,7 +223,7 @@ class BootstrapServer:
                     await self._serve(reader, writer)
         except OtherProtocolError as fault:
             if fault.name == "HTTP":
-                advice = advice_for(fault.name, self._cluster, self._record().node_id)
+                advice = advice_for(fault.name, self._cluster, self._bootstrapper.record.node_id)
                 writer.write(refusal(advice))
         except (ProtocolMismatchError, RefusalError) as fault:
             if isinstance(fault, ProtocolMismatchError):  # its sender may be unable to explain it
@@ -194,8 +250,12 @@ class BootstrapServer:
             await writer.drain()
 
     def _reply_to(self, call: Call) -> BootstrapRecord | rpc.LogReply:
-        if isinstance(call, AskForRecord):
-            return self._record()
+        if isinstance(call, AskToInitialize):
+            self._bootstrapper.initialize()
+        if isinstance(call, AskForRecord | AskToInitialize):
+            return self._bootstrapper.record
         if isinstance(call, rpc.AskLogStatus):
-            return rpc.Declined(call.number, self._not_ready_reason()[:1000])
+            return rpc.Declined(
+                call.number, self._bootstrapper.not_ready_reason[:MAX_REASON_LENGTH]
+            )
         return rpc.NotLeader(call.number, "", "")

@@ -31,7 +31,7 @@ from paxos._engine.pacing.timeouts import (
 )
 from paxos._wire import rpc
 from paxos._wire.handshakes import LogClientHandshake, LogGuestHandshake
-from paxos._wire.protocol import ProtocolMismatchError, Refused
+from paxos._wire.protocol import ProtocolMismatchError, RefusalError, RefusalKind, Refused
 from paxos.codec._decision import MalformedError
 from paxos.codec._log_limits import MAX_ENTRY_BYTES
 from paxos.errors import FaultError, MisuseError
@@ -40,6 +40,7 @@ from paxos.runtime._client.call_timers import CallTimers
 from paxos.runtime._config.address import Address
 from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._config.network import STREAM_IDS
+from paxos.runtime._config.secret import secret_mismatch
 from paxos.runtime._config.tls import TokenContext, client_certificate_hint
 from paxos.runtime._config.tokens import problem_with_token
 from paxos.runtime._errors import (
@@ -57,12 +58,16 @@ from paxos.runtime._sockets import log_protocol as wire
 from paxos.runtime._sockets import protocol
 from paxos.runtime._sockets.dial import (
     AddressRotation,
+    abort,
     connect,
     limit_reads,
     reason_of,
 )
 from paxos.runtime._sockets.protocol import Frames
 from paxos.state_machine._calls.sessions import Verdict
+
+STUCK_DELAY = 1.0
+"""Seconds after which an unanswered renewal may be stuck behind a command."""
 
 NO_REASON = "the node gave no reason, so check its log"
 
@@ -91,6 +96,12 @@ _connections: WeakValueDictionary[tuple[int, object], NodeConnection] = WeakValu
 def is_client_on(loop: asyncio.AbstractEventLoop, address: object) -> bool:
     """Whether the client that has connected from this address runs on this event loop."""
     return (id(loop), address) in _connections
+
+
+def _is_incompatible(fault: MalformedError) -> bool:
+    """Whether no retry can help, because the node has another protocol number or needs a secret."""
+    lacks_secret = isinstance(fault, RefusalError) and fault.kind is RefusalKind.NO_SECRET
+    return lacks_secret or isinstance(fault, ProtocolMismatchError)
 
 
 class NodeConnection(asyncio.Protocol):
@@ -129,15 +140,16 @@ class NodeConnection(asyncio.Protocol):
             for body in bodies:
                 reply = wire.decode_reply(body)
                 if isinstance(reply, Refused):
-                    raise MalformedError(reply.reason)
+                    raise RefusalError(reply.reason, reply.kind)
                 self._client.heard(self, reply)
             if self._frames.is_incomplete:
                 self._client.receiving(self)
-        except ProtocolMismatchError as fault:
-            self._client.other_protocol(self, str(fault))
         except MalformedError as fault:
-            self._client.lost(self, str(fault))
-            self.abort()
+            if _is_incompatible(fault):
+                self._client.incompatible(self, str(fault))
+            else:
+                self._client.lost(self, str(fault))
+                self.abort()
 
     def send(self, calls: list[rpc.LogCall]) -> None:
         """Send requests, unless the connection is closing, when uvloop would raise an error."""
@@ -148,7 +160,7 @@ class NodeConnection(asyncio.Protocol):
     def abort(self) -> None:
         """Close the connection immediately."""
         if self.transport is not None:
-            self.transport.abort()
+            abort(self.transport)
 
 
 class ClientDriver:
@@ -402,6 +414,20 @@ class ClientDriver:
         for renewal in caller.blocked_renewals(now):
             self._start_bypass(caller, renewal)
 
+    async def _renew(self, renewal: PendingOperation, timeout: float) -> rpc.LogReply:
+        """Execute a renewal. If it is late, and may be behind a command, send a copy as well."""
+
+        def check() -> None:
+            if self._caller is not None and self._caller.is_stuck(renewal):
+                self._start_bypass(self._caller, renewal)
+
+        delay = max(STUCK_DELAY, 4 * self._round_trip())
+        timer = asyncio.get_running_loop().call_later(delay, check)
+        try:
+            return await self._execute(renewal, timeout)
+        finally:
+            timer.cancel()
+
     def _start_bypass(self, caller: Caller, renewal: PendingOperation) -> None:
         task = asyncio.create_task(self._bypass(caller, renewal), context=self._context)
         self._bypasses.add(task)
@@ -434,10 +460,10 @@ class ClientDriver:
             self._caller.lost(asyncio.get_running_loop().time(), reason)
             self._perform_soon()
 
-    def other_protocol(self, connection: NodeConnection, reason: str) -> None:
-        """Handle a node that has another protocol number."""
+    def incompatible(self, connection: NodeConnection | None, reason: str) -> None:
+        """Handle a node that has another protocol number or secret."""
         if connection is self._connection and self._caller is not None:
-            self._caller.other_protocol(reason, asyncio.get_running_loop().time())
+            self._caller.incompatible(reason, asyncio.get_running_loop().time())
             self._perform_soon()
 
     # Effects that the caller asks for.
@@ -508,7 +534,10 @@ class ClientDriver:
             connection = await self._dial(Address.parse(target))  # a node may have reported it
         except (OSError, MisuseError) as error:
             self._relay_unless_configured(target)
-            self.lost(connection=None, reason=_why_not_connected(error, self._tls))
+            if mismatch := secret_mismatch(error, self._tls):
+                self.incompatible(connection=None, reason=mismatch)
+            else:
+                self.lost(connection=None, reason=_why_not_connected(error, self._tls))
             return
         if connection.transport is None or connection.transport.is_closing():  # lost already
             self.lost(connection=None)

@@ -13,7 +13,7 @@ from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._errors import UnreachableError
 from paxos.runtime._net.outbound import LAST_RETRY
 from paxos.runtime._sockets import log_protocol as wire
-from paxos.runtime._sockets.dial import CONNECT_TIMEOUT, close, open_streams, reason_of
+from paxos.runtime._sockets.dial import CONNECT_TIMEOUT, abort, close, open_streams, reason_of
 from paxos.runtime._sockets.listen import listen, stop_listening
 from paxos.runtime._sockets.protocol import HANDSHAKE_BYTES, encode, read_frame
 
@@ -88,7 +88,7 @@ async def cluster_expecting(
                 found.set_exception(MisuseError(f"{node_id} was dialed, and {error}"))
         except OSError, FaultError:
             pass
-        writer.transport.abort()
+        abort(writer.transport)
         writers.remove(writer)
 
     def protocol() -> asyncio.StreamReaderProtocol:
@@ -100,5 +100,5 @@ async def cluster_expecting(
     finally:
         await stop_listening(listener)
         for writer in writers:
-            writer.transport.abort()
+            abort(writer.transport)
     return found.result() if found.done() else None

@@ -143,7 +143,8 @@ class LogClient(ClientDriver):
         :meta private:
         """
         operation = PendingOperation(_UNSENT, command, priority=priority)
-        reply = await self._execute(operation, timeout)
+        execute = self._renew if priority is Priority.RENEWAL else self._execute
+        reply = await execute(operation, timeout)
         return _result(reply)
 
     async def query(

@@ -38,6 +38,7 @@ from paxos.log.reads import Lease
 from paxos.quorum import Quorums
 from paxos.runtime._config.address import Address, NodeName
 from paxos.runtime._config.network import Network
+from paxos.runtime._config.secret import client_tls, node_tls, read_secrets
 from paxos.runtime._config.sizes import SIZE_HINT, parse_size
 from paxos.runtime._config.tls import CLIENT, TLS, TLSFiles, allow_plaintext, trust_tokens
 from paxos.runtime._config.tokens import Access
@@ -174,10 +175,18 @@ class Cluster:
     max_query_seconds: float | None = None
     """How long a query may block its node. None means 5 seconds, or ten `window`s if longer."""
 
+    secret_file: Path | None = None
+    """The file with the cluster's secret. Without it and `tls`, `$PAXOS_SECRET` is used, if set."""
+
+    insecure: bool = False
+    """Whether a node that other hosts can reach may run without a secret or TLS."""
+
     def __post_init__(self) -> None:
         if isinstance(self.value_bytes, DefaultBytes):
             default = DefaultBytes.LOG if self.is_log else DefaultBytes.DECISION
             object.__setattr__(self, "value_bytes", default)
+        if self.secret_file is not None:  # accept a string, too
+            object.__setattr__(self, "secret_file", Path(self.secret_file))
         if self.access is not None and self.tls is None:
             raise MisuseError("[access] builds on mutual TLS: add a [tls] section too")
         for addresses in (self.addresses, self.binds):
@@ -207,13 +216,14 @@ class Cluster:
         return Limits(batch_weight=min(largest, MAX_ENTRY_BYTES))
 
     def load_tls(self, name: str) -> TLS | None:
-        """Load a node's TLS contexts, or return None without `[tls]`.
+        """Load a node's TLS contexts, or return None without `[tls]` or a secret.
 
         Raises:
-            MisuseError: A certificate or key file cannot be used.
+            MisuseError: A certificate, a key or the secret cannot be used.
         """
         if self.tls is None:
-            return None
+            secrets = self._secrets()
+            return node_tls(secrets, name) if secrets else None
         tls = self.tls.load(name)
         if self.access is not None:
             trust_tokens(tls, self.access.authority)
@@ -222,19 +232,25 @@ class Cluster:
         return tls
 
     def load_client_tls(self) -> ssl.SSLContext | None:
-        """Load a client's TLS context, or return None without a token or `[tls]`.
+        """Load a client's TLS context, or return None without a token, `[tls]` or a secret.
 
         Raises:
-            MisuseError: A certificate or key file cannot be used.
+            MisuseError: A certificate, a key or the secret cannot be used.
         """
         if self.token_context is not None:
             return self.token_context
         if self.tls is None:
-            return None
+            secrets = self._secrets()
+            return client_tls(secrets) if secrets else None
         context = self.tls.load_client()
         if self.allows_plaintext:
             allow_plaintext(context)
         return context
+
+    def _secrets(self) -> tuple[str, ...]:
+        if self.network is not None:  # it vouches for its senders
+            return ()
+        return read_secrets(self.secret_file)
 
     @property
     def allows_plaintext(self) -> bool:
@@ -340,6 +356,7 @@ class _Limits(_Section):
     max_query_seconds: Annotated[float, Meta(gt=0)] | None = None
 
 
+_TOP_LEVEL_FIELDS = ("secret_file", "insecure")
 _SIZE_FIELDS = ("value_bytes", "object_bytes")
 
 
@@ -372,6 +389,8 @@ class _File(_Section):
     """The `_Node` sections. Each is decoded separately, so that errors can name the node."""
 
     mode: Literal["decision", "log"] = "decision"
+    secret_file: str | None = None
+    insecure: bool = False
     quorums: _Quorums | None = None
     timing: _Timing = msgspec.field(default_factory=_Timing)
     limits: _Limits = msgspec.field(default_factory=_Limits)
@@ -463,6 +482,8 @@ def _file_of(cluster: Cluster) -> _File:
         cluster=cluster.name,
         nodes=nodes,
         mode="log" if cluster.is_log else "decision",
+        secret_file=None if cluster.secret_file is None else str(cluster.secret_file),
+        insecure=cluster.insecure,
         quorums=_Quorums(cluster.quorums.phase1, cluster.quorums.phase2),
         timing=_Timing(timing.interval, timing.window, timing.backoff),
         limits=_Limits(
@@ -535,7 +556,7 @@ def _with_quoted_line(message: str, data: bytes) -> str:
         return message
     lines = data.decode().split("\n")
     line = lines[int(position[1]) - 1].removesuffix("\r")
-    if contains_token(line):
+    if contains_token(line) or "secret" in line:
         return message
     hint = f". {SIZE_HINT}" if line.lstrip().startswith(_SIZE_FIELDS) else ""
     return f"{message}: {line[:80]!r}{hint}"
@@ -550,6 +571,8 @@ def _hint(table: object, section: type[_Section]) -> str:
         return _NODE_HINT if section is _Node else ""
     annotations = get_type_hints(section, include_extras=True)
     for key, value in cast("dict[str, object]", table).items():
+        if key in _TOP_LEVEL_FIELDS and key not in annotations:
+            return ". Move it to the top of the file, before the first section"
         if key not in annotations:
             return f". Known fields: {', '.join(section.__struct_fields__)}"
         try:
@@ -627,6 +650,8 @@ def _cluster(file: _File, directory: Path) -> Cluster:
         connections=file.limits.connections,
         object_bytes=file.limits.object_bytes,
         max_query_seconds=file.limits.max_query_seconds,
+        secret_file=_secret_file(file.secret_file, directory),
+        insecure=file.insecure,
         tls=_tls(file.tls, directory),
         http=_http(file.http, (addresses | binds).values()),
         access=_access(file.access, directory),
@@ -648,6 +673,14 @@ def _read_lease(section: _ReadLease | None, timing: Timing) -> Lease | None:
     lease = Lease(section.duration, section.drift)
     lease.check_within(timing)
     return lease
+
+
+def _secret_file(name: str | None, directory: Path) -> Path | None:
+    if name is None:
+        return None
+    if contains_token(name):
+        raise MisuseError("secret_file must name the file that holds the secret")
+    return directory / name
 
 
 def _tls(section: _TLS | None, directory: Path) -> TLSFiles | None:

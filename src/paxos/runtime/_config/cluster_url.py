@@ -1,5 +1,6 @@
 """How a client finds its cluster: by URL, by file, or through the environment.
 
+    paxos://10.0.0.1:7000,10.0.0.2:7000/shop?secret_file=shop.secret
     paxos://10.0.0.1:7000,10.0.0.2:7000/shop?cacert=ca.pem&cert=client.pem&key=client.key
 
 A client needs only the cluster's name and one reachable address. It learns the members, the leader
@@ -48,7 +49,7 @@ def find_cluster(
     if token is not None:
         return replace(settings, token_context=load_token(token, "`token`"))
     # Without an explicit token, use the environment's, unless the caller has chosen credentials.
-    is_url_with_files = settings.source is None and settings.tls is not None
+    is_url_with_files = settings.source is None and bool(settings.tls or settings.secret_file)
     if isinstance(cluster, Cluster) or is_url_with_files or not settings.is_log:
         return settings
     token = os.environ.get(TOKEN_VARIABLE)
@@ -107,24 +108,32 @@ def _parse(url: str) -> Cluster:
     for host in unquote(hosts).split(","):
         address = Address.written(host)
         addresses[str(address)] = address  # a URL has no node IDs
-    tls = _parse_tls_files(query) if query else None
+    files = _parse_files(query) if query else {}
+    tls = TLSFiles(files["cacert"], files["cert"], files["key"]) if "key" in files else None
     return Cluster(
         name=check_name(name),
         addresses=dict(sorted(addresses.items())),
         quorums=Quorums.majority(addresses),
         is_log=True,
         tls=tls,
+        secret_file=files.get("secret_file"),
     )
 
 
-def _parse_tls_files(query: str) -> TLSFiles:
-    """Return the files in a URL's query, which must name each of the three once."""
+def _parse_files(query: str) -> dict[str, Path]:
+    """Return the files in a URL's query: the secret's, the three of TLS, or all of them."""
     parameters = query.split("&")
     paths: dict[str, Path] = {}
     for parameter in parameters:
         key, _, path = parameter.partition("=")
         if path:
             paths[key] = Path(unquote(path)).absolute()
-    if paths.keys() != _TLS_PARAMETERS or len(parameters) != len(paths):
-        raise MisuseError(f"?{query} is not a valid query: write ?cacert=FILE&cert=FILE&key=FILE")
-    return TLSFiles(authority=paths["cacert"], certificate=paths["cert"], key=paths["key"])
+    tls_parameters = paths.keys() - {"secret_file"}
+    if tls_parameters not in (set(), _TLS_PARAMETERS) or len(parameters) != len(paths):
+        # The values may hold a secret.
+        names = "&".join(f"{parameter.partition('=')[0][:20]}=" for parameter in parameters)
+        raise MisuseError(
+            f"?{names} is not a valid query: write ?secret_file=FILE, or "
+            "?cacert=FILE&cert=FILE&key=FILE"
+        )
+    return paths

@@ -271,6 +271,10 @@ class TokenContext(ssl.SSLContext):
     """The context of a client with a token. Its secret is kept only inside OpenSSL."""
 
 
+class SecretContext(ssl.SSLContext):
+    """A context whose certificates are derived from the cluster's secret."""
+
+
 def trust_tokens(tls: TLS, authority: Path) -> None:
     """Let the result of `TLSFiles.load` accept the tokens of this CA. Raises `MisuseError`."""
     assert isinstance(tls.listening, _ReloadingContext)  # noqa: S101 - as `load` makes it
@@ -427,7 +431,8 @@ def problem_of(error: ssl.SSLError) -> str:
     """Describe a TLS error of the remote end, with a remedy."""
     if isinstance(error, ssl.SSLCertVerificationError):
         default_remedy = (
-            "sign all certificates with one CA, and set it as authority under [tls] everywhere"
+            "use the same secret everywhere, or sign all certificates with one CA, and set it as "
+            "authority under [tls] everywhere"
         )
         remedy = REMEDIES.get(error.verify_code, default_remedy)
         return f"certificate verify failed ({error.verify_message.rstrip('.')}): {remedy}"
@@ -436,4 +441,4 @@ def problem_of(error: ssl.SSLError) -> str:
         return "the other side presented no certificate: set one under [tls] in its cluster.toml"
     if "ALERT" in reason:
         return f"the other side rejected our certificate ({reason})"
-    return f"the other side does not speak TLS ({reason}): use [tls] everywhere or nowhere"
+    return f"the other side does not speak TLS ({reason}): give all the same secret or [tls]"

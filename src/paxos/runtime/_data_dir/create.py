@@ -16,6 +16,7 @@ from paxos.log.entries import JOINED_SUFFIX, Configurations
 from paxos.messages import NOTHING_ACCEPTED
 from paxos.node import DurableState
 from paxos.runtime._config.cluster_file import Cluster
+from paxos.runtime._process.private_files import hide_directory_from_git
 from paxos.store import LogStore, create_log_store, open_log_store
 
 
@@ -64,6 +65,8 @@ def create_store(
     else:
         initial = encode_state(DurableState())
         durable.init(data_dir, owner, initial=initial, slot_bytes=cluster.slot_bytes, disk=disk)
+    if disk is None:
+        hide_directory_from_git(data_dir)
     return owner
 
 

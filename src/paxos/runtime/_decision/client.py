@@ -8,11 +8,21 @@ import ssl
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
-from paxos._engine.decision_service import AskStatus, ChosenOutcome, Decide, Happened, Status, Watch
+from paxos._engine.decision_service import (
+    AskIfKnown,
+    AskStatus,
+    ChosenOutcome,
+    Decide,
+    Happened,
+    Known,
+    Status,
+    Watch,
+)
 from paxos._wire.handshakes import ClientHandshake
 from paxos._wire.protocol import ProtocolMismatchError, Refused
 from paxos.heartbeat import NEVER
 from paxos.runtime._config.cluster_file import Cluster
+from paxos.runtime._config.secret import secret_mismatch
 from paxos.runtime._config.tls import client_certificate_hint
 from paxos.runtime._errors import RefusedError, UnreachableError
 from paxos.runtime._sockets import protocol
@@ -50,6 +60,13 @@ async def status(cluster: Cluster, node_id: str, *, tls: ssl.SSLContext | None =
     return answer
 
 
+async def knows(cluster: Cluster, node_id: str, other_id: str) -> bool:
+    """Ask a node whether it has met the other one. Raises a `FaultError` if it does not answer."""
+    async with _call(cluster, node_id, AskIfKnown(other_id), None) as reader:
+        reply = await _reply(reader, cluster)
+    return protocol.expected(Known, reply, node_id).is_known
+
+
 async def watch(
     cluster: Cluster, node_id: str, *, tls: ssl.SSLContext | None = None
 ) -> AsyncGenerator[Status | Happened]:
@@ -75,6 +92,8 @@ async def _call(
             address, tls, cluster.network, cluster.timing, answers_since=-NEVER
         )
     except OSError as error:
+        if mismatch := secret_mismatch(error, tls):
+            raise RefusedError(f"{node_id} at {address} refused this client: {mismatch}") from error
         detail = reason_of(error)
         message = f"{node_id} at {address} does not answer: {detail}"
         raise UnreachableError(message, detail=detail) from error

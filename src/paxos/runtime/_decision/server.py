@@ -31,6 +31,7 @@ from paxos.machine import Propose
 from paxos.messages import NO_PROPOSAL, Event, Identity, Proposal, ValueChosen
 from paxos.node import DurableState
 from paxos.runtime._config.cluster_file import Cluster
+from paxos.runtime._config.exposure import require_credentials
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.create import open_store
 from paxos.runtime._driver.disk_thread import DiskThread, off_the_loop
@@ -74,6 +75,7 @@ async def serve(
         AddressTakenError: The node's port is in use.
         SyncHungError: The disk still hangs when the block exits.
     """
+    require_credentials(cluster, tls)
     data_dir = Path(data_dir)
     store = await off_the_loop(lambda: open_store(data_dir, cluster), discard=durable.Store.close)
     disk = DiskThread(store.close, data_dir)

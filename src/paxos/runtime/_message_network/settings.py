@@ -18,7 +18,7 @@ def on_network(cluster: Cluster, network: MessageNetwork | None, tls: object = N
     if isinstance(cluster.network, MessageEndpoint):
         cluster.network.allow_for(cluster.timing)
     if cluster.network is not None:
-        credentials = (tls, cluster.tls, cluster.token_context)
+        credentials = (tls, cluster.tls, cluster.secret_file, cluster.token_context)
         cluster.network.check(has_tls=any(credentials))
         return cluster
     for node_id, address in cluster.addresses.items():

@@ -17,6 +17,7 @@ from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._metrics.readiness import reason_to_report
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._replica.replica import Replica
+from paxos.state_machine._trust import Doubt, Trust
 
 if TYPE_CHECKING:  # an optional dependency
     from prometheus_client import Metric
@@ -49,6 +50,7 @@ class Monitors(NamedTuple):
 
     memory: MemoryMonitor
     divergence: Monitor
+    trust: Trust
 
 
 def metrics_of(
@@ -78,6 +80,7 @@ def metrics_of(
         has_saved_members=log.slots.first >= start,  # slots leave memory once saved
         members_needed=len(newest.members) - newest.quorums.phase1 + 1,
         has_findings=monitors.divergence.has_findings,
+        has_lost_directory=Doubt.NO_DIRECTORY in monitors.trust.doubts,
         not_ready_reason=reason_to_report(server.not_ready_reason),
         ids=ids,
     )

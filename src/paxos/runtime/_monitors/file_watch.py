@@ -1,4 +1,4 @@
-"""Replaces the files that another program has deleted, before a restart needs them."""
+"""Replaces the files that another program has deleted, or stops voting if it cannot."""
 
 import asyncio
 import logging
@@ -8,12 +8,14 @@ from typing import Any, Final, NamedTuple
 
 from paxos._engine.events import SnapshotWanted, StepDown
 from paxos._engine.log_service import LogService, controls_of
-from paxos._engine.reports.advice import NEEDS_QUORUM
+from paxos._engine.reports.advice import lost_directory
 from paxos.durable.errors import LostError, StorageError
+from paxos.machine import Tick
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._process.log_once import log_once
 from paxos.state_machine._disk.storage import Storage
 from paxos.state_machine._disk.stored import durable_receipts
+from paxos.state_machine._trust import Doubt
 from paxos.store._log_store import LogStore, files_of
 
 CHECK_INTERVAL: Final = 5.0
@@ -112,10 +114,26 @@ class FileWatch:
         self._needed_snapshot = needs_snapshot
         if needs_snapshot:
             self._world.feed(SnapshotWanted())
+        if findings is not None:
+            self._record_directory(is_lost=findings.is_directory_lost)
         if findings is None:
             self._warn(f"{self._store.owner.node_id} cannot check or replace its files: {error}")
         elif storage is self._storage():  # otherwise, the node itself has replaced its files
             self._report(findings)
+
+    def _record_directory(self, *, is_lost: bool) -> None:
+        trust = controls_of(self._service).requests.trust
+        was_lost = Doubt.NO_DIRECTORY in trust.doubts
+        if is_lost == was_lost:
+            return
+        node_id = self._store.owner.node_id
+        if is_lost:
+            self._world.feed(StepDown())
+            log.error("%s neither votes nor serves: %s", node_id, lost_directory(node_id))
+        else:
+            log.warning("%s votes again, because its data directory is back", node_id)
+        trust.set(Doubt.NO_DIRECTORY, "the node's data directory is gone" if is_lost else "")
+        self._world.feed(Tick())  # this sends the replies to waiting clients
 
     def _report(self, findings: _Findings) -> None:
         node_id = self._store.owner.node_id
@@ -123,12 +141,6 @@ class FileWatch:
             self._warn(
                 f"{node_id} is replacing files that were deleted from its data directory: "
                 f"{', '.join(findings.deleted)}. Keep cleanup jobs away from that directory"
-            )
-        if findings.is_directory_lost:
-            self._warn(
-                f"{node_id} has lost what it needs for a restart: its data directory. "
-                "Take a backup now, with `paxos backup FILE`, before any node stops. Then replace "
-                f"this node. {NEEDS_QUORUM}"
             )
 
 

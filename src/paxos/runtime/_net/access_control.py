@@ -37,9 +37,17 @@ class AccessControl:
     """The access control of a node with `[access]`."""
 
     def __init__(
-        self, settings: Access, node_id: str, members: Callable[[], Collection[str]]
+        self,
+        settings: Access,
+        node_id: str,
+        members: Callable[[], Collection[str]],
+        remembered: Collection[str],
+        remember: Callable[[Collection[str]], None],
     ) -> None:
-        """Raises `MisuseError` if the list of revoked tokens is missing or invalid."""
+        """`remembered` has the revoked IDs that earlier processes have passed to `remember`.
+
+        Raises `MisuseError` if the list of revoked tokens is missing or invalid.
+        """
         self._loop = asyncio.get_running_loop()
         self.policy = AccessPolicy(node_id, self._loop.time())
         self._settings = settings
@@ -64,15 +72,23 @@ class AccessControl:
         token_ids, problem = read_revoked(settings.revoked)
         if problem:
             raise MisuseError(problem)
-        self._revoked = sorted(self.policy.revoke(token_ids))
+        self._remember = remember
+        self._unsaved = set(token_ids).difference(remembered)
+        self._revoked = sorted(self.policy.revoke([*token_ids, *remembered]))
         """The revoked IDs. New ones are appended, so that a client can read them in pages."""
 
-        self._unlisted: list[str] = []
+        self._unlisted = sorted(set(remembered).difference(token_ids))
         """The revoked IDs that are no longer in the file."""
 
     def start(self) -> None:
         """Follow the list of revoked tokens until `stop`."""
+        self._save()
         self._timer = self._loop.call_later(RELOAD_INTERVAL, self._reload)
+
+    def _save(self) -> None:
+        if self._unsaved:
+            self._remember(sorted(self._unsaved))
+            self._unsaved = set()
 
     def stop(self) -> None:
         """Stop following the list."""
@@ -146,6 +162,8 @@ class AccessControl:
         token_ids, problem = read_revoked(self._settings.revoked)
         newly_revoked = self.policy.revoke(token_ids)
         self._revoked += sorted(newly_revoked)
+        self._unsaved |= newly_revoked
+        self._save()
         self._unlisted = sorted(set(self._revoked).difference(token_ids))
         for token_id in newly_revoked & self._holders.keys():
             connections = list(self._holders[token_id])

@@ -74,6 +74,7 @@ class Connections:
             tls=tls.listening if tls else None,
             room=self._room,
             on_error=self._cannot_accept,
+            on_refusal=lambda reason: self._refusals.log("a connection", reason),
             allows_plaintext=cluster.allows_plaintext,
             timing=cluster.timing,
         )

@@ -36,6 +36,7 @@ from paxos.runtime._sockets import log_protocol as wire
 from paxos.runtime._sockets import protocol
 from paxos.runtime._sockets.dial import (
     CONNECT_TIMEOUT,
+    abort,
     close,
     open_streams,
     reason_of,
@@ -437,7 +438,7 @@ class Link:
         """End the current connection, if there is one, and continue with the next address."""
         if self._transport is not None and not self._transport.is_closing():
             self._addresses.rotate(-1)
-            self._transport.abort()
+            abort(self._transport)
 
     def wake(self) -> None:
         """Skip all retry delays, because the peer has just become able to reply."""

@@ -8,8 +8,11 @@ from random import Random
 
 from paxos._engine.pacing.timeouts import NetworkTimeout
 from paxos._engine.peers.succession import PeerStatus
+from paxos._wire.rpc import ECHO_BYTES, Echo, Echoed
 from paxos.errors import PaxosError
 from paxos.log.entries import MAX_MEMBERS
+from paxos.runtime._client.client_driver import UNNUMBERED
+from paxos.runtime._client.inquiries import inquire
 from paxos.runtime._client.log_client import ProbeClient
 from paxos.runtime._config.address import Address
 from paxos.runtime._config.cluster_file import Cluster
@@ -63,12 +66,22 @@ class PeerQueries:
 
     async def status_of(self, node_id: str, address: str, timeout: float) -> PeerStatus | None:
         """Ask a peer on a new connection. Return None if that fails."""
-        rng = Random(self._jitter())  # noqa: S311 - only for retry delays
         with suppress(PaxosError):
-            peer = replace(self._cluster, addresses={node_id: Address.parse(address)})
-            client = ProbeClient(peer, node_id=node_id, pinned=True, tls=self._tls, rng=rng)
-            async with client:
+            async with self._client_of(node_id, address) as client:
                 info = await client.node_info(timeout=timeout)
                 status = await client.status(timeout=timeout)
             return PeerStatus(info.cluster_id, status, address)
         return None
+
+    async def echoes(self, node_id: str, address: str, timeout: float) -> bool:
+        """Return whether large packets reach a peer on a new connection, and come back."""
+        with suppress(PaxosError):
+            async with self._client_of(node_id, address) as client:
+                await inquire(client, Echo(UNNUMBERED, bytes(ECHO_BYTES)), Echoed, timeout)
+            return True
+        return False
+
+    def _client_of(self, node_id: str, address: str) -> ProbeClient:
+        rng = Random(self._jitter())  # noqa: S311 - only for retry delays
+        peer = replace(self._cluster, addresses={node_id: Address.parse(address)})
+        return ProbeClient(peer, node_id=node_id, pinned=True, tls=self._tls, rng=rng)

@@ -3,11 +3,16 @@
 Such a leader sees no error. But its followers see clients that keep coming back, so they try to
 connect too, and report a failure. That counts only if the follower itself gets new connections, or
 nodes that are all blocked would take turns forever. `HostHealth` decides what follows from it.
+
+A leader that loses large packets, as with a wrong MTU, looks the same, except that small requests
+work. A follower reports that only if its own large packets reach another member.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from paxos._engine.events import ReportedUnreachable
 from paxos._engine.pacing.timeouts import NetworkTimeout, stretched
@@ -33,10 +38,12 @@ class Reachability:
         world: AsyncioWorld[Any, Any],
         queries: PeerQueries,
         is_connected: Callable[[str], bool],
+        members: Callable[[], Collection[str]],
     ) -> None:
         self._world = world
         self._queries = queries
         self._is_connected = is_connected
+        self._members = members
         self._leader = ""
         self._redirected_at = -NEVER
 
@@ -50,19 +57,36 @@ class Reachability:
         self._leader = leader
         self._redirected_at = now
         if gap <= stretched(MAX_REDIRECT_GAP, self._world.peers.timing):
-            report = wire.part_body(Unreachable(has_new_client))
+            report = Unreachable(has_new_client)
             self._world.background.start(self, partial(self._check_leader, leader, report))
 
     def record_report(self, sender: str, report: Unreachable) -> None:
         """Handle a peer's report that it cannot connect to this node."""
-        if report.has_new_client:
-            self._accept_report(sender)
+        if report.has_new_client or report.drops_large_packets:
+            self._accept_report(sender, drops_large_packets=report.drops_large_packets)
         else:
             self._world.background.start(self, partial(self._check_sender, sender))
 
-    async def _check_leader(self, leader: str, report: bytes) -> None:
-        if not await self._reaches(leader) and self._is_connected(leader):
-            self._world.peers.send_control(leader, report)
+    async def _check_leader(self, leader: str, report: Unreachable) -> None:
+        if await self._reaches(leader):
+            if not await self._drops_large_packets(leader):
+                return
+            report = replace(report, drops_large_packets=True)
+        if self._is_connected(leader):
+            self._world.peers.send_control(leader, wire.part_body(report))
+
+    async def _drops_large_packets(self, leader: str) -> bool:
+        if await self._echoes(leader):
+            return False
+        others = [name for name in self._members() if name != leader and self._is_connected(name)]
+        for other in others:
+            if await self._echoes(other):
+                return True
+        return False
+
+    async def _echoes(self, node_id: str) -> bool:
+        address = self._world.peers.address_of(node_id)
+        return await self._queries.echoes(node_id, address, CHECK_TIMEOUT)
 
     async def _check_sender(self, sender: str) -> None:
         if await self._reaches(sender):
@@ -72,5 +96,6 @@ class Reachability:
         address = self._world.peers.address_of(node_id)
         return await self._queries.status_of(node_id, address, CHECK_TIMEOUT) is not None
 
-    def _accept_report(self, sender: str) -> None:
-        self._world.feed_soon(ReportedUnreachable(sender, self._world.last_client_at))
+    def _accept_report(self, sender: str, *, drops_large_packets: bool = False) -> None:
+        report = ReportedUnreachable(sender, self._world.last_client_at, drops_large_packets)
+        self._world.feed_soon(report)

@@ -25,6 +25,7 @@ from paxos.runtime._data_dir.binding import BindingFile
 from paxos.runtime._data_dir.create import open_node_log
 from paxos.runtime._data_dir.machine import machine_for, place_in
 from paxos.runtime._data_dir.node_ids import code_ids, directory_ids
+from paxos.runtime._data_dir.revocations import Revocations
 from paxos.runtime._data_dir.running import CrashWatch
 from paxos.runtime._driver.loading import made_on_the_loop
 from paxos.runtime._recovery.checked_replay import CheckedReplay
@@ -80,6 +81,8 @@ class Recovered:
     crash_watch: CrashWatch | None
     ids: dict[str, float]
     """By these, the workers of `join(shared=True)` recognize their node."""
+
+    revocations: Revocations
 
     def perform(self, task: DiskTask) -> object:
         """Run a disk task. This call blocks."""
@@ -171,6 +174,7 @@ def recover(
         checked_replay,
         crash_watch,
         ids,
+        Revocations(data_dir),
     )
 
 

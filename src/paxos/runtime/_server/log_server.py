@@ -12,8 +12,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import AsyncGenerator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncGenerator, Callable, Collection, Generator
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -56,7 +56,9 @@ from paxos.runtime._capacity.memory_monitor import MemoryMonitor
 from paxos.runtime._client.inquiries import ask_applied_below
 from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._config.cluster_file import Cluster
+from paxos.runtime._config.exposure import require_credentials
 from paxos.runtime._config.tls import TLS
+from paxos.runtime._data_dir.revocations import Revocations
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
 from paxos.runtime._embedded.embedding import Embedding, M_co
@@ -90,6 +92,7 @@ from paxos.runtime._process.work_budget import WorkBudget, running_clock
 from paxos.runtime._recovery.recover import Recovered
 from paxos.runtime._server.startup import Startup
 from paxos.runtime._sockets import log_protocol as wire
+from paxos.state_machine._calls.composite import Composite
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, SessionLimits
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._replica.replica import Make, Replica, come_to_rest
@@ -148,6 +151,7 @@ async def serve_log(
     """
     cluster.require_log()
     cluster = on_network(cluster, network, tls)
+    require_credentials(cluster, tls)
     data_dir = Path(data_dir)
     may_bootstrap = node_id is not None
     startup = Startup(cluster, data_dir, tls, disk, worker)
@@ -170,7 +174,18 @@ async def serve_log(
             )
 
         async with LogServer._running(disk_thread, start, health, data_dir) as server:  # pyright: ignore[reportPrivateUsage] - its own factory
-            yield server
+            with _advancing_time(server):
+                yield server
+
+
+@contextmanager
+def _advancing_time(server: LogServer[Any]) -> Generator[None]:
+    """Let TTLs, leases and timers run, if the node has shared objects."""
+    with ExitStack() as stack:
+        # A variable would keep this state in memory after a snapshot has replaced it.
+        if isinstance(server.replica.machine, Composite):
+            stack.callback(server.replica.machine.start_clock(server))
+        yield
 
 
 class LogServer(Embedding[M_co]):
@@ -217,7 +232,11 @@ class LogServer(Embedding[M_co]):
 
         self._access: AccessControl | None = None
         if cluster.access is not None:
-            self._access = AccessControl(cluster.access, owner.node_id, self._members)
+            remembered = found.revocations.token_ids
+            remember = partial(self._remember, found.revocations)
+            self._access = AccessControl(
+                cluster.access, owner.node_id, self._members, remembered, remember
+            )
         policy = None if self._access is None else self._access.policy
         self._guard = ClusterGuard(self._service, found.binding)
         self._log_peers = self._new_log_peers(found.peer_disks, policy)
@@ -228,7 +247,9 @@ class LogServer(Embedding[M_co]):
         self._client_gate = ClientGate(policy, self.world.connection_limit, self._describe)
         self._queries = PeerQueries(cluster, self.world.tls, tasks, jitter, self._on_peer_status)
         self._headroom = HeadroomDriver(self.world, self._service, found.archive)
-        self._reachability = Reachability(self.world, self._queries, self._service.is_connected)
+        self._reachability = Reachability(
+            self.world, self._queries, self._service.is_connected, self._members
+        )
         self._log_peers.on_unreachable = self._reachability.record_report
         self._start_checks(found)
 
@@ -280,7 +301,8 @@ class LogServer(Embedding[M_co]):
             stops_serving=self.cluster.stop_serving_if_diverged,
         )
         self._monitor = self._monitor_driver.monitor
-        self._monitors = Monitors(self._memory, self._monitor)
+        trust = controls_of(self._service).requests.trust
+        self._monitors = Monitors(self._memory, self._monitor, trust)
         self._log_peers.start(self.world, self._queries, self._monitor)
         self._standing_driver = StandingDriver(
             self._new_standing, self.world, self._queries, found.binding_file, self._on_replaced
@@ -503,6 +525,16 @@ class LogServer(Embedding[M_co]):
     def _time_to_record(self) -> float:
         return self._clock_exchange.time_to_record()
 
+    def _remember(self, revocations: Revocations, token_ids: Collection[str]) -> None:
+        """Save revoked tokens in the data directory."""
+
+        def done(_: object, error: BaseException | None) -> None:
+            if error is not None:
+                node_id = self.identity.node_id
+                log.warning("%s cannot save its revoked tokens: %s", node_id, error)
+
+        self.world.disk.perform(partial(revocations.append, token_ids), done)
+
     def _members(self) -> dict[str, str]:
         """Return the address of each member, in the current and in all pending configurations."""
         addresses: dict[str, str] = {}
@@ -584,6 +616,8 @@ class LogServer(Embedding[M_co]):
         if isinstance(call, rpc.AskForMetrics):
             metrics = metrics_of(self, self._monitors, self._class_monitor.report(), self._ids)
             client.reply(rpc.MetricsReport(call.number, metrics))
+        elif isinstance(call, rpc.Echo):
+            client.reply(rpc.Echoed(call.number, call.padding))
         elif isinstance(call, rpc.AskForFindings):
             self._monitor_driver.report_findings(partial(_send_findings, client, call.number))
         elif isinstance(call, rpc.AskForTrust):

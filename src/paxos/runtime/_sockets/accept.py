@@ -16,8 +16,12 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from paxos._engine.pacing.timeouts import DEFAULT_TIMING, stretched
+from paxos._wire.protocol import RefusalKind, Refused
+from paxos.runtime._config.secret import MISSING_SECRET
+from paxos.runtime._config.tls import SecretContext
 from paxos.runtime._sockets import listen
 from paxos.runtime._sockets.dial import set_tcp_options
+from paxos.runtime._sockets.protocol import HANDSHAKE_BYTES, encode
 from paxos.timing import Timing
 
 BACKLOG = 4096
@@ -43,6 +47,7 @@ class AcceptLoop:
         room: Callable[[], int],
         on_error: Callable[[OSError], None],
         *,
+        on_refusal: Callable[[str], None] = lambda _: None,
         allows_plaintext: bool = False,
         timing: Timing = DEFAULT_TIMING,
     ) -> None:
@@ -53,6 +58,7 @@ class AcceptLoop:
         self._timing = timing
         self._room = room
         self._on_error = on_error
+        self._on_refusal = on_refusal
         self._loop = asyncio.get_running_loop()
         self._listeners: list[socket.socket] = []
         self._is_paused = True
@@ -161,6 +167,9 @@ class AcceptLoop:
                         tls = None
                     elif _has_hung_up(sock):
                         return
+                    elif isinstance(tls, SecretContext) and _starts_with_frame(sock):
+                        self._ask_for_secret(sock)
+                        return
                 # From here on, the transport closes the socket.
                 self._handed_over.add(sock)
                 if tls is not None:
@@ -169,6 +178,12 @@ class AcceptLoop:
             # This is outside the timeout, because it must not be canceled: see `_plaintext`.
             self._plaintext.add(sock)
             await self._loop.connect_accepted_socket(self._make_protocol, sock)
+
+    def _ask_for_secret(self, sock: socket.socket) -> None:
+        """Tell the other side what it lacks. TLS would only close the connection."""
+        self._on_refusal(MISSING_SECRET)
+        sock.recv(HANDSHAKE_BYTES)  # unread data would reset the connection, and lose the reply
+        sock.send(encode(Refused(MISSING_SECRET, RefusalKind.NO_SECRET)))
 
     async def _wait_for_tls_turn(self, sock: socket.socket) -> None:
         """Wait for the client's first message, which is expensive to answer, and then in line."""
@@ -194,6 +209,11 @@ class AcceptLoop:
 def _starts_with_tls(sock: socket.socket) -> bool:
     """Whether a readable connection begins with a TLS handshake. This consumes no data."""
     return sock.recv(1, socket.MSG_PEEK) == TLS_HANDSHAKE
+
+
+def _starts_with_frame(sock: socket.socket) -> bool:
+    """Whether a readable connection begins with a plaintext handshake. This consumes no data."""
+    return sock.recv(1, socket.MSG_PEEK) == b"\0"
 
 
 def _has_hung_up(sock: socket.socket) -> bool:

@@ -234,7 +234,8 @@ async def close(writer: asyncio.StreamWriter) -> None:
 
 def abort(transport: asyncio.WriteTransport) -> None:
     """Close a transport immediately, whatever its state."""
-    # asyncio raises this if `close` had to wait for buffered data, and has finished since.
+    # asyncio raises this if `close` had to wait for buffered data, and has finished since,
+    # or if a TLS connection was closed during a stall.
     with suppress(AttributeError):
         transport.abort()
 

@@ -89,8 +89,8 @@ def advice_for(protocol: str, cluster: Cluster, node_id: str) -> str:
     """Return the error message for an HTTP or TLS client that the Paxos port cannot serve."""
     if protocol == "TLS":
         return (
-            "received a TLS handshake, but this node does not use TLS: use [tls] everywhere or "
-            "nowhere"
+            "received a TLS handshake, but this node does not use TLS: use a secret or [tls] "
+            "everywhere or nowhere"
         )
     if not cluster.is_log:
         remedy = "use `paxos status`"
@@ -264,7 +264,7 @@ def warn_if_open(cluster: Cluster, node_id: str, tls: TLS | None) -> None:
     if tls is None and not bind.is_loopback:
         log.warning(
             "%s listens at %s, and its links are unauthenticated: anyone who reaches "
-            "this port can impersonate any node. See [tls] in cluster.toml",
+            "this port can impersonate any node. Replace insecure = true by a secret",
             node_id,
             bind,
         )

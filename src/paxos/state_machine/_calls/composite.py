@@ -1,7 +1,7 @@
 """What the lower layers need from a machine that runs the shared objects beside the user's."""
 
 from abc import abstractmethod
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple, Protocol, runtime_checkable
 
 from msgspec import Struct
@@ -98,6 +98,10 @@ class Composite:
     @abstractmethod
     def adds_data(self, command: bytes) -> bool:
         """Whether a full cluster must refuse this command."""
+
+    @abstractmethod
+    def start_clock(self, server: Any) -> Callable[[], None]:
+        """Advance the log's clock whenever this `LogServer` leads. Return what stops that."""
 
     # `Timers` and `Outbox`.
 

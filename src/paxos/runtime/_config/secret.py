@@ -1,0 +1,103 @@
+"""A cluster's shared secret: where it comes from, and the TLS contexts that it stands for."""
+
+import os
+import ssl
+from functools import lru_cache
+from pathlib import Path
+from typing import Final
+
+from paxos.errors import MisuseError
+from paxos.runtime._config.tls import CLIENT, NOT_TLS, TLS, SecretContext
+
+SECRET_VARIABLE: Final = "PAXOS_SECRET"  # noqa: S105 - only a name
+
+MIN_LENGTH: Final = 32
+MAX_SECRETS: Final = 2
+MAX_FILE_BYTES: Final = 4096
+
+WHERE_TO_PUT_IT: Final = (
+    f"name its file as secret_file in cluster.toml or in the URL, or set ${SECRET_VARIABLE}"
+)
+MISSING_SECRET: Final = f"this cluster needs its secret: {WHERE_TO_PUT_IT}"
+
+
+def read_secrets(file: Path | None) -> tuple[str, ...]:
+    """Return the secrets in this file, or else those in the environment, which may have none.
+
+    Raises `MisuseError`. No message quotes a secret.
+    """
+    if file is None:
+        return _parse(os.environ.get(SECRET_VARIABLE, ""), f"${SECRET_VARIABLE}")
+    # A name that is as long as a secret may be one.
+    source = str(file) if len(file.name) < MIN_LENGTH else "the file that secret_file names"
+    secrets = _parse(_read(file, source), source)
+    if not secrets:
+        raise MisuseError(f"{source} is empty: copy the cluster's secret into it")
+    return secrets
+
+
+def _read(file: Path, source: str) -> str:
+    try:
+        with file.open("rb") as opened:
+            data = opened.read(MAX_FILE_BYTES + 1)
+    except OSError as error:
+        raise MisuseError(
+            f"cannot read {source}: {error.strerror}. Copy the cluster's secret there. For a new "
+            "cluster, make one with `paxos secret FILE`"
+        ) from None
+    if len(data) > MAX_FILE_BYTES:
+        raise MisuseError(f"{source} has more than {MAX_FILE_BYTES} bytes: is it the secret?")
+    try:
+        return data.decode("utf-8-sig")
+    except UnicodeDecodeError:
+        raise MisuseError(f"{source} is not UTF-8 text: save it as UTF-8") from None
+
+
+def _parse(text: str, source: str) -> tuple[str, ...]:
+    lines = [line.strip() for line in text.splitlines()]
+    secrets = tuple(dict.fromkeys(line for line in lines if line))
+    if len(secrets) > MAX_SECRETS:
+        raise MisuseError(
+            f"{source} has {len(secrets)} lines: write one secret, or two during a rotation"
+        )
+    if any(len(secret) < MIN_LENGTH for secret in secrets):
+        raise MisuseError(
+            f"the secret in {source} has fewer than {MIN_LENGTH} characters: make one with "
+            "`paxos secret FILE`"
+        )
+    return secrets
+
+
+def node_tls(secrets: tuple[str, ...], node_id: str) -> TLS:
+    """Return the contexts of a node that has these secrets."""
+    listening = _context(ssl.PROTOCOL_TLS_SERVER, secrets, node_id)
+    connecting = _context(ssl.PROTOCOL_TLS_CLIENT, secrets, node_id)
+    return TLS(listening, connecting, check_names=True)
+
+
+@lru_cache(maxsize=8)
+def client_tls(secrets: tuple[str, ...]) -> ssl.SSLContext:
+    """Return the context of a client that has these secrets."""
+    return _context(ssl.PROTOCOL_TLS_CLIENT, secrets, CLIENT)
+
+
+def _context(protocol: int, secrets: tuple[str, ...], name: str) -> SecretContext:
+    from paxos.runtime._config.secret_certificates import load_into  # noqa: PLC0415 - a slow import
+
+    context = SecretContext(protocol)
+    context.check_hostname = False  # whoever has the secret can issue a certificate for any host
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    load_into(context, secrets, name)
+    return context
+
+
+def secret_mismatch(error: Exception, context: ssl.SSLContext | None) -> str:
+    """Explain a failed connection if it shows that the two sides share no secret, or return ""."""
+    if not isinstance(context, SecretContext):
+        return ""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return "the other side has a different secret, or uses [tls]: give both the same secret"
+    if isinstance(error, ssl.SSLError) and error.reason in NOT_TLS:
+        return "the other side has no secret: give both the same one, or neither"
+    return ""

@@ -1,0 +1,31 @@
+"""The revoked tokens that a node has seen, so that an older list cannot bring one back."""
+
+import os
+from collections.abc import Collection
+from pathlib import Path
+from typing import Final
+
+from paxos.durable.disk import Directory, real_disk
+from paxos.runtime._config.tokens import read_revoked
+from paxos.runtime._process.private_files import for_owner_only
+
+REVOCATIONS_FILE: Final = "revocations"
+"""It has the format of the operator's list, and is only appended to."""
+
+
+class Revocations:
+    """The file of a data directory that the caller has locked. All calls block."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self._path = data_dir / REVOCATIONS_FILE
+        self.token_ids, _ = read_revoked(self._path)  # it may be missing, or have a torn line
+
+    def append(self, token_ids: Collection[str]) -> None:
+        """Save these IDs too. Raises `OSError` or `StorageError`."""
+        lines = "".join(f"\n{token_id}" for token_id in token_ids)  # this also ends a torn line
+        with open(self._path, "ab", opener=for_owner_only) as file:
+            file.write(lines.encode())
+            file.flush()
+            os.fsync(file.fileno())
+        with Directory(real_disk(), self._path.parent) as directory:
+            directory.sync()
