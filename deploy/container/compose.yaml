@@ -1,5 +1,5 @@
-# Three nodes on one host, for trying out a cluster: docker compose up --build --detach
-# In production, use one host per node. See docs/operate/deploy.md.
+# Three nodes on one host, for trying out a cluster. In production, use one host per node.
+# docs/operate/deploy.md has the commands for the first start.
 name: paxos
 
 x-node: &node
@@ -8,6 +8,7 @@ x-node: &node
     dockerfile: deploy/container/Containerfile
   restart: unless-stopped # `on-failure` would leave a node down after a reboot
   stop_grace_period: 30s
+  environment: [PAXOS_SECRET] # from the file .env
   read_only: true
   mem_limit: 1g # the objects get 417 MiB of it, and then need up to 2 GB of each volume
   healthcheck:

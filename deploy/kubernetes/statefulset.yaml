@@ -97,6 +97,9 @@ spec:
             - name: POD
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            - name: PAXOS_SECRET
+              valueFrom: # optional, because [tls] needs none. Without either, a node refuses to start
+                secretKeyRef: {name: paxos-secret, key: secret, optional: true}
           ports:
             - {name: paxos, containerPort: 7000}
             - {name: http, containerPort: 8000}
