@@ -209,10 +209,10 @@ def run_and_stop(hosts, release):
         hosts.start(node, f"{python} -m paxos node {directory}")
     assert hosts.has_started("C", hosts.settings.nodes["C"])
     hosts.run(f"{python} -c '{WRITE_KEYS}' 0 20")
+    if release not in WITHOUT_OBJECTS:  # the oldest objects need all members for their first write
+        hosts.run(f"{python} -c '{WRITE_OBJECTS}'")
     hosts.stop("C", by=signal.SIGKILL)
     hosts.run(f"{python} -c '{WRITE_KEYS}' 20 {KEYS}")
-    if release not in WITHOUT_OBJECTS:
-        hosts.run(f"{python} -c '{WRITE_OBJECTS}'")
     hosts.stop("B", by=signal.SIGKILL)
     hosts.stop("A")
 
