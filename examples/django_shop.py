@@ -3,6 +3,7 @@
 Write a cluster.toml, as the README shows, and run `paxos node` on each of the three hosts. Then:
 
     pip install django gunicorn
+    export PAXOS_SECRET=$(cat shop.secret)
     PAXOS_CLUSTER=paxos://10.0.0.1:7000/shop gunicorn --preload --workers 4 django_shop:app
 
 For development, run `python django_shop.py runserver`.

@@ -3,6 +3,7 @@
 Run `paxos node` on each of three hosts. Then:
 
     pip install fastapi uvicorn
+    export PAXOS_SECRET=$(cat shop.secret)
     PAXOS_CLUSTER=paxos://10.0.0.1:7000/shop uvicorn fastapi_stock:app --workers 4
 """
 

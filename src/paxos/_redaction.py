@@ -9,18 +9,18 @@ TOKEN_PREFIX: Final = "paxos_token_"  # noqa: S105 - the same in every token
 SECRET_PREFIX: Final = "paxos_secret_"  # noqa: S105 - the same in every secret
 """The start of a secret from `paxos secret`."""
 
-_TOKEN: Final = re.compile(
+_CREDENTIAL: Final = re.compile(
     rf"{TOKEN_PREFIX}[A-Za-z0-9_-]{{64,}}|{SECRET_PREFIX}[A-Za-z0-9_-]{{43}}"
     r"|[?&]secret=|(?i:paxos):/+[^/?\s]*@"
 )
 """No usual name of a cluster, node or file looks like this."""
 
-MISPLACED_TOKEN: Final = (
-    "a token does not belong in a URL, a path or a command line, where it can end up in logs, "  # noqa: S105 - no secret
-    "and nor does a secret: set $PAXOS_TOKEN or $PAXOS_SECRET"
+MISPLACED_CREDENTIAL: Final = (
+    "a secret or a token does not belong in a URL, a path or a command line, where it can end up "
+    "in logs: set $PAXOS_TOKEN or $PAXOS_SECRET"
 )
 
 
-def contains_token(text: str) -> bool:
+def contains_credential(text: str) -> bool:
     """Whether an error message that quotes this text would reveal a token or a secret."""
-    return _TOKEN.search(text) is not None
+    return _CREDENTIAL.search(text) is not None

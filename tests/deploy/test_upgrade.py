@@ -224,9 +224,12 @@ async def test_an_upgrade_loses_nothing_even_if_a_member_is_down(tmp_path, relea
         await asyncio.to_thread(run_and_stop, hosts, release)
         hosts.start("A")
         hosts.start("B")
-        async with object_load(hosts.cluster):
+        if release in WITHOUT_OBJECTS:  # adding objects to a log needs all members
+            assert len(await hosts.read_keys()) == KEYS
             hosts.start("C")
-        if release not in WITHOUT_OBJECTS:
+        else:
+            async with object_load(hosts.cluster):
+                hosts.start("C")
             async with client_of(hosts.cluster) as cluster:
                 assert await cluster.dict[str, int]("stock").get("tea") == 3
                 assert await cluster.queue[str]("orders").pop() == "tea"

@@ -24,7 +24,7 @@ from contextlib import redirect_stdout
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from paxos._redaction import MISPLACED_TOKEN, contains_token
+from paxos._redaction import MISPLACED_CREDENTIAL, contains_credential
 from paxos.cli.argument_types import files_on_stdout
 from paxos.cli.arguments import program
 from paxos.cli.output import (
@@ -153,7 +153,7 @@ def _dispatch(options: argparse.Namespace, out: Output) -> Answer:
 
 def _message_of(error: Exception) -> str:
     """Return an error's message, unless it quotes an argument that is a token."""
-    return MISPLACED_TOKEN if contains_token(str(error)) else str(error)
+    return MISPLACED_CREDENTIAL if contains_credential(str(error)) else str(error)
 
 
 def _interrupted_at(options: argparse.Namespace, stop: KeyboardInterrupt) -> str:

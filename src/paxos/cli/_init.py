@@ -37,15 +37,16 @@ def init(options: argparse.Namespace, out: Output) -> Answer:
             f"{options.cluster} has no node {node_id}: add [nodes.{node_id}] with its address, "
             "and with joins = true if the cluster has run before"
         )
-    if node_id not in cluster.joining and cluster.network is None:
+    is_initial = node_id not in cluster.joining
+    if is_initial and cluster.network is None:
         record = asyncio.run(waiting_record(cluster, node_id))
         if record is not None:
             return _init_waiting_node(cluster, record, options.data_dir, out)
     data_dir = _data_dir(cluster, options)
     members = asyncio.run(discover_members(cluster, node_id))
-    if not members and node_id not in cluster.joining:
-        return _init_directory(cluster, node_id, data_dir, out)
-    if node_id not in cluster.joining:
+    if is_initial:
+        if not members:
+            return _init_directory(cluster, node_id, data_dir, out)
         out.print(
             f"The cluster runs without {node_id}, so this is a joining node. Set joins = true "
             f"under [nodes.{node_id}] in {options.cluster}"

@@ -2,7 +2,8 @@
 
 import argparse
 
-from paxos.cli.output import Output, write_text
+from paxos.cli._files import write_text
+from paxos.cli.output import Output
 from paxos.errors import MisuseError
 
 

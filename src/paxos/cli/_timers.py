@@ -23,7 +23,7 @@ def timers(options: argparse.Namespace, out: Output) -> Answer:
     if options.key and options.reset_clock:
         raise MisuseError("--reset-clock takes no keys")
     if options.discard and options.all == bool(options.key):
-        raise MisuseError("name the KEY of each timer to discard, or pass --all")
+        raise MisuseError("either name the KEY of each timer to discard, or pass --all")
     return run_request(_run(read_log_cluster(options), options, out))
 
 

@@ -16,7 +16,7 @@ from typing import Any, NoReturn, Protocol
 
 import paxos
 from paxos._printable import printable
-from paxos._redaction import MISPLACED_TOKEN, contains_token
+from paxos._redaction import MISPLACED_CREDENTIAL, contains_credential
 from paxos.cli.argument_types import (
     directory_to_write,
     duration,
@@ -187,8 +187,8 @@ class Command(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         """Print the reason and exit. Omit the usage text, which would bury the reason."""
         hint = ""
-        if contains_token(message):
-            message = MISPLACED_TOKEN
+        if contains_credential(message):
+            message = MISPLACED_CREDENTIAL
         elif message.endswith("expected one argument"):
             hint = "; if its value starts with a dash, write = instead of the space"
         elif self.takes_text:
@@ -258,7 +258,7 @@ def _add_demo(commands: Subparsers) -> None:
 
 
 def _add_node_commands(commands: Subparsers) -> None:
-    text = "let a new cluster start: run this once, on one host"
+    text = "let a new log start, or create a single-decision node"
     init = _command(commands, "init", "_init:init", text, example="--node A")
     _add(init, "--node ID", "the node's ID in the cluster", required=True)
     _add_cluster(init)

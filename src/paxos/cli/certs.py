@@ -31,7 +31,7 @@ from paxos.runtime._config.tls import (
     read_token_authority,
 )
 from paxos.runtime._config.tokens import Access, encode_token
-from paxos.runtime._process.private_files import hide_directory_from_git, hide_file_from_git
+from paxos.runtime._process.git_ignore import hide_directory_from_git, hide_file_from_git
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes

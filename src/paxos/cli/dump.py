@@ -16,10 +16,11 @@ from typing import IO, Annotated, Any, Final, NamedTuple
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType, json, msgpack
 
+from paxos.cli._files import keep_aside
 from paxos.cli._frozen_objects import FrozenObjects
 from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.objects import Untyped
-from paxos.cli.output import OK, Answer, Output, keep_aside, name_of_file
+from paxos.cli.output import OK, Answer, Output, name_of_file
 from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import json_decoder, msgpack_decoder
 from paxos.errors import MisuseError, PaxosError
@@ -95,7 +96,7 @@ def dump(options: argparse.Namespace, out: Output) -> Answer:
     encoded_lines = _encode_lines(lines)
     if _is_replaceable(options.file):
         path = options.file.resolve()
-        _replace_file(path, encoded_lines, keeps_old=not _supersedes(lines, path))
+        _replace_file(path, encoded_lines, keeps_old=_must_keep(path, lines))
     else:
         with _opened(options.file, "wb") as file:
             file.writelines(encoded_lines)
@@ -173,15 +174,16 @@ async def _lines_of_all(client: ObjectClient, kinds: Mapping[str, str]) -> list[
     return lines
 
 
-def _supersedes(lines: list[Line], path: Path) -> bool:
-    """Whether this file is missing or empty, or is a dump with one of these objects."""
-    names = {line.name for line in lines}
-    with suppress(FileNotFoundError):
-        if path.stat().st_size:
-            with suppress(MisuseError, OSError), path.open("rb") as file:
-                return any(line.name in names for line in _read_lines(file, str(path)).values())
-            return False
-    return True
+def _must_keep(path: Path, lines: list[Line]) -> bool:
+    """Whether this file holds anything but a dump with one of these objects."""
+    if not path.exists() or not path.stat().st_size:
+        return False
+    try:
+        with path.open("rb") as file:
+            old_lines = _read_lines(file, str(path)).values()
+    except MisuseError, OSError:
+        return True
+    return {line.name for line in old_lines}.isdisjoint(line.name for line in lines)
 
 
 def _encode_lines(lines: list[Line]) -> Iterator[bytes]:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from msgspec import to_builtins
 
+from paxos.cli._files import write_diagrams, write_text
 from paxos.cli._log_diagram import write_log_diagram
 from paxos.cli.explore_bounds import (
     SMALLER,
@@ -34,8 +35,6 @@ from paxos.cli.output import (
     name_of_file,
     plural,
     print_transcript,
-    write_diagrams,
-    write_text,
 )
 from paxos.cli.progress import ProgressLine, watch_search
 from paxos.cli.rules import rule_named

@@ -44,9 +44,10 @@ def objects(options: argparse.Namespace, out: Output) -> Answer:
     """List all objects, or run an action on one."""
     if options.action == "set":
         options.value = value_of(options)  # before the event loop runs: reading may block
-    if options.action == "delete" and options.all == (options.key is not None):
-        # A script's unset variable may have dropped the key.
-        raise MisuseError(f"name one KEY of {options.name!r}, or pass --all to delete all of it")
+    if options.action == "delete":
+        has_key = options.key is not None  # a script's unset variable may have dropped it
+        if has_key == options.all:
+            raise MisuseError(f"either name a KEY, or pass --all to delete all of {options.name!r}")
 
     async def run() -> Answer:
         async with connect(read_log_cluster(options), timeout=options.timeout) as cluster:

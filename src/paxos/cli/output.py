@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
-import re
 import signal
 import sys
 import textwrap
 from collections.abc import Iterable
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Final, TypeAlias
+from typing import IO, TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 from rich.console import Console, ConsoleOptions, RenderableType
@@ -23,8 +21,7 @@ from paxos._printable import CONTROL, one_line, printable
 from paxos.errors import FaultError, MisuseError
 
 if TYPE_CHECKING:
-    from paxos.proof.scenario.trace import TraceEvent
-    from paxos.proof.sim.failure_report import AnyCluster
+    pass
 
 OK = 0
 FAILED = 1
@@ -40,9 +37,6 @@ Answer: TypeAlias = tuple[int, dict[str, Any] | list[Any] | None]
 
 WIDTH_IN_A_PIPE = 80
 """The line width of tables and prose when the output is not a terminal."""
-
-_OPENING: Final = re.compile(r"^[^#\s]\S*( *=)?", re.MULTILINE)
-"""The first word of a line. The sign tells a cluster file from a scenario."""
 
 
 class InconclusiveError(FaultError):
@@ -188,67 +182,9 @@ def name_of_file(file: Path | IO[bytes]) -> str:
     return str(file) if isinstance(file, Path) else "-"
 
 
-def keep_aside(path: Path) -> None:
-    """Rename a file that an empty or unrelated one would replace, and say so. Raises `OSError`."""
-    kept = path.with_name(f"{path.name}.kept")
-    number = 1
-    while kept.exists():
-        number += 1
-        kept = path.with_name(f"{path.name}.kept-{number}")
-    path.rename(kept)
-    Output(stderr=True).print(f"paxos: {path} held something else, which is now in {kept}")
-
-
-def _looks_like(path: Path, text: str) -> bool:
-    """Whether a file is empty, or begins as this scenario or diagram does, apart from comments."""
-    with path.open(encoding="utf-8-sig", errors="replace") as file:
-        old = _OPENING.search(file.read(1 << 16))
-    new = _OPENING.search(text)
-    return old is None or (new is not None and old[0] == new[0])
-
-
-def write_text(path: Path | IO[bytes], text: str, out: Console) -> None:
-    """Write a file and print its name. Raises `MisuseError` on failure."""
-    if not isinstance(path, Path):
-        if path.isatty():
-            text = printable(text)
-        path.write(text.encode())
-        path.flush()
-        return
-    try:
-        if path.is_file() and not _looks_like(path, text):
-            keep_aside(path)
-        path.write_text(text, encoding="utf-8")
-    except OSError as error:
-        raise MisuseError(f"cannot write {path}: {error.strerror}. Choose another file") from error
-    out.print(f"Wrote {path}")
-
-
 def print_transcript(text: str, out: Console) -> None:
     """Print a scenario transcript, or a diff of one, in color."""
     colors = {"#": "dim", "-": "red", "+": "green", "@": "cyan"}
     for line in text.splitlines():
         style = "bold red" if "BROKEN" in line else colors.get(line[:1], "")
         out.print(Text(line, style))
-
-
-def write_diagrams(
-    options: argparse.Namespace,
-    out: Console,
-    cluster: AnyCluster,
-    happenings: Iterable[TraceEvent],
-    title: str,
-) -> None:
-    """Write diagrams of a run to the files given by `--svg` and `--mermaid`."""
-    from paxos.proof.scenario import diagram  # noqa: PLC0415 - slow to import
-    from paxos.proof.scenario.cluster import ClusterModel  # noqa: PLC0415 - slow to import
-
-    if options.svg is None and options.mermaid is None:
-        return
-    if not isinstance(cluster, ClusterModel):
-        raise MisuseError("diagrams show one decision, not a log: omit --svg and --mermaid")
-    run = list(happenings)
-    if options.svg is not None:
-        write_text(options.svg, diagram.svg(cluster, run, title), out)
-    if options.mermaid is not None:
-        write_text(options.mermaid, diagram.mermaid(cluster, run, title), out)

@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import asdict
 
-from paxos.cli import output
+from paxos.cli._files import write_diagrams, write_text
 from paxos.cli._log_diagram import write_log_diagram
 from paxos.cli.argument_types import name_in
 from paxos.cli.output import FAILED, OK, Answer, Output, plural, print_transcript
@@ -50,9 +50,9 @@ def replay(options: argparse.Namespace, out: Output) -> Answer:
     if isinstance(played, LogReplay) or isinstance(played.cluster, LogCluster):
         write_log_diagram(options, out, text, _about(text))
     else:
-        output.write_diagrams(options, out, played.cluster, played.happenings, _about(text))
+        write_diagrams(options, out, played.cluster, played.happenings, _about(text))
     if options.rewrite and path is not None:
-        output.write_text(path, played.text, out)
+        write_text(path, played.text, out)
     return _compare(options, out, text, played)
 
 

@@ -11,6 +11,7 @@ from msgspec.structs import asdict
 from rich.text import Text
 
 from paxos.cli import output
+from paxos.cli._files import write_text
 from paxos.cli.output import FAILED, OK, UNKNOWN, Answer, Output, plural
 from paxos.cli.progress import ProgressLine
 from paxos.cli.rules import rule_named
@@ -115,7 +116,7 @@ def _save(directory: Path | None, name: str, text: str, out: Output) -> Path | N
         return None
     output.create_directory(directory, exist_ok=True)
     path = directory / name
-    output.write_text(path, text, out)
+    write_text(path, text, out)
     return path
 
 

@@ -4,7 +4,6 @@
 Keys, unlike certificates, survive the renewal of a CA.
 """
 
-import os
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -13,7 +12,7 @@ from typing import Final, NamedTuple
 from paxos._wire.grants import Grant
 from paxos.errors import MisuseError
 from paxos.runtime._config.tokens import Access
-from paxos.runtime._process.private_files import for_owner_only
+from paxos.runtime._process.private_files import append_line
 
 KEY_ID_BYTES: Final = 16
 
@@ -83,13 +82,3 @@ def _rows(path: Path) -> list[list[str]]:
         return []
     lines = path.read_text("utf-8", "replace").splitlines()
     return [line.split() for line in lines if line.strip()]
-
-
-def append_line(path: Path, line: str) -> None:
-    """Add a line durably, even if an editor has left the last one unfinished."""
-    with open(path, "a+b", opener=for_owner_only) as file:
-        file.seek(max(0, file.tell() - 1))
-        separator = "" if file.read() in {b"", b"\n"} else "\n"
-        file.write(f"{separator}{line}\n".encode())
-        file.flush()
-        os.fsync(file.fileno())

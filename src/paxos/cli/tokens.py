@@ -15,7 +15,6 @@ from paxos._wire.grants import Grant, Role
 from paxos.cli.output import OK, Answer, Output, write_line
 from paxos.cli.token_records import (
     Issuer,
-    append_line,
     issued_path,
     read_issued,
     read_issuers,
@@ -26,6 +25,7 @@ from paxos.runtime._config.authorities import read_authorities
 from paxos.runtime._config.cluster_file import read_cluster_file
 from paxos.runtime._config.tls import TLSFiles
 from paxos.runtime._config.tokens import Access, read_revoked
+from paxos.runtime._process.private_files import append_line
 
 
 def tokens(options: argparse.Namespace, out: Output) -> Answer:

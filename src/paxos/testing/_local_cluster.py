@@ -379,7 +379,7 @@ class AsyncLocalCluster(ObjectCluster):
         await self.read(Objects.catalog.call(0))  # a new leader has to catch up first
         leader = self.program(await self.leader())
         machine: Any = leader.server and leader.server.replica.machine
-        return machine.objects, leader.ticker.elapsed(machine.objects, self.now)
+        return machine.objects, machine.objects.local_clock.since_tick()
 
     # Your state machine.
 

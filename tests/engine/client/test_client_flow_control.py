@@ -323,4 +323,4 @@ def test_a_late_renewal_is_copied_once_if_it_may_be_behind_a_write(writes):
     client = caller()
     renewal = write(priority=Priority.RENEWAL)
     in_session(client, *(write() for _ in range(writes)), renewal)
-    assert [client.is_stuck(renewal) for _ in range(2)] == [writes > 0, False]
+    assert [client.claim_copy(renewal) for _ in range(2)] == [writes > 0, False]

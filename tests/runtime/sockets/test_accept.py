@@ -27,7 +27,9 @@ def test_a_connection_is_usable_or_closing_whenever_accepting_stops(new_loop, it
     async def main():
         loop = asyncio.get_running_loop()
         server = await loop.create_server(Recorder, "127.0.0.1", 0, start_serving=False)
-        accepting = AcceptLoop(lambda: protocol, None, lambda: 1, pytest.fail)
+        accepting = AcceptLoop(
+            lambda: protocol, None, lambda: 1, pytest.fail, on_refusal=pytest.fail
+        )
         await accepting.start(server)
         with socket.create_connection(server.sockets[0].getsockname()) as client:
             for _ in range(iterations):

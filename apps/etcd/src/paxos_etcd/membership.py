@@ -55,12 +55,13 @@ def cluster_from_flags(flags: Flags, name: str, data_dir: Path) -> tuple[Cluster
             saved = None  # left from before a restore, or by an interrupted `_take_name`
         peers = _stored_peers(flags, stored, saved, data_dir)
         is_joining = saved is not None and node_id in saved.joining and len(peers) > 1
+    is_insecure = "peer-insecure" in flags and flags["peer-insecure"].value == "true"
     cluster = replace(
         _cluster_of(cluster_name, peers, joining={node_id} if is_joining else set()),
         binds=_binds(flags, node_id, peers[node_id]),
         timing=_timing(flags),
         tls=_tls_for(flags, peers),
-        insecure="peer-insecure" in flags and flags["peer-insecure"].value == "true",
+        insecure=is_insecure,
     )
     _check_peer_access(cluster)
     return cluster, node_id
@@ -68,9 +69,7 @@ def cluster_from_flags(flags: Flags, name: str, data_dir: Path) -> tuple[Cluster
 
 def _check_peer_access(cluster: Cluster) -> None:
     """Refuse an open peer port as the library would, but with the remedies of the flags."""
-    addresses = *cluster.addresses.values(), *cluster.binds.values()
-    is_local = all(address.is_loopback for address in addresses)
-    if not (is_local or cluster.insecure or cluster.tls or cluster.load_client_tls()):
+    if cluster.is_open():
         raise MisuseError(
             "the members have no secret, so anyone who reaches the peer port could read and "
             "overwrite everything. Make one with `paxos secret FILE`, and give it to all members "

@@ -395,19 +395,17 @@ class Caller:
             if may_copy and operation in self._pending:
                 operation.blocked_since = min(operation.blocked_since, now)
                 if now >= operation.blocked_since + BYPASS_DELAY:
-                    operation.has_copy = True
-                    operation.is_unclear = True
+                    _mark_copied(operation)
                     blocked.append(operation)
         return blocked
 
-    def is_stuck(self, renewal: PendingOperation) -> bool:
-        """Whether to copy a late renewal to a new connection. A command may be lost ahead of it."""
+    def claim_copy(self, renewal: PendingOperation) -> bool:
+        """Grant a late renewal its one copy, if it may be stuck behind a command."""
         if renewal.has_copy or renewal not in self._pending:
             return False
         if not (self._commands.in_flight or self._commands.retries):
             return False
-        renewal.has_copy = True
-        renewal.is_unclear = True
+        _mark_copied(renewal)
         return True
 
     def copy_answered(self, operation: PendingOperation, reply: LogReply) -> None:
@@ -802,3 +800,8 @@ class Caller:
         else:
             operation.session = None
             self._retry(operation)
+
+
+def _mark_copied(renewal: PendingOperation) -> None:
+    renewal.has_copy = True
+    renewal.is_unclear = True

@@ -37,7 +37,7 @@ class Affiliation(Struct, frozen=True):
     """Whether the ID is random. A cluster without an origin derives it from its name."""
 
     members: tuple[tuple[Name, Incarnation], ...] = ()
-    """The members that it knows of. After `paxos init`, their incarnations are empty at first."""
+    """The members that it knows. After `create_store`, their incarnations are empty at first."""
 
     @classmethod
     def from_handshake(cls, peer: LogPeerHandshake) -> Self:

@@ -10,7 +10,7 @@ that applies decides. A connection carries messages in one direction, and its re
 |---|---|---|
 | bootstrapping | no log | no row: it dials no peer, and closes the connection of each |
 | blank, or restored | the incarnations that it bootstrapped with | `shared-directory` |
-| blank after `paxos init` | only the IDs of the initial members | `initialized-together` |
+| blank after `create_store` | only the IDs of the initial members | `initialized-together` |
 | joining | nothing, until it has saved a binding | `own-unbound`, `peer-unbound` |
 | a member, or removed | the cluster ID | `same-id`, `other-id` |
 | in a cluster without an origin | the incarnations of the members | `shared-directory` |
@@ -63,7 +63,7 @@ class Pair(NamedTuple):
         return len(known) > 1
 
     def is_initialized_together(self) -> bool:
-        """Whether one node is from `paxos init`, and each fits into the other's member list."""
+        """Whether one node is from `create_store`, and each fits into the other's member list."""
         if self.has_other_id():
             return False
         if _lacks_member_of(self.own, self.peer) or _lacks_member_of(self.peer, self.own):

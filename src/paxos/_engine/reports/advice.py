@@ -18,7 +18,6 @@ TWO_MEMBERS: Final = (
 def lost_directory(node_id: str) -> str:
     """Return what to do about a node that runs on without its data directory."""
     return (
-        "its data directory was deleted or moved. Move it back. If it is lost, save the state "
-        f"with `paxos backup --node {node_id} FILE` before any node stops, and replace the node. "
-        f"{NEEDS_QUORUM}"
+        "its data directory was deleted or moved. Move it back or, before any node stops, save the "
+        f"state with `paxos backup --node {node_id} FILE`"
     )

@@ -2,7 +2,7 @@
 
 Celery finds the scheme `paxos://` through entry points. Importing this module registers it too.
 
-    url = "paxos://10.0.0.1:7000,10.0.0.2:7000/shop"
+    url = "paxos://10.0.0.1:7000,10.0.0.2:7000/shop?secret_file=shop.secret"
     app = Celery(broker=url, backend=url)
 """
 

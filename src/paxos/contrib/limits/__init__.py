@@ -3,7 +3,8 @@
 Importing this module registers the schemes `paxos://` and `async+paxos://`:
 
     import paxos.contrib.limits
-    Limiter(get_remote_address, app=app, storage_uri="paxos://10.0.0.1:7000/shop")
+    url = "paxos://10.0.0.1:7000/shop?secret_file=shop.secret"
+    Limiter(get_remote_address, app=app, storage_uri=url)
 """
 
 import asyncio

@@ -35,7 +35,6 @@ from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import Claim, Contender, LockInfo, ObjectInfo, semaphore_of
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._node.combined import EmptyMachine, with_objects
-from paxos.objects._node.ticking import Ticker, ticking
 from paxos.objects._queues.queues import Queue, QueueOptions, receive_from, receive_many_from
 from paxos.objects._transactions.driver import Attempt
 from paxos.objects._values.serializers import Timeout, check_seconds
@@ -43,7 +42,6 @@ from paxos.objects._waiting.watch import ChangePoller
 from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._config.cluster_file import Cluster, read_cluster_file
 from paxos.runtime._config.cluster_url import find_cluster
-from paxos.runtime._config.exposure import require_credentials
 from paxos.runtime._driver.cleanup import run_to_completion
 from paxos.runtime._errors import UnreachableError
 from paxos.runtime._message_network.network import MessageNetwork
@@ -160,12 +158,6 @@ class ObjectCluster(ObjectClient):
     It gives access to objects by name, and to your own state machine. An object is created by its
     first write, so referring to one sends nothing. Any number of tasks in one event loop can share
     a cluster.
-    """
-
-    ticker: Ticker
-    """The ticker of this process's node, if it runs one.
-
-    :meta private:
     """
 
     _shared_node: SharedNode | None = None
@@ -541,6 +533,7 @@ async def join(
 
     Use it as `async with join("cluster.toml", "A") as cluster:`. The node runs until the block
     exits. On their first start, the initial members wait for each other and bootstrap the cluster.
+    Beyond loopback, the cluster needs a secret or TLS, and its first start waits for `paxos init`.
 
     SIGTERM cancels the task that runs the block, and terminates the process once the block has
     exited. If the application has its own SIGTERM handler, that one stays in place.
@@ -645,7 +638,7 @@ async def _sharing_node(
     serve = partial(runtime.serve_log, settings, directory, combined, node_id=node)
 
     settings.require_log()
-    require_credentials(settings)
+    settings.require_credentials()
     tls = settings.load_tls(settings.require(node))
     connecting = None if tls is None else tls.connecting
     without_token = dataclasses.replace(settings, token_context=None)
@@ -682,11 +675,7 @@ async def running_node(
     async with starting as server:
         client = server.client(rng=rng)
         opened = ObjectCluster(settings, client, server, timeout, session_ttl)
-        async with (
-            client,
-            ticking(server) as opened.ticker,
-            _closing(opened, cancel_holders=cancel_holders),
-        ):
+        async with client, _closing(opened, cancel_holders=cancel_holders):
             yield opened
 
 

@@ -12,7 +12,6 @@ from contextlib import asynccontextmanager
 from itertools import islice
 from math import floor
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
-from weakref import WeakKeyDictionary
 
 from paxos._engine.events import Called
 from paxos._wire.rpc import LogReply, Submit
@@ -194,17 +193,13 @@ def _lull(objects: Objects) -> float:
     return min(max(TICK, left / 10), RARE_TICK)
 
 
-_tickers: WeakKeyDictionary[LogServer, Ticker] = WeakKeyDictionary()
-
-
 def start_clock(server: LogServer) -> Callable[[], None]:
     """Advance the clock whenever this node leads. Return a function that stops it."""
-    _tickers[server] = Ticker()
-    return _Clock(server, _tickers[server]).stop
+    return _Clock(server).stop
 
 
 @asynccontextmanager
-async def ticking(server: LogServer) -> AsyncGenerator[Ticker]:
+async def ticking(server: LogServer) -> AsyncGenerator[None]:
     """Check that a node has shared objects. Their clock runs with or without this block.
 
     Args:
@@ -213,9 +208,9 @@ async def ticking(server: LogServer) -> AsyncGenerator[Ticker]:
     Raises:
         MisuseError: The node has no objects.
     """
-    if server not in _tickers:
+    if not isinstance(server.replica.machine, Composite):
         raise MisuseError("this node has no objects: pass `with_objects(...)` to `serve_log`")
-    yield _tickers[server]
+    yield
 
 
 class _Clock(LocalClock):
@@ -225,9 +220,9 @@ class _Clock(LocalClock):
     still works when the node has reached its connection limit.
     """
 
-    def __init__(self, server: LogServer, ticker: Ticker) -> None:
+    def __init__(self, server: LogServer) -> None:
         self._server = server
-        self._ticker = ticker
+        self._ticker = Ticker()
         self._loop = asyncio.get_running_loop()
         self._next_sample: asyncio.TimerHandle | None = None
         self._sampled_at = -NEVER

@@ -132,15 +132,18 @@ async def create_backup(
     if not cluster.is_log:
         raise MisuseError("this is a single-decision cluster: only a log has backups")
     cluster = on_network(cluster, network, tls)
-    if node_id is not None and await _has_lost_directory(cluster, node_id, tls, timeout):
-        return await _rescue(cluster, node_id, file, tls, timeout)
+    short_timeout = min(timeout, stretched(DEFAULT_TIMEOUT, cluster.timing))
     async with AsyncExitStack() as stack:
+        if node_id is not None:
+            async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as node:
+                metrics = await ask_metrics(node, timeout=short_timeout)
+                if metrics.has_lost_directory:
+                    return await _rescue(node, cluster, file, timeout)
         if client is None:
             client = await stack.enter_async_context(LogClient(cluster, tls=tls))
         try:
             # This read is linearizable, so the slots below cover all acknowledged commands.
-            longest = stretched(DEFAULT_TIMEOUT, cluster.timing)
-            applied_below = await ask_applied_below(client, timeout=min(timeout, longest))
+            applied_below = await ask_applied_below(client, timeout=short_timeout)
         except UnreachableError as error:
             raise UnreachableError(
                 f"{error}. Start the missing nodes. If too many disks are lost, run `paxos backup "
@@ -155,27 +158,14 @@ async def create_backup(
         return await _fetch(source, cluster, file, applied_below, timeout)
 
 
-async def _has_lost_directory(
-    cluster: Cluster, node_id: str, tls: ssl.SSLContext | None, timeout: float
-) -> bool:
-    """Ask the node. Raises `UnreachableError` if it is down, as its snapshot would."""
-    async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as node:
-        longest = stretched(DEFAULT_TIMEOUT, cluster.timing)
-        metrics = await ask_metrics(node, timeout=min(timeout, longest))
-    return metrics.has_lost_directory
-
-
-async def _rescue(
-    cluster: Cluster, node_id: str, file: File, tls: ssl.SSLContext | None, timeout: float
-) -> LogBackup:
+async def _rescue(node: LogClient, cluster: Cluster, file: File, timeout: float) -> LogBackup:
     """Save the state of a node that has lost its data directory. This needs no quorum."""
-    async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as node:
-        status = await node.status()
-        backup = await _fetch(node, cluster, file, status.applied_below, timeout)
+    status = await node.status()
+    backup = await _fetch(node, cluster, file, status.applied_below, timeout)
     log.warning(
         "%s has lost its data directory, so this backup ends at slot %d, and may lack later "
         "writes. Back up each such node, and restore the backup with the most slots",
-        node_id,
+        status.node_id,
         backup.chosen_below,
     )
     return backup

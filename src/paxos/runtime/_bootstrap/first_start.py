@@ -44,13 +44,12 @@ from paxos.runtime._bootstrap.protocol import BootstrapServer, SilentError, ask,
 from paxos.runtime._client.log_client import ProbeClient
 from paxos.runtime._config.address import Address
 from paxos.runtime._config.cluster_file import Cluster
-from paxos.runtime._config.exposure import is_exposed
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.create import create_store, require_cluster
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._peers.queries import QUERY_TIMEOUT
+from paxos.runtime._process.git_ignore import hide_directory_from_git
 from paxos.runtime._process.log_once import log_once
-from paxos.runtime._process.private_files import hide_directory_from_git
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._replica.replica import Make
 from paxos.store import create_log_store
@@ -431,7 +430,7 @@ async def bootstrap_log(
     with store:
         record = decode_record(store.state)
         bootstrapper = Bootstrapper(
-            record, cluster.initial_configuration, needs_init=is_exposed(cluster)
+            record, cluster.initial_configuration, needs_init=cluster.is_exposed
         )
         if record.state and not record.initial_members:  # a record without its members
             await _save(store, worker, bootstrapper.record)

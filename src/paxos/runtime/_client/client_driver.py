@@ -67,7 +67,8 @@ from paxos.runtime._sockets.protocol import Frames
 from paxos.state_machine._calls.sessions import Verdict
 
 STUCK_DELAY = 1.0
-"""Seconds after which an unanswered renewal may be stuck behind a command."""
+STUCK_ROUND_TRIPS = 4
+"""The time after which an unanswered renewal may be stuck behind a command."""
 
 NO_REASON = "the node gave no reason, so check its log"
 
@@ -418,10 +419,10 @@ class ClientDriver:
         """Execute a renewal. If it is late, and may be behind a command, send a copy as well."""
 
         def check() -> None:
-            if self._caller is not None and self._caller.is_stuck(renewal):
+            if self._caller is not None and self._caller.claim_copy(renewal):
                 self._start_bypass(self._caller, renewal)
 
-        delay = max(STUCK_DELAY, 4 * self._round_trip())
+        delay = max(STUCK_DELAY, STUCK_ROUND_TRIPS * self._round_trip())
         timer = asyncio.get_running_loop().call_later(delay, check)
         try:
             return await self._execute(renewal, timeout)

@@ -2,6 +2,7 @@
 
     cluster = "shop"
     mode = "log"                  # by default, the cluster makes one decision
+    secret_file = "shop.secret"   # from `paxos secret shop.secret`
 
     [nodes.A]
     address = "10.0.0.1:7000"     # where other nodes and clients reach it
@@ -26,7 +27,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from paxos._engine.pacing.defaults import LARGEST_COMMAND_BYTES
-from paxos._redaction import MISPLACED_TOKEN, contains_token
+from paxos._redaction import MISPLACED_CREDENTIAL, contains_credential
 from paxos.codec._decision import STATE_OVERHEAD
 from paxos.codec._decoders import convert, decode_toml
 from paxos.codec._log_limits import MAX_ENTRY_BYTES
@@ -38,7 +39,7 @@ from paxos.log.reads import Lease
 from paxos.quorum import Quorums
 from paxos.runtime._config.address import Address, NodeName
 from paxos.runtime._config.network import Network
-from paxos.runtime._config.secret import client_tls, node_tls, read_secrets
+from paxos.runtime._config.secret import NO_SECRET, client_tls, node_tls, read_secrets
 from paxos.runtime._config.sizes import SIZE_HINT, parse_size
 from paxos.runtime._config.tls import CLIENT, TLS, TLSFiles, allow_plaintext, trust_tokens
 from paxos.runtime._config.tokens import Access
@@ -247,6 +248,35 @@ class Cluster:
             allow_plaintext(context)
         return context
 
+    def is_open(self) -> bool:
+        """Whether other hosts could use a node without credentials, and `insecure` is not set.
+
+        Raises:
+            MisuseError: The secret cannot be used.
+
+        :meta private:
+        """
+        if self.tls is not None or self._secrets():
+            return False
+        return self.is_exposed and not self.insecure
+
+    @property
+    def is_exposed(self) -> bool:
+        """Whether the cluster uses TCP, and has an address or `bind` that is not loopback.
+
+        :meta private:
+        """
+        addresses = *self.addresses.values(), *self.binds.values()
+        return self.network is None and not all(address.is_loopback for address in addresses)
+
+    def require_credentials(self) -> None:
+        """Raise `MisuseError` if a node would let in anyone who reaches its port.
+
+        :meta private:
+        """
+        if self.is_open():
+            raise MisuseError(NO_SECRET)
+
     def _secrets(self) -> tuple[str, ...]:
         if self.network is not None:  # it vouches for its senders
             return ()
@@ -422,8 +452,8 @@ def read_cluster_file(path: Path | str) -> Cluster:
     Raises:
         MisuseError: The file is unreadable or invalid. The message says how to correct it.
     """
-    if contains_token(str(path)):
-        raise MisuseError(MISPLACED_TOKEN)
+    if contains_credential(str(path)):
+        raise MisuseError(MISPLACED_CREDENTIAL)
     if str(path).lower().startswith("paxos:/"):  # `Path` drops the second slash
         raise MisuseError("only clients can use a URL: a node needs the path of its cluster.toml")
     try:
@@ -556,7 +586,7 @@ def _with_quoted_line(message: str, data: bytes) -> str:
         return message
     lines = data.decode().split("\n")
     line = lines[int(position[1]) - 1].removesuffix("\r")
-    if contains_token(line) or "secret" in line:
+    if contains_credential(line) or "secret" in line:  # a secret of the user's own has no prefix
         return message
     hint = f". {SIZE_HINT}" if line.lstrip().startswith(_SIZE_FIELDS) else ""
     return f"{message}: {line[:80]!r}{hint}"
@@ -678,7 +708,7 @@ def _read_lease(section: _ReadLease | None, timing: Timing) -> Lease | None:
 def _secret_file(name: str | None, directory: Path) -> Path | None:
     if name is None:
         return None
-    if contains_token(name):
+    if contains_credential(name):
         raise MisuseError("secret_file must name the file that holds the secret")
     return directory / name
 

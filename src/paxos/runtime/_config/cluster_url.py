@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from urllib.parse import unquote
 
-from paxos._redaction import MISPLACED_TOKEN, TOKEN_PREFIX, contains_token
+from paxos._redaction import MISPLACED_CREDENTIAL, TOKEN_PREFIX, contains_credential
 from paxos.errors import MisuseError
 from paxos.quorum import Quorums
 from paxos.runtime._config.address import Address
@@ -62,8 +62,8 @@ def find_cluster(
 
 def find_settings(cluster: Cluster | Path | str | None) -> Cluster:
     """Like `find_cluster`, but without a token."""
-    if contains_token(repr(cluster)):
-        raise MisuseError(MISPLACED_TOKEN)
+    if contains_credential(repr(cluster)):
+        raise MisuseError(MISPLACED_CREDENTIAL)
     match cluster:
         case Cluster():
             return cluster
@@ -88,8 +88,8 @@ def _from_file(path: Path | str) -> Cluster:
 
 def _from_environment() -> Cluster:
     url_or_path = os.environ.get("PAXOS_CLUSTER", "")
-    if contains_token(url_or_path):
-        raise MisuseError(f"{MISPLACED_TOKEN}, and remove it from $PAXOS_CLUSTER")
+    if contains_credential(url_or_path):
+        raise MisuseError(f"{MISPLACED_CREDENTIAL}, and remove it from $PAXOS_CLUSTER")
     try:
         return find_settings(url_or_path or "cluster.toml")
     except MisuseError as error:

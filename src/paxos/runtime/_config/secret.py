@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import MisuseError
-from paxos.runtime._config.tls import CLIENT, NOT_TLS, TLS, SecretContext
+from paxos.runtime._config.tls import CLIENT, NOT_TLS, TLS
 
 SECRET_VARIABLE: Final = "PAXOS_SECRET"  # noqa: S105 - only a name
 
@@ -19,6 +19,16 @@ WHERE_TO_PUT_IT: Final = (
     f"name its file as secret_file in cluster.toml or in the URL, or set ${SECRET_VARIABLE}"
 )
 MISSING_SECRET: Final = f"this cluster needs its secret: {WHERE_TO_PUT_IT}"
+NO_SECRET: Final = (
+    "the cluster has no secret, so anyone who reaches a node could read and overwrite "
+    "everything. Make one with `paxos secret FILE`, and give it to all nodes and clients, as "
+    f'secret_file = "FILE" in cluster.toml or as ${SECRET_VARIABLE}. Otherwise, set [tls], or '
+    "insecure = true"
+)
+
+
+class SecretContext(ssl.SSLContext):
+    """A context whose certificates are derived from the cluster's secret."""
 
 
 def read_secrets(file: Path | None) -> tuple[str, ...]:

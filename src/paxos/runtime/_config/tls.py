@@ -271,10 +271,6 @@ class TokenContext(ssl.SSLContext):
     """The context of a client with a token. Its secret is kept only inside OpenSSL."""
 
 
-class SecretContext(ssl.SSLContext):
-    """A context whose certificates are derived from the cluster's secret."""
-
-
 def trust_tokens(tls: TLS, authority: Path) -> None:
     """Let the result of `TLSFiles.load` accept the tokens of this CA. Raises `MisuseError`."""
     assert isinstance(tls.listening, _ReloadingContext)  # noqa: S101 - as `load` makes it
@@ -441,4 +437,4 @@ def problem_of(error: ssl.SSLError) -> str:
         return "the other side presented no certificate: set one under [tls] in its cluster.toml"
     if "ALERT" in reason:
         return f"the other side rejected our certificate ({reason})"
-    return f"the other side does not speak TLS ({reason}): give all the same secret or [tls]"
+    return f"the other side does not speak TLS ({reason}): use one secret, or [tls], everywhere"

@@ -16,7 +16,7 @@ from paxos.log.entries import JOINED_SUFFIX, Configurations
 from paxos.messages import NOTHING_ACCEPTED
 from paxos.node import DurableState
 from paxos.runtime._config.cluster_file import Cluster
-from paxos.runtime._process.private_files import hide_directory_from_git
+from paxos.runtime._process.git_ignore import hide_directory_from_git
 from paxos.store import LogStore, create_log_store, open_log_store
 
 

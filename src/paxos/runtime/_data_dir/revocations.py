@@ -1,13 +1,12 @@
 """The revoked tokens that a node has seen, so that an older list cannot bring one back."""
 
-import os
 from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
 from paxos.durable.disk import Directory, real_disk
 from paxos.runtime._config.tokens import read_revoked
-from paxos.runtime._process.private_files import for_owner_only
+from paxos.runtime._process.private_files import append_line
 
 REVOCATIONS_FILE: Final = "revocations"
 """It has the format of the operator's list, and is only appended to."""
@@ -22,10 +21,6 @@ class Revocations:
 
     def append(self, token_ids: Collection[str]) -> None:
         """Save these IDs too. Raises `OSError` or `StorageError`."""
-        lines = "".join(f"\n{token_id}" for token_id in token_ids)  # this also ends a torn line
-        with open(self._path, "ab", opener=for_owner_only) as file:
-            file.write(lines.encode())
-            file.flush()
-            os.fsync(file.fileno())
+        append_line(self._path, "\n".join(token_ids))
         with Directory(real_disk(), self._path.parent) as directory:
             directory.sync()

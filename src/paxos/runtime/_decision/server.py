@@ -31,7 +31,6 @@ from paxos.machine import Propose
 from paxos.messages import NO_PROPOSAL, Event, Identity, Proposal, ValueChosen
 from paxos.node import DurableState
 from paxos.runtime._config.cluster_file import Cluster
-from paxos.runtime._config.exposure import require_credentials
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.create import open_store
 from paxos.runtime._driver.disk_thread import DiskThread, off_the_loop
@@ -60,12 +59,12 @@ async def serve(
     """Run a node of a single-decision cluster for the duration of the block.
 
     A fatal error is raised from the block, or an `ExceptionGroup` if there are several. Both
-    asyncio and uvloop event loops are supported.
+    asyncio and uvloop event loops are supported. Beyond loopback, it needs a secret or TLS.
 
     Args:
         cluster: The cluster's configuration.
         data_dir: The node's data directory, created by `create_store`.
-        tls: Contexts that override `[tls]` in the cluster file.
+        tls: Contexts that override the secret, and `[tls]` in the cluster file.
         jitter: Returns a random number from 0 to 1, for retry delays.
 
     Raises:
@@ -75,7 +74,8 @@ async def serve(
         AddressTakenError: The node's port is in use.
         SyncHungError: The disk still hangs when the block exits.
     """
-    require_credentials(cluster, tls)
+    if tls is None:
+        cluster.require_credentials()
     data_dir = Path(data_dir)
     store = await off_the_loop(lambda: open_store(data_dir, cluster), discard=durable.Store.close)
     disk = DiskThread(store.close, data_dir)

@@ -114,11 +114,11 @@ class FileWatch:
         self._needed_snapshot = needs_snapshot
         if needs_snapshot:
             self._world.feed(SnapshotWanted())
-        if findings is not None:
-            self._record_directory(is_lost=findings.is_directory_lost)
         if findings is None:
             self._warn(f"{self._store.owner.node_id} cannot check or replace its files: {error}")
-        elif storage is self._storage():  # otherwise, the node itself has replaced its files
+            return
+        self._record_directory(is_lost=findings.is_directory_lost)
+        if storage is self._storage():  # otherwise, the node itself has replaced its files
             self._report(findings)
 
     def _record_directory(self, *, is_lost: bool) -> None:

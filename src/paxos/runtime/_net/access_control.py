@@ -73,7 +73,7 @@ class AccessControl:
         if problem:
             raise MisuseError(problem)
         self._remember = remember
-        self._unsaved = set(token_ids).difference(remembered)
+        self._revoked_while_down = set(token_ids).difference(remembered)
         self._revoked = sorted(self.policy.revoke([*token_ids, *remembered]))
         """The revoked IDs. New ones are appended, so that a client can read them in pages."""
 
@@ -82,13 +82,9 @@ class AccessControl:
 
     def start(self) -> None:
         """Follow the list of revoked tokens until `stop`."""
-        self._save()
+        if self._revoked_while_down:
+            self._remember(self._revoked_while_down)
         self._timer = self._loop.call_later(RELOAD_INTERVAL, self._reload)
-
-    def _save(self) -> None:
-        if self._unsaved:
-            self._remember(sorted(self._unsaved))
-            self._unsaved = set()
 
     def stop(self) -> None:
         """Stop following the list."""
@@ -162,8 +158,8 @@ class AccessControl:
         token_ids, problem = read_revoked(self._settings.revoked)
         newly_revoked = self.policy.revoke(token_ids)
         self._revoked += sorted(newly_revoked)
-        self._unsaved |= newly_revoked
-        self._save()
+        if newly_revoked:
+            self._remember(newly_revoked)
         self._unlisted = sorted(set(self._revoked).difference(token_ids))
         for token_id in newly_revoked & self._holders.keys():
             connections = list(self._holders[token_id])

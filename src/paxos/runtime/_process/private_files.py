@@ -1,12 +1,9 @@
-"""Files that hold user data or secrets, and so are only for their owner, and not for Git."""
+"""Files that hold user data or secrets, and so are only for their owner."""
 
 import os
-import re
-from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
-GITIGNORE: Final = ".gitignore"
+from paxos.runtime._process.git_ignore import hide_file_from_git
 
 
 def for_owner_only(path: str, flags: int) -> int:
@@ -27,19 +24,11 @@ def create_secret_file(path: Path, data: bytes) -> None:
             raise
 
 
-def hide_directory_from_git(directory: Path) -> None:
-    """Let a new directory of keys or data ignore itself, as a virtual environment does."""
-    # A node must not fail for this, and the owner's own file stays as it is.
-    with suppress(OSError), (directory / GITIGNORE).open("x", encoding="utf-8") as file:
-        file.write("*\n")
-
-
-def hide_file_from_git(path: Path) -> None:
-    """Add a file to the `.gitignore` beside it, unless that lists it already. Raises `OSError`."""
-    pattern = b"/" + re.sub(rb"[\\*?\[ ]", rb"\\\g<0>", os.fsencode(path.name))
-    with path.with_name(GITIGNORE).open("a+b") as file:
-        file.seek(0)
-        earlier = file.read()
-        if {b"*", pattern}.isdisjoint(earlier.splitlines()):
-            separator = b"\n" if earlier and not earlier.endswith(b"\n") else b""
-            file.write(separator + pattern + b"\n")
+def append_line(path: Path, line: str) -> None:
+    """Add a line durably, even if an editor has left the last one unfinished."""
+    with open(path, "a+b", opener=for_owner_only) as file:
+        file.seek(max(0, file.tell() - 1))
+        separator = "" if file.read() in {b"", b"\n"} else "\n"
+        file.write(f"{separator}{line}\n".encode())
+        file.flush()
+        os.fsync(file.fileno())

@@ -56,7 +56,6 @@ from paxos.runtime._capacity.memory_monitor import MemoryMonitor
 from paxos.runtime._client.inquiries import ask_applied_below
 from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._config.cluster_file import Cluster
-from paxos.runtime._config.exposure import require_credentials
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.revocations import Revocations
 from paxos.runtime._driver.disk_thread import DiskThread
@@ -127,6 +126,8 @@ async def serve_log(
     A fatal error is raised from the block. Exiting the block transfers leadership and stops the
     node. Both asyncio and uvloop event loops are supported.
 
+    Beyond loopback, the cluster needs a secret or TLS, and its first start waits for `paxos init`.
+
     Args:
         cluster: The cluster's configuration.
         data_dir: The node's data directory.
@@ -135,7 +136,7 @@ async def serve_log(
             the initial members wait for each other and bootstrap the cluster. Otherwise, the
             directory must come from `create_store`, `restore` or an earlier run.
         sessions: The limits of client sessions, which must be equal on all nodes.
-        tls: Contexts that override `[tls]` in the cluster file.
+        tls: Contexts that override the secret, and `[tls]` in the cluster file.
         jitter: Returns a random number from 0 to 1, for retry delays and read numbers.
         disk: The disk that holds the directory. By default, the local file system.
         worker: The class that runs blocking work.
@@ -151,7 +152,8 @@ async def serve_log(
     """
     cluster.require_log()
     cluster = on_network(cluster, network, tls)
-    require_credentials(cluster, tls)
+    if tls is None:
+        cluster.require_credentials()
     data_dir = Path(data_dir)
     may_bootstrap = node_id is not None
     startup = Startup(cluster, data_dir, tls, disk, worker)
@@ -182,7 +184,8 @@ async def serve_log(
 def _advancing_time(server: LogServer[Any]) -> Generator[None]:
     """Let TTLs, leases and timers run, if the node has shared objects."""
     with ExitStack() as stack:
-        # A variable would keep this state in memory after a snapshot has replaced it.
+        # The objects are in a higher layer, so the machine starts their clock.
+        # A variable would keep its state in memory after a snapshot has replaced it.
         if isinstance(server.replica.machine, Composite):
             stack.callback(server.replica.machine.start_clock(server))
         yield

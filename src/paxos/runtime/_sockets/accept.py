@@ -17,8 +17,7 @@ from contextlib import suppress
 
 from paxos._engine.pacing.timeouts import DEFAULT_TIMING, stretched
 from paxos._wire.protocol import RefusalKind, Refused
-from paxos.runtime._config.secret import MISSING_SECRET
-from paxos.runtime._config.tls import SecretContext
+from paxos.runtime._config.secret import MISSING_SECRET, SecretContext
 from paxos.runtime._sockets import listen
 from paxos.runtime._sockets.dial import set_tcp_options
 from paxos.runtime._sockets.protocol import HANDSHAKE_BYTES, encode
@@ -47,7 +46,7 @@ class AcceptLoop:
         room: Callable[[], int],
         on_error: Callable[[OSError], None],
         *,
-        on_refusal: Callable[[str], None] = lambda _: None,
+        on_refusal: Callable[[str], None],
         allows_plaintext: bool = False,
         timing: Timing = DEFAULT_TIMING,
     ) -> None:

@@ -264,7 +264,7 @@ def warn_if_open(cluster: Cluster, node_id: str, tls: TLS | None) -> None:
     if tls is None and not bind.is_loopback:
         log.warning(
             "%s listens at %s, and its links are unauthenticated: anyone who reaches "
-            "this port can impersonate any node. Replace insecure = true by a secret",
+            "this port can impersonate any node. Give the cluster a secret",
             node_id,
             bind,
         )
