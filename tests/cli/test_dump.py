@@ -336,12 +336,15 @@ def test_a_dump_is_one_point_in_the_log(cluster, paxos, tmp_path, monkeypatch):
     [
         ('{"name":"hits","type":"counter","value":1}\n', False),
         ('{"name":"other","type":"counter","value":1}\n', True),
+        ('{"name":"empty","type":"set[int]","key":1}\n', True),
         ("my notes\n", True),
         ("", False),
     ],
 )
 def test_a_dump_keeps_an_unrelated_file(cluster, tmp_path, earlier, is_kept):
     cluster.counter("hits").add(2)
+    cluster.set[int]("empty").add(1)
+    cluster.set[int]("empty").discard(1)
     (tmp_path / "dump").write_text(earlier)
     assert main(["objects", "dump", str(tmp_path / "dump")]) == 0
     assert [file.read_text() for file in tmp_path.glob("*.kept")] == [earlier] * is_kept

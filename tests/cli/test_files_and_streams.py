@@ -85,6 +85,7 @@ class Kind:
 def kind_of(command: str, name: str) -> Kind:
     readable = {"symlink", "read-only directory"}
     streamed = {"restore": "backup", "check": "history", "replay": "scenario", "lab": "scenario"}
+    streamed["inspect"] = "backup"
     match command, name:
         case _, "--cluster":
             return Kind({*readable, "pipe"}, COMMANDS[command].split("/")[-1])
@@ -98,9 +99,9 @@ def kind_of(command: str, name: str) -> Kind:
         case ("backup", "--data-dir") | ("try-deploy" | "repair", "DIR"):
             sample = "pair-B" if command == "repair" else "stopped"
             return Kind(readable, sample, is_directory=True)
-        case "inspect", "DIR":
-            return Kind({*readable, "dash", "pipe"}, "backup")
-        case _, "FILE" | "SCENARIO" if command in streamed:
+        case "secret", "FILE":  # it creates only a new, regular file
+            return Kind(set())
+        case (_, "FILE" | "SCENARIO") | ("inspect", "DIR") if command in streamed:
             return Kind({*readable, "dash", "pipe"}, streamed[command])
         case ("backup", "FILE") | ("explore", "--save") | (_, "--svg" | "--mermaid"):
             return Kind({"dash", "pipe", "symlink"})
@@ -360,3 +361,12 @@ def test_a_node_puts_no_data_directory_beside_a_cluster_file_on_stdin(site, tmp_
     words = ["node", "--node", "A", "--cluster", "/dev/stdin"]
     assert run(words, tmp_path, site["root"] / "idle.toml") == 1
     assert "name the data directory" in (tmp_path / "err").read_text()
+
+
+@pytest.mark.parametrize("own", ['<svg xmlns="http://www.w3.org/2000/svg"/>', "# Notes\n  tea\n"])
+def test_a_diagram_keeps_an_unrelated_file_but_no_earlier_diagram(tmp_path, own):
+    file = tmp_path / "picture.svg"
+    file.write_text(own)
+    for story in "01", "02":
+        assert main(["replay", story, "--svg", str(file)]) == 0
+    assert [kept.read_text() for kept in tmp_path.glob("*.kept*")] == [own]

@@ -136,7 +136,8 @@ UVICORN = " --port 8000"
 
 
 def uwsgi_command():
-    command = from_manual("NODE=A uwsgi").replace(" uwsgi ", f" {UWSGI} ")
+    program = f"{UWSGI} --binary-path {sys.executable}"  # or a reload leaves the environment
+    command = from_manual("NODE=A uwsgi").replace(" uwsgi ", f" {program} ")
     return command.replace(" :8000", " 127.0.0.1:8000")
 
 

@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from paxos.proof.scenario.trace import TraceEvent
     from paxos.proof.sim.failure_report import AnyCluster
 
-_OPENING: Final = re.compile(r"^[^#\s]\S*( *=)?", re.MULTILINE)
-"""The first word of a line. The sign tells a cluster file from a scenario."""
+_KIND: Final = re.compile(r"(?:#.*\n|\s)*+(<svg [^>]*class=\S+|\w+ *=?)")
+"""How a file begins, apart from comments. The sign tells a cluster file from a scenario."""
 
 
 def write_text(path: Path | IO[bytes], text: str, out: Console) -> None:
@@ -53,9 +53,12 @@ def keep_aside(path: Path) -> None:
 def _looks_like(path: Path, text: str) -> bool:
     """Whether a file is empty, or begins as this scenario or diagram does, apart from comments."""
     with path.open(encoding="utf-8-sig", errors="replace") as file:
-        old = _OPENING.search(file.read(1 << 16))
-    new = _OPENING.search(text)
-    return old is None or (new is not None and old[0] == new[0])
+        old_text = file.read(1 << 16)
+    old = _KIND.match(old_text)
+    new = _KIND.match(text)
+    if old is None or new is None:
+        return not old_text.strip()
+    return old[1] == new[1]
 
 
 def write_diagrams(

@@ -2,16 +2,18 @@
 
 import argparse
 import asyncio
+import time
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 
 from paxos import durable
-from paxos._engine.cluster.bootstrap import BootstrapRecord
+from paxos._engine.cluster.bootstrap import BootstrapRecord, Voter
 from paxos.cli.node import default_data_dir
 from paxos.cli.output import OK, Answer, Output
 from paxos.durable.disk import real_disk
-from paxos.errors import MisuseError, PaxosError
+from paxos.errors import MisuseError
+from paxos.log.entries import Member
 from paxos.runtime import Cluster, create_store, init_cluster, read_cluster_file
 from paxos.runtime._bootstrap.first_start import (
     discover_members,
@@ -19,18 +21,27 @@ from paxos.runtime._bootstrap.first_start import (
     inspect_bootstrap,
     settings_for_joining,
 )
-from paxos.runtime._bootstrap.protocol import ask_to_initialize, waiting_record
-from paxos.runtime._decision.client import knows
+from paxos.runtime._bootstrap.initialize import find_running, initialize, require_unknown
 from paxos.runtime._message_network.settings import on_network
+
+START_TIME = 3.0
 
 
 def init(options: argparse.Namespace, out: Output) -> Answer:
     """Prepare the first start of a node that has never run."""
+    try:
+        return _init(options, out)
+    except durable.LockedError:  # the node has just started, and does not listen yet
+        time.sleep(START_TIME)
+        return _init(options, out)
+
+
+def _init(options: argparse.Namespace, out: Output) -> Answer:
     real_disk()  # fail at once on a platform that cannot run nodes
     cluster = on_network(read_cluster_file(options.cluster), options.message_network)
     node_id: str = options.node
     if not cluster.is_log:
-        asyncio.run(_require_unknown(cluster, cluster.require(node_id)))
+        asyncio.run(require_unknown(cluster, cluster.require(node_id)))
         return _create(cluster, node_id, _data_dir(cluster, options), out)
     if node_id not in cluster.addresses:
         raise MisuseError(
@@ -39,9 +50,9 @@ def init(options: argparse.Namespace, out: Output) -> Answer:
         )
     is_initial = node_id not in cluster.joining
     if is_initial and cluster.network is None:
-        record = asyncio.run(waiting_record(cluster, node_id))
-        if record is not None:
-            return _init_waiting_node(cluster, record, options.data_dir, out)
+        running = asyncio.run(find_running(cluster, node_id))
+        if running is not None:
+            return _init_running_node(cluster, *running, options.data_dir, out)
     data_dir = _data_dir(cluster, options)
     members = asyncio.run(discover_members(cluster, node_id))
     if is_initial:
@@ -65,29 +76,16 @@ def _data_dir(cluster: Cluster, options: argparse.Namespace) -> Path:
     return data_dir or default_data_dir(cluster, options)
 
 
-async def _require_unknown(cluster: Cluster, node_id: str) -> None:
-    """Raise `MisuseError` if a node of a single decision has met this one before."""
-
-    async def knows_it(peer_id: str) -> bool:
-        try:
-            return await knows(cluster, peer_id, node_id)
-        except PaxosError:
-            return False  # it has not started yet
-
-    peers = [peer_id for peer_id in cluster.addresses if peer_id != node_id]
-    answers = await asyncio.gather(*map(knows_it, peers))
-    if any(answers):
-        raise MisuseError(
-            f"{peers[answers.index(True)]} knows {node_id}, which has run before. Without its "
-            "promises, it could help to choose a second value. Start it from its original data "
-            "directory, or leave it down"
-        )
-
-
-def _init_waiting_node(
-    cluster: Cluster, record: BootstrapRecord, data_dir: Path | None, out: Output
+def _init_running_node(
+    cluster: Cluster,
+    node: Member,
+    record: BootstrapRecord | Voter,
+    data_dir: Path | None,
+    out: Output,
 ) -> Answer:
-    node_id = record.node_id
+    node_id = node.node_id
+    if isinstance(record, Voter):
+        raise MisuseError(f"{node_id} runs in a cluster that exists, and needs no `paxos init`")
     if data_dir is not None:
         named = inspect_bootstrap(data_dir)
         if named is None or named.disk != record.disk:
@@ -95,7 +93,7 @@ def _init_waiting_node(
                 f"{node_id} is running with another data directory than {data_dir}. If that is "
                 f"intended, run `paxos init --node {node_id}` without a directory"
             )
-    asyncio.run(ask_to_initialize(cluster, node_id))
+    asyncio.run(initialize(cluster, node))
     out.print(f'Initialized cluster "{cluster.name}". It starts once all its nodes are running')
     owner = durable.Owner(cluster.name, node_id, record.disk)
     return OK, {"folder": data_dir and str(data_dir), "owner": owner}

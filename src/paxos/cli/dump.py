@@ -9,7 +9,6 @@ import stat
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext, suppress
-from functools import partial
 from pathlib import Path
 from typing import IO, Annotated, Any, Final, NamedTuple
 
@@ -48,6 +47,9 @@ FIELDS: Final = {
     "queue": ({"value"}, {"delay", "attempts"}),
 }
 """The required and the optional fields of an entry, for each sort of object."""
+
+ATTEMPTS: Final = 10
+"""How often a client that may take no snapshot tries to read between two entries of the log."""
 
 
 class Line(Struct, omit_defaults=True, forbid_unknown_fields=True):
@@ -149,22 +151,29 @@ def _opened(file: Path | IO[bytes], mode: str) -> IO[bytes] | nullcontext[IO[byt
 async def _read(settings: Cluster, timeout: float) -> list[Line]:
     """Return the lines of all objects, at one point of the log."""
     async with connect(settings, timeout=timeout) as cluster:
-        position = partial(ask_applied_below, cluster.client, timeout=timeout)
-        before = await position()
-        kinds = {info.name: info.type for info in await cluster.list_objects()}
-        with suppress(CommandError):  # an object may have been replaced by another type
-            lines = await _lines_of_all(cluster, kinds)
-            if await position() == before:
+        for _ in range(ATTEMPTS):
+            lines = await _read_unchanged(cluster, timeout)
+            if lines is not None:
                 return lines
-        frozen = FrozenObjects(settings, cluster.client)
-        try:
-            await frozen.fetch(await position())
-        except AccessDeniedError as error:
-            raise AccessDeniedError(
-                "the objects changed during the dump, so it needs a snapshot, which only an admin "
-                "may take: use such a token, or pause the writers"
-            ) from error
-        return await _lines_of_all(frozen, frozen.kinds())
+            frozen = FrozenObjects(settings, cluster.client)
+            with suppress(AccessDeniedError):
+                await frozen.fetch(await ask_applied_below(cluster.client, timeout=timeout))
+                return await _lines_of_all(frozen, frozen.kinds())
+    raise AccessDeniedError(
+        "the log kept growing during the dump, so it needs a snapshot, which only an admin may "
+        "take: use such a token"
+    )
+
+
+async def _read_unchanged(cluster: ObjectCluster, timeout: float) -> list[Line] | None:
+    """Read the objects one after another. Return None if the log has grown meanwhile."""
+    before = await ask_applied_below(cluster.client, timeout=timeout)
+    kinds = {info.name: info.type for info in await cluster.list_objects()}
+    with suppress(CommandError):  # an object may have been replaced by another type
+        lines = await _lines_of_all(cluster, kinds)
+        if await ask_applied_below(cluster.client, timeout=timeout) == before:
+            return lines
+    return None
 
 
 async def _lines_of_all(client: ObjectClient, kinds: Mapping[str, str]) -> list[Line]:
@@ -175,7 +184,7 @@ async def _lines_of_all(client: ObjectClient, kinds: Mapping[str, str]) -> list[
 
 
 def _must_keep(path: Path, lines: list[Line]) -> bool:
-    """Whether this file holds anything but a dump with one of these objects."""
+    """Whether this file holds anything but a dump, or most objects with entries have lost them."""
     if not path.exists() or not path.stat().st_size:
         return False
     try:
@@ -183,7 +192,13 @@ def _must_keep(path: Path, lines: list[Line]) -> bool:
             old_lines = _read_lines(file, str(path)).values()
     except MisuseError, OSError:
         return True
-    return {line.name for line in old_lines}.isdisjoint(line.name for line in lines)
+    old_names = _names_with_entries(old_lines)
+    remaining = old_names & _names_with_entries(lines)
+    return 2 * len(remaining) < len(old_names)
+
+
+def _names_with_entries(lines: Iterable[Line]) -> set[str]:
+    return {line.name for line in lines if line != Line(line.name, line.type)}
 
 
 def _encode_lines(lines: list[Line]) -> Iterator[bytes]:

@@ -1,36 +1,26 @@
 """Gives a deleted file its name back, by copying it from a handle that is still open."""
 
+from collections.abc import Iterable
 from contextlib import closing, suppress
 from typing import Final
 
 from paxos.durable.disk import Directory, File, Guard
 from paxos.durable.errors import LostError
-from paxos.durable.state_file import SECTOR_BYTES
 
 UNFINISHED_COPY: Final = "restored.new"
 
 
-def require_same_directory(directory: Directory, manifest: File | None) -> None:
-    """Raise `LostError` if the path of a locked directory now leads to another one."""
-    is_same = directory.is_locked()
-    if is_same and manifest is not None:  # the lock may be that of another log
-        with suppress(LostError), closing(directory.open(manifest.path.name)) as present:
-            is_same = present.read(manifest.size) == manifest.read(manifest.size)
-    if not is_same:
-        raise LostError(directory.path, "the directory was moved while the log was open")
+def missing_names(directory: Directory, open_files: Iterable[File]) -> list[str]:
+    """Return the names of the open files that another program has deleted or replaced.
 
-
-def is_replaced(directory: Directory, segment: File, end: int) -> bool:
-    """Whether the name of an open segment leads to a copy that lacks the bytes before `end`."""
-    start = end - SECTOR_BYTES
-    try:
-        present = directory.open(segment.path.name)
-    except LostError:
-        return False
-    with closing(present):
-        if present.size < end:
-            return True
-        return present.read_at(start, SECTOR_BYTES) != segment.read_at(start, SECTOR_BYTES)
+    Raises `LostError` if the directory itself is gone, or if another one has taken its place.
+    """
+    present = directory.names()
+    if not directory.is_in_place():
+        raise LostError(directory.path, "the directory was moved while it was in use")
+    return [
+        file.path.name for file in open_files if file.path.name not in present or file.is_replaced()
+    ]
 
 
 def restore(directory: Directory, file: File, guard: Guard) -> None:

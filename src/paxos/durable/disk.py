@@ -390,6 +390,15 @@ def _call(
         raise error_type(path, f"{operation} failed ({cause})") from error
 
 
+def _is_replaced(disk: Disk, handle: int, path: Path) -> bool:
+    """Whether another file has the name of this open one. Only the real disk can tell."""
+    if not isinstance(disk, PosixDisk):
+        return False
+    with suppress(LostError):
+        return not os.path.samestat(os.fstat(handle), _call(path, "stat", path.stat))
+    return False
+
+
 class File:
     """An open file of a store."""
 
@@ -403,6 +412,10 @@ class File:
     def size(self) -> int:
         """The size in bytes."""
         return _call(self.path, "size", self._disk.size, self._handle)
+
+    def is_replaced(self) -> bool:
+        """Return whether the path leads to another file now, such as a copy."""
+        return _is_replaced(self._disk, self._handle, self.path)
 
     def read(self, limit: int) -> bytes:
         """Return the whole file, or its first `limit` bytes."""
@@ -501,8 +514,13 @@ class Directory:
             return False
         return True
 
-    def is_locked(self) -> bool:
-        """Return whether the directory that is now at this path has an exclusive lock."""
+    def is_in_place(self) -> bool:
+        """Return whether the path still leads to this directory, which the caller has locked.
+
+        Raises `LostError` if it leads nowhere.
+        """
+        if _is_replaced(self._disk, self._handle, self.path):
+            return False
         with Directory(self._disk, self.path) as present:
             return not present.lock(shared=True)
 

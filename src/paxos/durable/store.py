@@ -19,6 +19,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Self
 
+from paxos.durable._restoration import missing_names, restore
 from paxos.durable.disk import Directory, Disk, File, Guard, real_disk
 from paxos.durable.errors import (
     CorruptError,
@@ -280,6 +281,17 @@ class Store:
                 image = encode_slot(slot, self._slot_bytes, self._serial, self._state, saved=saved)
                 _write_slot(self._file, slot, image)
             self._has_earlier_format = False
+
+    def restore_file(self) -> None:
+        """Write the store's file again, if another program has deleted or replaced it.
+
+        Raises `LostError` if the directory itself is gone. The store then remains usable.
+
+        :meta private:
+        """
+        with self._guard.turn():
+            if missing_names(self._directory, [self._file]):
+                restore(self._directory, self._file, self._guard)
 
     def close(self) -> None:
         """Close the files and release the lock. Idempotent."""

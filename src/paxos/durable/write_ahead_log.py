@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Self
 
 from paxos.durable import store as durable
-from paxos.durable._restoration import UNFINISHED_COPY, is_replaced, require_same_directory, restore
+from paxos.durable._restoration import UNFINISHED_COPY, missing_names, restore
 from paxos.durable.disk import Directory, Disk, File, Guard, real_disk
 from paxos.durable.errors import (
     CorruptError,
@@ -220,6 +220,7 @@ class WriteAheadLog:
 
         Raises:
             FullError: There is no space for a spare segment. The log is unchanged and usable.
+            LostError: The directory is gone. The log is unchanged and usable.
             MisuseError: The batch is larger than `capacity`. The log is unchanged and usable.
             StorageError: The disk failed. The batch may or may not be stored, and all further calls
                 raise `BrokenError`.
@@ -365,11 +366,9 @@ class WriteAheadLog:
         if self._manifest.snapshot.number:
             needed.append(snapshot_name(self._manifest.snapshot.number))
         with self._guard.turn():
-            present = set(self._directory.names())
-            missing = [name for name in needed if name not in present]
-            require_same_directory(self._directory, self._manifest_file)
-            if self._file is not None and is_replaced(self._directory, self._file, self._end):
-                missing.append(self._file.path.name)
+            lost = missing_names(self._directory, self._open_files())
+            present = set(self._directory.names()).difference(lost)
+        missing = [name for name in needed if name not in present]
         self.known_missing = missing
         return missing
 
@@ -380,11 +379,14 @@ class WriteAheadLog:
         """
         missing = self.missing_files()
         with self._guard.turn():
-            for file in (self._manifest_file, self._file, self._spare):
-                if file is not None and file.path.name in missing:
+            for file in self._open_files():
+                if file.path.name in missing:
                     restore(self._directory, file, self._guard)
                     if file is self._file:  # its reader would miss all later batches
                         self._close_reader(self._manifest.last)
+
+    def _open_files(self) -> list[File]:
+        return [file for file in (self._manifest_file, self._file, self._spare) if file is not None]
 
     def close(self) -> None:
         """Close the files and release the lock. Idempotent."""
@@ -432,12 +434,12 @@ class WriteAheadLog:
                 self._directory.discard(name)
 
     def _require_spare(self) -> None:
-        """Ensure that a spare segment exists. Raises `FullError` if there is no space for one."""
+        """Ensure that a spare segment exists. Raises `FullError` or `LostError`."""
         if self._spare is None:
             with self._guard.final:
                 self._make_spare(self._spare_steps or self._next_spare())
-            if self.full is not None:
-                raise self.full
+        if self._spare is None:
+            raise self.full or LostError(self._directory.path, "the directory is gone")
 
     def _next_spare(
         self, make: Callable[[Directory, bytes, int, int], SpareSteps] = make_spare
@@ -467,6 +469,9 @@ class WriteAheadLog:
         except FullError as error:
             self._spare_steps = None
             self.full = error
+        except LostError:
+            self._spare_steps = None
+            self.full = None
 
     def _append(self, payload: bytes) -> int:
         """Write a batch after the last one."""

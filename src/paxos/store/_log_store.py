@@ -302,6 +302,7 @@ class LogStore:
         Raises:
             FullError: The disk is full, and the state is at most partly saved. The store remains
                 usable, and `close` can use a reserve to shut down cleanly.
+            LostError: The directory is gone, with the same consequences.
             MisuseError: The state has dropped slots that this store never received.
         """
         records = self._new_records(state)

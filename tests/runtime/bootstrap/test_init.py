@@ -21,7 +21,8 @@ from paxos.runtime import (
     write_cluster_file,
 )
 from paxos.runtime._bootstrap.first_start import WARN_AFTER
-from paxos.runtime._bootstrap.protocol import ask_to_initialize, decode_record
+from paxos.runtime._bootstrap.initialize import find_running, initialize
+from paxos.runtime._bootstrap.protocol import decode_record
 from paxos.runtime._decision.client import decide, knows
 from runtime.event_loop import in_event_loop, on_real_sockets
 from support.hosts import Hosts, poll
@@ -75,7 +76,12 @@ async def test_one_initialized_directory_starts_the_cluster_once(exposed, tmp_pa
 @pytest.mark.long
 @on_real_sockets
 async def test_a_waiting_node_can_be_initialized(exposed, tmp_path):
-    assert await starts(exposed, tmp_path, lambda: ask_to_initialize(exposed, "B"))
+    async def init():
+        behind_nat = replace(exposed, addresses=exposed.addresses | {"B": Address("127.0.0.1", 1)})
+        node, _ = await find_running(behind_nat, "B")
+        await initialize(exposed, node)
+
+    assert await starts(exposed, tmp_path, init)
 
 
 @pytest.mark.long
@@ -103,7 +109,7 @@ def test_the_stored_mark_is_still_read():
 async def test_a_node_of_a_single_decision_says_which_peers_it_has_met(three):
     async with three.serve("AB"):
         await decide(three.cluster, "A", b"tea")
-        assert [await knows(three.cluster, "A", other) for other in "BC"] == [True, False]
+        assert [await knows(three.cluster, "A", other, tls=None) for other in "BC"] == [True, False]
 
 
 @in_event_loop

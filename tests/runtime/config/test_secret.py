@@ -111,11 +111,19 @@ def test_the_settings_do_not_hold_the_secret(log_of_one):
 
 
 @pytest.mark.parametrize(
-    "url", ["paxos://{}@h:1/shop", "paxos://h:1/shop?secret={}", "paxos://h:1/shop?secret_file={}"]
+    "rest",
+    [
+        "{}@h:1/shop",
+        "h:1/shop?secret={}",
+        "h:1/shop?secret_file={}",
+        "h:1/shop?secret_file={}/a",
+        "h:1?secret_file={}",
+    ],
 )
-def test_a_secret_in_a_url_is_not_quoted(url):
+def test_a_secret_in_a_url_is_not_quoted(rest, monkeypatch):
+    monkeypatch.setenv("PAXOS_CLUSTER", f"paxos://{rest.format(OLD)}")
     with pytest.raises(MisuseError) as refusal:
-        find_cluster(url.format(OLD)).load_client_tls()
+        find_cluster().load_client_tls()
     assert OLD not in str(refusal.value)
 
 

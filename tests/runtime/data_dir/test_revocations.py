@@ -41,5 +41,13 @@ def test_the_stored_file_is_still_read(tmp_path):
 @pytest.mark.parametrize("torn", [b"\nweb-1f", b"\n\0\0\0", b"\n\xff"])
 def test_a_torn_line_hides_no_other(tmp_path, torn):
     (tmp_path / REVOCATIONS_FILE).write_bytes(FIXTURE.read_bytes() + torn)
-    Revocations(tmp_path).append(["late-00000002"])
+    Revocations(tmp_path).save(["late-00000002"])
     assert {"web-1f2e3d4c", "late-00000002"} <= set(Revocations(tmp_path).token_ids)
+
+
+def test_a_deleted_file_is_written_again(tmp_path):
+    revocations = Revocations(tmp_path)
+    revocations.save(["web-1f2e3d4c"])
+    (tmp_path / REVOCATIONS_FILE).unlink()
+    revocations.save(["web-1f2e3d4c"])
+    assert set(Revocations(tmp_path).token_ids) == {"web-1f2e3d4c"}

@@ -2,11 +2,13 @@
 
 import asyncio
 import shutil
+from contextlib import suppress
+from dataclasses import replace
 
 import pytest
 
 from paxos import FaultError
-from paxos.runtime import create_backup, read_backup
+from paxos.runtime import RefusedError, create_backup, read_backup, status
 from paxos.runtime._monitors.file_watch import CHECK_INTERVAL
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import leader_of
@@ -70,3 +72,51 @@ async def test_a_segment_that_an_older_copy_replaces_is_written_again(log_of_one
     async with log_of_one.serving("A") as servers:
         await until(lambda: not servers["A"].not_ready_reason())
         assert servers["A"].machine.counts == {"tea": 1}
+
+
+@in_event_loop
+async def test_a_write_after_an_exact_copy_was_put_back_is_kept(log_of_one, tmp_path):
+    path = log_of_one.data_dir("A")
+    async with log_of_one.serving("A"), log_of_one.client() as client:
+        for file in shutil.copytree(path, tmp_path / "copy").iterdir():
+            file.replace(path / file.name)
+        await asyncio.sleep(2 * CHECK_INTERVAL)
+        await client.call(Ledger.add.call("tea"), timeout=10)
+        shutil.copytree(path, tmp_path / "crashed" / "A")
+    async with replace(log_of_one, root=tmp_path / "crashed").serving("A") as servers:
+        await until(lambda: not servers["A"].not_ready_reason())
+        assert servers["A"].machine.counts == {"tea": 1}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("returns", [False, True])
+@in_event_loop
+async def test_a_node_that_needs_a_new_segment_stays_up(log_of_one, tmp_path, returns):
+    path = log_of_one.data_dir("A")
+    write = Ledger.add.call("x" * 200_000)
+    async with log_of_one.serving("A"), log_of_one.client() as client:
+        await client.call(write, timeout=10)
+        moved = path.rename(tmp_path / "moved")
+        acknowledged = 1
+        with suppress(FaultError):
+            while True:
+                acknowledged = await client.call(write, timeout=2)
+        if returns:
+            moved.rename(path)
+            assert await client.call(write, timeout=4 * CHECK_INTERVAL) > acknowledged
+        else:
+            backup = await create_backup(log_of_one.cluster, tmp_path / "backup", node_id="A")
+            assert backup.chosen_below >= acknowledged
+
+
+@in_event_loop
+async def test_a_node_of_a_single_decision_votes_only_with_its_directory(alone, tmp_path):
+    async with alone.serve("A") as (server,):
+        moved = alone.data_dir("A").rename(tmp_path / "moved")
+        deciding = asyncio.create_task(server.decide(b"tea"))
+        await asyncio.sleep(2 * CHECK_INTERVAL)
+        assert not deciding.done()
+        with pytest.raises(RefusedError, match="deleted or moved"):
+            await status(alone.cluster, "A")
+        moved.rename(alone.data_dir("A"))
+        assert (await deciding).value == b"tea"

@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from paxos.runtime import TLSFiles, init_cluster, write_cluster_file
+from paxos.runtime import TLSFiles, create_store, init_cluster, write_cluster_file
 from runtime.access_kit import Secured, paxos
 
 
@@ -34,3 +34,11 @@ def test_a_secret_is_added_to_the_existing_rules(tmp_path, name):
         (tmp_path / own).touch()
     assert paxos("secret", tmp_path / name)["ok"]
     assert staged(tmp_path) == {".gitignore", "a"}
+
+
+def test_a_store_among_the_files_of_the_user_hides_none_of_them(alone, tmp_path):
+    project = tmp_path / "project"
+    project.mkdir()
+    (project / "app.py").touch()
+    create_store(alone.cluster, "A", project)
+    assert staged(project) == {".gitignore", "app.py"}

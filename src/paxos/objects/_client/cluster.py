@@ -561,7 +561,7 @@ async def join(
         StorageError: The data directory is in use, damaged or not writable.
         UnreachableError: Your handler of SIGINT or SIGTERM ran during the wait of the first start.
     """
-    from paxos.runtime._bootstrap.first_start import data_dir_of  # noqa: PLC0415 - not for clients
+    from paxos.runtime._bootstrap import first_start  # noqa: PLC0415 - not for clients
 
     if expects_unsafe_forks():
         raise MisuseError(
@@ -574,7 +574,9 @@ async def join(
     if shared and (network is not None or settings.network is not None):
         raise MisuseError("workers reach a shared node over TCP: omit either `shared` or `network`")
     settings = on_network(settings, network)
-    directory = data_dir_of(settings, node) if data_dir is None else Path(data_dir)
+    directory = first_start.data_dir_of(settings, node) if data_dir is None else Path(data_dir)
+    if data_dir is None and isinstance(cluster, Cluster):  # its data may be where it was started
+        first_start.refuse_namesake(directory)
     open_cluster = _sharing_node if shared else _owning_node
     opening = open_cluster(settings, node, directory, machine, timeout, _checked_ttl(session_ttl))
     with cancel_on_sigterm():

@@ -79,21 +79,20 @@ _encode = Encoder().encode
 def data_dir_of(cluster: Cluster, node_id: str) -> Path:
     """Return a node's default data directory, such as `shop-A` next to the cluster file.
 
-    Settings that come from no file have it in the current directory. Raises `MisuseError` if the
-    node's data is there instead of next to its file.
+    Settings that come from no file have it in the working directory.
     """
-    in_current = Path(f"{cluster.name}-{cluster.require(node_id)}")
-    if cluster.source is None:
-        return in_current
-    beside_file = cluster.source.parent / in_current
-    if in_current.resolve() == beside_file.resolve():
-        return beside_file
-    if STATE_FILE in _names(in_current, None):
+    parent = Path() if cluster.source is None else cluster.source.parent
+    return parent / f"{cluster.name}-{cluster.require(node_id)}"
+
+
+def refuse_namesake(data_dir: Path) -> None:
+    """Raise `MisuseError` if the working directory has other data under this default's name."""
+    namesake = Path(data_dir.name)
+    if namesake.resolve() != data_dir.resolve() and not is_unused(namesake):
         raise MisuseError(
-            f"{node_id} has data in {in_current.absolute()}, but its default data directory is "
-            f"{beside_file}. Move the data there, or name the directory that you want"
+            f"this node has data in {namesake.absolute()}, but its default data directory is "
+            f"{data_dir}. Pass the one that you want as `data_dir`"
         )
-    return beside_file
 
 
 # The data directory.

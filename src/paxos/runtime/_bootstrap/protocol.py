@@ -21,7 +21,7 @@ from paxos._wire import rpc
 from paxos._wire.handshakes import LogClientHandshake, LogPeerHandshake
 from paxos._wire.protocol import MAX_REASON_LENGTH, ProtocolMismatchError, RefusalError, Refused
 from paxos.codec._decision import Wire
-from paxos.errors import FaultError, MisuseError, PaxosError
+from paxos.errors import FaultError, PaxosError
 from paxos.log.entries import Member, is_joiner
 from paxos.messages import Number
 from paxos.runtime._config.address import Address
@@ -83,39 +83,6 @@ class SilentError(FaultError):
     def is_running(self) -> bool:
         """Whether something did answer at the node's address."""
         return isinstance(self.__cause__, SilentError | ssl.SSLError | ProtocolMismatchError | None)
-
-
-async def waiting_record(cluster: Cluster, node_id: str) -> BootstrapRecord | None:
-    """Return the record of a node that is bootstrapping, or None if it does not run.
-
-    Raises `MisuseError` if it has finished, or if something else answers at its address.
-    """
-    try:
-        answer = await _ask_as_node(cluster, node_id, AskForRecord)
-    except SilentError as error:
-        if not error.is_running:
-            return None
-        raise MisuseError(
-            f"cannot ask {node_id} at {cluster.addresses[node_id]}: {error}"
-        ) from error
-    if isinstance(answer, Voter):
-        raise MisuseError(f"{node_id} runs in a cluster that exists, and needs no `paxos init`")
-    return answer
-
-
-async def ask_to_initialize(cluster: Cluster, node_id: str) -> None:
-    """Tell a bootstrapping node that its cluster is new. Raises `SilentError`."""
-    await _ask_as_node(cluster, node_id, AskToInitialize)
-
-
-async def _ask_as_node(cluster: Cluster, node_id: str, request: RecordRequest) -> Answer:
-    """Ask a node with its own credentials, which its host has."""
-    try:
-        tls = cluster.load_tls(node_id)
-    except MisuseError:  # they may not exist yet, and then the node cannot be running
-        tls = None
-    node = Member(node_id, incarnation="", address=str(cluster.addresses[node_id]))
-    return await ask(cluster, node, None if tls is None else tls.connecting, request)
 
 
 async def ask(

@@ -586,7 +586,7 @@ def _with_quoted_line(message: str, data: bytes) -> str:
         return message
     lines = data.decode().split("\n")
     line = lines[int(position[1]) - 1].removesuffix("\r")
-    if contains_credential(line) or "secret" in line:  # a secret of the user's own has no prefix
+    if contains_credential(line) or "secret" in line.lower():  # one may have no prefix
         return message
     hint = f". {SIZE_HINT}" if line.lstrip().startswith(_SIZE_FIELDS) else ""
     return f"{message}: {line[:80]!r}{hint}"

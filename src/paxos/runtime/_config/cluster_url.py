@@ -93,14 +93,20 @@ def _from_environment() -> Cluster:
     try:
         return find_settings(url_or_path or "cluster.toml")
     except MisuseError as error:
-        raise MisuseError(f"{error} (PAXOS_CLUSTER is {url_or_path or 'not set'})") from error
+        shown = _without_query(url_or_path) or "not set"
+        raise MisuseError(f"{error} (PAXOS_CLUSTER is {shown})") from error
+
+
+def _without_query(url: str) -> str:
+    """Return what a message may quote. The query may hold a secret by mistake."""
+    return url.partition("?")[0]
 
 
 def _parse(url: str) -> Cluster:
     match = _URL.fullmatch(url.strip())
     if match is None:
         raise MisuseError(
-            f"{url!r} is not a cluster URL: write paxos://HOST:PORT,HOST:PORT/NAME"
+            f"{_without_query(url)!r} is not a cluster URL: write paxos://HOST:PORT,HOST:PORT/NAME"
             f"{typo_in_url(url.strip())}"
         )
     hosts, name, query = match.groups()

@@ -38,8 +38,9 @@ def read_secrets(file: Path | None) -> tuple[str, ...]:
     """
     if file is None:
         return _parse(os.environ.get(SECRET_VARIABLE, ""), f"${SECRET_VARIABLE}")
-    # A name that is as long as a secret may be one.
-    source = str(file) if len(file.name) < MIN_LENGTH else "the file that secret_file names"
+    # The secret itself may have been given as the path, and may contain slashes.
+    is_path = len(file.name) < MIN_LENGTH and file.parent.is_dir()
+    source = str(file) if is_path else "the file that secret_file names"
     secrets = _parse(_read(file, source), source)
     if not secrets:
         raise MisuseError(f"{source} is empty: copy the cluster's secret into it")

@@ -16,7 +16,7 @@ from paxos.log.entries import JOINED_SUFFIX, Configurations
 from paxos.messages import NOTHING_ACCEPTED
 from paxos.node import DurableState
 from paxos.runtime._config.cluster_file import Cluster
-from paxos.runtime._process.git_ignore import hide_directory_from_git
+from paxos.runtime._process.git_ignore import hide_directory_from_git, hide_file_from_git
 from paxos.store import LogStore, create_log_store, open_log_store
 
 
@@ -58,6 +58,7 @@ def create_store(
     if node_id in cluster.joining and new_incarnation is _random_incarnation:
         incarnation += JOINED_SUFFIX
     owner = durable.Owner(cluster.name, cluster.require(node_id), incarnation)
+    users_files = set(data_dir.glob("*"))
     if cluster.is_log:
         members = Configurations.fixed(cluster.initial_configuration)
         window = cluster.log_limits.window
@@ -66,8 +67,16 @@ def create_store(
         initial = encode_state(DurableState())
         durable.init(data_dir, owner, initial=initial, slot_bytes=cluster.slot_bytes, disk=disk)
     if disk is None:
-        hide_directory_from_git(data_dir)
+        _hide_from_git(data_dir, users_files)
     return owner
+
+
+def _hide_from_git(data_dir: Path, users_files: set[Path]) -> None:
+    if not users_files:
+        hide_directory_from_git(data_dir)
+        return
+    for path in sorted(set(data_dir.iterdir()) - users_files):
+        hide_file_from_git(path)
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,9 +18,18 @@ class Revocations:
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / REVOCATIONS_FILE
         self.token_ids, _ = read_revoked(self._path)  # it may be missing, or have a torn line
+        self._saved_count = 0
 
-    def append(self, token_ids: Collection[str]) -> None:
-        """Save these IDs too. Raises `OSError` or `StorageError`."""
-        append_line(self._path, "\n".join(token_ids))
-        with Directory(real_disk(), self._path.parent) as directory:
-            directory.sync()
+    def save(self, token_ids: Collection[str]) -> None:
+        """Make sure that the file has these IDs, which include those of earlier calls.
+
+        Raises `OSError` or `StorageError`.
+        """
+        if len(token_ids) == self._saved_count and self._path.exists():
+            return
+        stored, _ = read_revoked(self._path)
+        if missing := set(token_ids).difference(stored):
+            append_line(self._path, "\n".join(sorted(missing)))
+            with Directory(real_disk(), self._path.parent) as directory:
+                directory.sync()
+        self._saved_count = len(token_ids)

@@ -60,9 +60,9 @@ async def status(cluster: Cluster, node_id: str, *, tls: ssl.SSLContext | None =
     return answer
 
 
-async def knows(cluster: Cluster, node_id: str, other_id: str) -> bool:
+async def knows(cluster: Cluster, node_id: str, other_id: str, tls: ssl.SSLContext | None) -> bool:
     """Ask a node whether it has met the other one. Raises a `FaultError` if it does not answer."""
-    async with _call(cluster, node_id, AskIfKnown(other_id), None) as reader:
+    async with _call(cluster, node_id, AskIfKnown(other_id), tls) as reader:
         reply = await _reply(reader, cluster)
     return protocol.expected(Known, reply, node_id).is_known
 

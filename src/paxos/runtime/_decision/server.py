@@ -10,6 +10,7 @@ detected corruption, a bug) is raised from the block.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
@@ -18,14 +19,21 @@ from pathlib import Path
 from msgspec.structs import astuple, replace
 
 from paxos import durable
-from paxos._engine.decision_service import ClientLost, Decide, DecisionService, Status, Watch
+from paxos._engine.decision_service import (
+    AskStatus,
+    ClientLost,
+    Decide,
+    DecisionService,
+    Status,
+    Watch,
+)
 from paxos._engine.events import Called
 from paxos._engine.replication.link import SendQueue
 from paxos._wire import handshakes
 from paxos._wire.handshakes import require_own
 from paxos.codec._decision import MalformedError, decode_envelope, encode_envelope, encode_state
 from paxos.codec._recovery import NodeMachine, recover_machine
-from paxos.errors import FaultError
+from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import HeartbeatNode
 from paxos.machine import Propose
 from paxos.messages import NO_PROPOSAL, Event, Identity, Proposal, ValueChosen
@@ -42,6 +50,13 @@ from paxos.runtime._sockets import protocol
 
 MAX_UNSEEN_EVENTS = 1024
 """The number of events buffered per watcher. A watcher that falls behind misses the oldest."""
+
+CHECK_INTERVAL = 5.0
+"""Seconds between two checks that the data directory is still there."""
+
+NO_DIRECTORY = "its data directory was deleted or moved. Move it back"
+
+log = logging.getLogger("paxos.runtime")
 
 
 class StoppedStatus(Status, tag="stopped state", frozen=True):
@@ -80,16 +95,13 @@ async def serve(
     store = await off_the_loop(lambda: open_store(data_dir, cluster), discard=durable.Store.close)
     disk = DiskThread(store.close, data_dir)
 
-    def save(state: DurableState[bytes]) -> None:
-        store.save(encode_state(state))
-
     def start(tasks: asyncio.TaskGroup) -> NodeServer:
         now = asyncio.get_running_loop().time()
         try:
             machine = recover_machine(store, cluster.quorums, timing=cluster.timing, now=now)
         except FaultError as fault:
             raise MalformedError(f"{data_dir}: {fault}") from fault
-        return NodeServer(cluster, machine, save, disk, tasks, tls, jitter)
+        return NodeServer(cluster, machine, store, disk, tasks, tls, jitter)
 
     async with running(disk, start) as server:
         yield server
@@ -102,7 +114,7 @@ class NodeServer:
         self,
         cluster: Cluster,
         machine: NodeMachine,
-        save: Callable[[DurableState[bytes]], object],
+        store: durable.Store,
         disk: DiskThread,
         tasks: asyncio.TaskGroup,
         tls: TLS | None,
@@ -113,6 +125,8 @@ class NodeServer:
         heartbeat_node = machine.node  # wraps the Paxos node
         self.identity: Identity = heartbeat_node.node.identity
         self._service = DecisionService(machine)
+        self._store = store
+        self._has_lost_directory = False
         self._chosen: asyncio.Future[Proposal[bytes]] = asyncio.get_running_loop().create_future()
         identity = self.identity
         handshake = protocol.encode(
@@ -121,7 +135,8 @@ class NodeServer:
         members = dict.fromkeys(cluster.addresses, "")  # only a log reports its members' addresses
         max_frame_bytes = protocol.largest_frame(cluster.value_bytes)
         hooks = ServerHooks(
-            save=save,
+            save=self._save,
+            lost_directory=partial(self._record_directory, is_lost=True),
             handshake_to=lambda _: handshake,
             encode=encode_envelope,
             new_send_queue=partial(SendQueue, cluster.timing),
@@ -141,6 +156,7 @@ class NodeServer:
         self.world = AsyncioWorld(
             cluster, self.identity, self._service, hooks, disk, tasks, tls, jitter
         )
+        self.world.background.call_later(CHECK_INTERVAL, self._check_directory)
 
     # The interface for the application.
 
@@ -205,6 +221,26 @@ class NodeServer:
             return StoppedStatus(*astuple(leaderless))
         return status
 
+    # The data directory.
+
+    def _save(self, state: DurableState[bytes]) -> None:
+        self._store.save(encode_state(state))
+        self._store.restore_file()  # a promise in a deleted file is none
+
+    def _check_directory(self) -> None:
+        self.world.disk.perform(self._store.restore_file, self._checked_directory)
+
+    def _checked_directory(self, _: object, error: BaseException | None) -> None:
+        # Any other error stops the node at its next save, if it lasts.
+        if not self.world.is_closed:
+            self._record_directory(is_lost=isinstance(error, durable.LostError))
+            self.world.background.call_later(CHECK_INTERVAL, self._check_directory)
+
+    def _record_directory(self, *, is_lost: bool) -> None:
+        if is_lost and not self._has_lost_directory:
+            log.error("%s neither votes nor serves: %s", self.identity.node_id, NO_DIRECTORY)
+        self._has_lost_directory = is_lost
+
     # Server hooks.
 
     def _admit(self, peer: PeerHandshake) -> None:
@@ -220,6 +256,8 @@ class NodeServer:
 
     def _on_call(self, client: Connection, body: bytes) -> None:
         call = protocol.decode_call(body)
+        if self._has_lost_directory and isinstance(call, AskStatus | Watch):
+            raise MisuseError(NO_DIRECTORY)
         if isinstance(call, Decide):
             self.cluster.require_value(call.value)
         if isinstance(call, Watch):

@@ -117,11 +117,12 @@ class FileWatch:
         if findings is None:
             self._warn(f"{self._store.owner.node_id} cannot check or replace its files: {error}")
             return
-        self._record_directory(is_lost=findings.is_directory_lost)
+        self.record_directory(is_lost=findings.is_directory_lost)
         if storage is self._storage():  # otherwise, the node itself has replaced its files
             self._report(findings)
 
-    def _record_directory(self, *, is_lost: bool) -> None:
+    def record_directory(self, *, is_lost: bool) -> None:
+        """Stop voting and serving while the data directory is gone."""
         trust = controls_of(self._service).requests.trust
         was_lost = Doubt.NO_DIRECTORY in trust.doubts
         if is_lost == was_lost:

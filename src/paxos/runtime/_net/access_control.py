@@ -73,7 +73,6 @@ class AccessControl:
         if problem:
             raise MisuseError(problem)
         self._remember = remember
-        self._revoked_while_down = set(token_ids).difference(remembered)
         self._revoked = sorted(self.policy.revoke([*token_ids, *remembered]))
         """The revoked IDs. New ones are appended, so that a client can read them in pages."""
 
@@ -82,8 +81,8 @@ class AccessControl:
 
     def start(self) -> None:
         """Follow the list of revoked tokens until `stop`."""
-        if self._revoked_while_down:
-            self._remember(self._revoked_while_down)
+        if self._revoked:  # each time, because a save may fail, or its file may be deleted
+            self._remember(tuple(self._revoked))
         self._timer = self._loop.call_later(RELOAD_INTERVAL, self._reload)
 
     def stop(self) -> None:
@@ -159,7 +158,7 @@ class AccessControl:
         newly_revoked = self.policy.revoke(token_ids)
         self._revoked += sorted(newly_revoked)
         if newly_revoked:
-            self._remember(newly_revoked)
+            self._remember(tuple(self._revoked))
         self._unlisted = sorted(set(self._revoked).difference(token_ids))
         for token_id in newly_revoked & self._holders.keys():
             connections = list(self._holders[token_id])

@@ -74,6 +74,9 @@ class ServerHooks(Generic[D, E]):
     members: Callable[[], Mapping[str, str]]
     """Returns the peers to stay connected to, with their addresses if those can change."""
 
+    lost_directory: Callable[[], object]
+    """Called when a save has to wait, because the data directory is gone."""
+
     on_event: Callable[[E], None]
     """Called for each event that is not routine."""
 

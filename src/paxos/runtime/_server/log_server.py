@@ -87,6 +87,7 @@ from paxos.runtime._peers.member_checks import (
 from paxos.runtime._peers.queries import PeerQueries
 from paxos.runtime._peers.reachability import Reachability
 from paxos.runtime._peers.standing_driver import StandingDriver
+from paxos.runtime._process.log_once import log_once
 from paxos.runtime._process.work_budget import WorkBudget, running_clock
 from paxos.runtime._recovery.recover import Recovered
 from paxos.runtime._server.startup import Startup
@@ -235,6 +236,7 @@ class LogServer(Embedding[M_co]):
 
         self._access: AccessControl | None = None
         if cluster.access is not None:
+            self._warn = log_once(log.warning)
             remembered = found.revocations.token_ids
             remember = partial(self._remember, found.revocations)
             self._access = AccessControl(
@@ -365,6 +367,7 @@ class LogServer(Embedding[M_co]):
             call_bytes=max(self.cluster.value_bytes, LARGEST_COMMAND_BYTES) + wire.CALL_OVERHEAD,
             peer_bytes=wire.LARGEST_PEER_FRAME,
             members=self._peers,
+            lost_directory=lambda: self._file_watch.record_directory(is_lost=True),
             on_event=self._on_event,
             finish=self._finish,
             release=self._release,
@@ -534,9 +537,9 @@ class LogServer(Embedding[M_co]):
         def done(_: object, error: BaseException | None) -> None:
             if error is not None:
                 node_id = self.identity.node_id
-                log.warning("%s cannot save its revoked tokens: %s", node_id, error)
+                self._warn(f"{node_id} cannot save its revoked tokens: {error}")
 
-        self.world.disk.perform(partial(revocations.append, token_ids), done)
+        self.world.disk.perform(partial(revocations.save, token_ids), done)
 
     def _members(self) -> dict[str, str]:
         """Return the address of each member, in the current and in all pending configurations."""
