@@ -18,7 +18,7 @@ NEEDS = (
     r" needs (one|two|three) more(?:: (\d) of \d are enough\.|, but none is coming\.)"
 )
 LOST = (
-    rf"(?:Ballot {B} cannot win|(\w+) cannot be chosen in {B}) anymore:"
+    rf"(?:Ballot {B} cannot win|The value (\w+) cannot be chosen in {B}) anymore:"
     rf" (.+) ha(?:s|ve) promised (?:{B}|higher ballots)\."
 )
 SAID_NO = r"(.+) said no to (\w+)\."

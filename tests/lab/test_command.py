@@ -38,13 +38,14 @@ def test_the_lab_imports_no_package_that_the_static_site_omits() -> None:
 
 
 def test_an_exercise_opens_at_its_step(monkeypatch: pytest.MonkeyPatch) -> None:
-    reader = Reader().do("act propose A tea").do("act crash B").do("go 1").do("cut")
+    reader = Reader().do("act propose A tea").do("act crash B").do("go 1").do("share")
     opened: list[str] = []
     monkeypatch.setattr("paxos.cli.lab.LabServer.serve_forever", lambda _: None)
     monkeypatch.setattr("paxos.cli.lab._has_screen", lambda: True)
     monkeypatch.setattr("webbrowser.open", opened.append)
     assert main(reader.copy.split()[1:]) == 0
-    assert opened[0].endswith(f"/{reader.link}")
+    student = Reader().do("link", opened[0].partition("#")[2])
+    assert (student.headline, student.place) == (reader.headline, (1, 1))
 
 
 @pytest.mark.parametrize(

@@ -58,7 +58,7 @@ def test_a_hint_moves_on_from_a_ballot_that_cannot_win() -> None:
     reader = Reader().click("Coffee, please!").click("May I begin").click("Yes.")
     reader.do("act propose C cocoa").do("act deliver C>A prepare 1.C")
     reader.do("act deliver B>A accept 1.B=coffee")
-    lost = "Coffee cannot be chosen in 1.B anymore: A and C have promised 1.C."
+    lost = "The value coffee cannot be chosen in 1.B anymore: A and C have promised 1.C."
     assert reader.hint.strip() == f"{lost} C can go on: A's yes is on the way."
     assert re.findall(r'class="letter next \w+".*?title="([^"]*)"', reader.html, re.DOTALL) == [
         "Deliver to C: Yes. I have not voted yet."
@@ -85,7 +85,9 @@ def test_a_late_vote_report_is_explained_as_harmless() -> None:
     reader = Reader().click("Tea, please!").click("May I").click("Yes.").do("act propose C cocoa")
     reader.do("act deliver C>B prepare 1.C").do("act deliver C>A prepare 1.C")
     reader.do("act deliver B>C promise 1.C nothing").do("act deliver A>C promise 1.C 1.A=tea")
-    assert reader.hint.startswith("Tea cannot be chosen in 1.A anymore: B and C have promised 1.C.")
+    assert reader.hint.startswith(
+        "The value tea cannot be chosen in 1.A anymore: B and C have promised 1.C."
+    )
 
 
 @pytest.mark.parametrize("name", STORIES)
@@ -103,7 +105,7 @@ def test_a_proposer_does_not_vote_at_once() -> None:
 
 
 def test_a_reported_vote_is_cited_even_if_it_matches_the_requested_value() -> None:
-    reader = Reader().do("lesson 3").do("act propose C VALUE", "coffee")
+    reader = Reader().do("lesson 3").do("propose C", "coffee")
     reader.do("act deliver C>A prepare 2.C").do("act deliver A>C promise 2.C 1.A=tea")
     assert reader.headline.endswith("in 1.C is from the highest ballot. So C must propose coffee.")
 
@@ -141,7 +143,7 @@ def test_promises_and_nacks_are_explained_as_of_when_they_were_sent(seed: int) -
 
 
 def test_skipping_phase_1_is_explained_by_earlier_promises() -> None:
-    reader = Reader().click("Write a log").do("act ask A put KEY", "tea hot")
+    reader = Reader().click("Write a log").do("write A", "tea = hot")
     assert reader.hint.startswith("B and C promised 1.A before, once for all slots.")
 
 

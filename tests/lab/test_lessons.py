@@ -97,7 +97,7 @@ def test_a_link_keeps_the_lesson_and_the_moves() -> None:
 def test_a_failed_attempt_can_be_retried() -> None:
     reader = Reader().do("lesson 2").do("act propose B coffee").do("act tick A")
     reader.do("act deliver A>C accept 1.A=tea")
-    assert reader.hint.startswith("Tea was chosen, so this attempt failed.")
+    assert reader.hint.startswith("The value tea was chosen, so this attempt failed.")
     assert LESSONS[2].hint not in reader.hint
     assert LESSONS[2].hint in reader.click("Show a hint").hint
     assert "Try this lesson again" not in reader.click("Try this lesson again").html

@@ -77,16 +77,17 @@ def test_going_back_changes_nothing() -> None:
 
 
 def test_a_run_can_be_exported_as_an_exercise() -> None:
-    reader = with_tea_chosen().do("go", "2").do("cut")
-    assert reader.place == (2, 2)
-    assert Reader().do("link", reader.link).place == (2, 2)
-    assert reader.copy == f"paxos lab {reader.link[1:]}"  # an address of this machine helps nobody
+    reader = with_tea_chosen().do("go", "2").do("share")
+    assert reader.place == (2, 4)
+    command, _, link = reader.copy.rpartition(" ")
+    assert command == "paxos lab"  # an address of this machine helps nobody
+    assert Reader().do("link", link).place == (2, 2)
 
 
 def test_on_a_web_site_an_exercise_is_a_link() -> None:
     reader = with_tea_chosen()
     reader.site = "https://example.org/lab/"
-    reader.do("cut")
+    reader.do("share")
     assert reader.copy == f"https://example.org/lab/{reader.link}"
 
 
@@ -153,15 +154,16 @@ def test_messages_on_a_cut_link_wait() -> None:
     reader = Reader().do("act cut A-B").do("act propose A tea").do("play")
     while reader.state.get("plays"):
         reader.do("on")
-    assert "Deliver to B" in reader.html
+    assert "The link A-B is cut: restore it" in reader.html
     assert reader.do("act heal A-B").headline == "The link A-B is restored."
+    assert "Deliver to B" in reader.html
 
 
 @pytest.mark.parametrize(
-    "value", ["<img src=x onerror=alert(1)>", '" autofocus="', "a\\b\n</p>", "ü 🍵"]
+    "value", ["<img src=x onerror=alert(1)>", '" autofocus="', "a\\b</p>", "ü 🍵"]
 )
 def test_typed_text_is_escaped(value: str) -> None:
-    reader = Reader().do("act propose A VALUE", value).click("May I").click("Yes.").click("Please")
+    reader = Reader().do("propose A", value).click("May I").click("Yes.").click("Please")
     assert value in reader.headline
     found = Tags()
     found.feed(reader.html)
@@ -173,7 +175,7 @@ def test_typed_text_is_escaped(value: str) -> None:
     [
         ("act restart A", "", "A is up: crash it first"),
         ("act deliver A>B prepare 9.A", "", "was never sent"),
-        ("act propose A VALUE", "x" * 2000, "at most 1024 are allowed"),
+        ("propose A", "x" * 2000, "at most 1024 are allowed"),
         ("go", "north", "'north' is not a step"),
         ("start no-such-story", "", "there is no story 'no-such-story'"),
         ("dance", "", "the lab has no action 'dance'"),
@@ -280,9 +282,9 @@ def test_building_the_site_does_not_overwrite_existing_files(tmp_path: Path) -> 
 
 
 def test_a_client_write_reaches_every_node() -> None:
-    reader = Reader().click("Write a log").do("act ask A put KEY", "tea very hot")
+    reader = Reader().click("Write a log").do("write A", "tea = very hot")
     assert reader.headline == (
-        'A client asks A: write tea = "very hot". So A asks for votes for slot 0.'
+        'A client asks A: write tea = very hot. So A asks for votes for slot 0.'
     )
     reader.click("A→B Slot 0:")
     assert reader.headline.startswith("A and B have voted. Slot 0 is chosen:")
@@ -293,8 +295,8 @@ def test_a_client_write_reaches_every_node() -> None:
 
 
 def test_a_log_message_can_be_dropped_at_an_earlier_step() -> None:
-    reader = Reader().click("Write a log").do("act ask A put KEY", "tea hot")
-    reader.do("act ask A put KEY", "milk cold").do("go -1")
+    reader = Reader().click("Write a log").do("write A", "tea = hot")
+    reader.do("write A", "milk = cold").do("go -1")
     losing = re.findall(r'data-do="(act lose A&gt;B AcceptIn \d+)"', reader.html)
     assert len(losing) == 1
     reader.do(losing[0].replace("&gt;", ">"))
@@ -304,7 +306,7 @@ def test_a_log_message_can_be_dropped_at_an_earlier_step() -> None:
 
 
 def test_a_client_whose_leader_dies_asks_again() -> None:
-    reader = Reader().do("start log").do("act ask A put KEY", "tea hot").do("act crash A")
+    reader = Reader().do("start log").do("write A", "tea = hot").do("act crash A")
     assert reader.headline == (
         "A has crashed. The client of \u201ctea = hot\u201d cannot know whether it is written."
     )
@@ -336,11 +338,11 @@ def test_setup_commands_are_applied_before_the_first_step() -> None:
 
 
 def test_a_caption_explains_why_a_request_gets_no_slot() -> None:
-    reader = Reader().do("start log").do("act ask A put KEY", "tea hot")
-    told = reader.do("act ask A put KEY", "tea hot").headline
+    reader = Reader().do("start log").do("write A", "tea = hot")
+    told = reader.do("write A", "tea = hot").headline
     assert told.endswith("Another client has just asked for the same, so one slot is enough.")
     for drink in ("milk", "soup", "juice", "water"):
-        told = reader.do("act ask A put KEY", f"{drink} cold").headline
+        told = reader.do("write A", f"{drink} = cold").headline
     assert told.endswith("It waits: 4 slots are open, and the pipeline is full.")
 
 
@@ -382,7 +384,7 @@ def test_after_a_crash_the_hint_moves_to_another_node() -> None:
 def test_hints_in_a_log_lead_from_a_leader_to_its_crash() -> None:
     reader = Reader().click("Write a log")
     assert "write something at A." in reader.hint
-    reader.do("act ask A put KEY", "tea hot")
+    reader.do("write A", "tea = hot")
     assert reader.hint.endswith("Click a message to deliver it, or let time pass.")
     reader.do("play").do("go", "99")
     assert reader.hint.strip() == "Write more, or crash A and let time pass."
@@ -390,9 +392,7 @@ def test_hints_in_a_log_lead_from_a_leader_to_its_crash() -> None:
 
 
 def test_the_exported_picture_contains_its_values_as_text() -> None:
-    reader = (
-        Reader().do("act propose A VALUE", "<b>tea</b>").do("play").do("go 99").do("open picture")
-    )
+    reader = Reader().do("propose A", "<b>tea</b>").do("play").do("go 99").do("open picture")
     found = re.search(r'href="data:image/svg\+xml,([^"]*)"', reader.html)
     assert found is not None
     drawn = unquote(found[1])

@@ -36,7 +36,10 @@ def test_random_clicks_are_answered(seed: int) -> None:
         ]
         action = random.choice(offered)
         value = f"{random.randrange(-1, 30)}" if action == "go" else random.choice(VALUES)
-        reader.do(action, value if action == "go" or "VALUE" in action or "KEY" in action else "")
+        if action.startswith("write"):
+            value = f"tea = {value}"
+        has_field = action == "go" or action.startswith(("propose", "write"))
+        reader.do(action, value if has_field else "")
         assert "</main>" in reader.html, (seed, action)
     reader.do("close")
     again = Reader(reader.width).do("link", reader.link)

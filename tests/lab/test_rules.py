@@ -34,7 +34,7 @@ def test_the_first_message_brings_the_first_question() -> None:
     assert reader.headline == "B receives: “May I begin ballot 1.A?” What will it say?"
     assert reader.click("I vote for tea.").headline == "No. A has only asked to begin."
     assert reader.hint.startswith("B says: “Yes. I have not voted yet.”")
-    assert "Continue without the rule" not in reader.html  # B would say the same
+    assert rule_of("quorum-of-promises").rule in reader.hint
     assert reader.click("Continue").headline == "B says yes to ballot 1.A. It has not voted yet."
 
 
@@ -92,9 +92,9 @@ def test_a_late_vote_report_is_harmless_once_its_ballot_is_lost() -> None:
     reader.do("act propose C cocoa").do("act deliver C>A prepare 1.C").click("A→C Yes.")
     reader.do("act deliver C>B prepare 1.C").do("quiz").click("Yes. In 1.B").click("for coffee")
     assert reader.headline == "No. C proposes only once in each ballot."
-    assert reader.hint.startswith("C says nothing. Continue")
+    assert reader.hint.startswith("C says nothing. The rule: A node proposes only one value")
     assert reader.click("Continue").hint.startswith(
-        "Coffee cannot be chosen in 1.B anymore: A and C have promised 1.C."
+        "The value coffee cannot be chosen in 1.B anymore: A and C have promised 1.C."
     )
 
 

@@ -162,9 +162,9 @@ def test_every_choice_of_quorums_starts_or_is_rejected_in_plain_words(kind, size
 
 @pytest.mark.parametrize("word", ["KEY", "VALUE"])
 def test_a_typed_value_is_not_mistaken_for_a_placeholder(word: str) -> None:
-    reader = Reader().do("act propose A VALUE", word).click("May I").click("Yes.").click("Please")
+    reader = Reader().do("propose A", word).click("May I").click("Yes.").click("Please")
     assert reader.headline.startswith(f"A and B have voted for {word}: it is chosen")
-    reader.do("start log").do("act ask A put KEY", f"tea = {word}")
+    reader.do("start log").do("write A", f"tea = {word}")
     assert f"write tea = {word}." in reader.headline
 
 

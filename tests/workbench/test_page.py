@@ -103,6 +103,21 @@ def page(address):
 
 
 @pytest.mark.long
+def test_the_keys_of_the_lab_move_through_the_run(page):
+    position = page.locator("output")
+    expect(position).to_have_text(re.compile(r"^0 /"))
+    page.keyboard.press("PageDown")
+    expect(position).to_have_text(re.compile(r"^1 /"))
+    page.keyboard.press("PageUp")
+    expect(position).to_have_text(re.compile(r"^0 /"))
+    page.keyboard.press("p")
+    expect(position).to_have_text(re.compile(r"^2 /"))
+    page.keyboard.press("p")
+    expect(page.get_by_role("button", name="Play")).to_be_enabled()
+    expect(page.locator("[data-after]")).to_have_count(0)
+
+
+@pytest.mark.long
 def test_a_student_opens_a_failure_steps_back_and_branches(page, tmp_path):
     headline = page.locator(".now")
     position = page.locator("output")

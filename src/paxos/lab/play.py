@@ -6,8 +6,7 @@ tests without a browser.
 
 import re
 import zlib
-from collections.abc import Generator, Iterable
-from contextlib import contextmanager
+from collections.abc import Iterable
 from functools import lru_cache
 
 import msgspec
@@ -17,26 +16,42 @@ from paxos.codec._decoders import json_decoder
 from paxos.errors import MisuseError
 from paxos.lab._html import page
 from paxos.lab._html.dialogs import ORDER
+from paxos.lab._html.header import is_secret
+from paxos.lab._model.attempt import attempt
 from paxos.lab._model.comparison import compare
 from paxos.lab._model.log_search import LogFailureSearch
-from paxos.lab._model.quiz import ELSEWHERE, possible_answers, text_without
+from paxos.lab._model.quiz import ELSEWHERE, possible_answers, replayed_without
 from paxos.lab._model.recording import LET_TIME_PASS, PREPARATION, OwnCodeError, Recording
 from paxos.lab._model.search import FailureSearch
+from paxos.lab._text import typed
 from paxos.lab._text.lessons import COURSE, LESSONS
-from paxos.lab._text.stories import EXERCISE, is_story, parts
-from paxos.lab.state import FRESH, PageState, pack, unpack
+from paxos.lab._text.stories import headline_of, is_story, parts
+from paxos.lab.state import (
+    COMPARE,
+    FRESH,
+    SHOWN,
+    PageState,
+    argument_for,
+    fragment_for,
+    pack,
+    unpack,
+)
 from paxos.log.log import Log
 from paxos.log.proposer import LogProposer
 from paxos.proof.rules.mutants import LOG_MUTANTS
+from paxos.proof.rules.own_code import ADOPTED_FROM
+from paxos.proof.rules.rule import Rule
 from paxos.proof.rules.table import rule_of
-from paxos.proof.scenario.syntax import text_of_value
-from paxos.proof.scenario.transcript import numbered, shipped
+from paxos.proof.scenario.transcript import lab_command, numbered, shipped
 
 SNAPSHOT_EVERY = 8
 NODES = "ABCDEFGH"
 YOUR_TURN = "Your turn: click a message to deliver it, drop it with ✕, or crash a node."
 
 QUIZ_IS_ON = "Quiz is on: before a message arrives, predict the reply."
+
+NEED_THEIR_CLUSTER = ("quorums-meet", "only-members-count")
+"""Three plain nodes do not miss these rules."""
 
 KEEPS_SEARCH = ("look", "seek")
 """The verbs that let a search for a failure continue: a redraw, and the search's next slice."""
@@ -87,13 +102,10 @@ class Page(PageState):
         except MisuseError as error:
             self.note = str(error)
             self.is_trouble = True
-            if isinstance(error, OwnCodeError):
-                # The user's code failed in the middle of a step. Evict the half-changed run, so
-                # that it is replayed.
-                _cache.pop(self.run, None)
-                self.at = self.recording.last
         # Keep the beat that is shown within the run.
         self.at = max(0, min(self.at, self.recording.last))
+        if self.recording.cluster.breaks is None or is_secret(self.recording, self):
+            self.beside = False  # there is no rule to compare with
 
     # Opening a run.
 
@@ -113,12 +125,7 @@ class Page(PageState):
             self._begin(LESSONS[number - 1].start, settles=True)
             self.lesson = number - 1
         elif kind == "without":  # a new cluster that drops the named rule
-            rule = rule_of(argument)
-            option = f"breaks={rule.id}"
-            if rule.is_of_a_log:
-                self._begin(_new_log(options=option))
-            else:
-                self._begin(f"{FRESH.strip()} {option}")
+            self._begin(_cluster_without(rule_of(argument)))
         else:
             self._begin(story(name))
             # Rewind the story, and start playback unless it has no steps.
@@ -197,9 +204,10 @@ class Page(PageState):
     def do_link(self, _: str, link: str) -> None:
         """Open a link: see `PageState.link`. Punctuation after it is ignored."""
         # A link has the form `#NAME.STEP.PACKED_RUN`. A lecture also has a playlist and a
-        # position: `#lecture+NAME+NAME.POSITION.STEP.PACKED_RUN`.
-        fragment = link.lstrip("#").rstrip(".,;:!?)]>'\"")
-        fields = fragment.split(".")
+        # position: `#lecture+NAME+NAME.POSITION.STEP.PACKED_RUN`. Flags may follow, as in `&shown`.
+        fragment = fragment_for(link.lstrip("#").rstrip(".,;:!?)]>'\""))
+        place, *flags = fragment.split("&")
+        fields = place.split(".")
         starts_with_step = fields[0].isdecimal()  # the name is optional
         name = "" if starts_with_step else fields.pop(0)
         kind, *playlist = name.split("+")
@@ -218,25 +226,38 @@ class Page(PageState):
                 self._keep(played(scenario))  # replay it, and make it the page's run
             if fields:
                 self.at = int(fields[0])
+            self.is_shown = SHOWN in flags
+            self.beside = COMPARE in flags
         except (MisuseError, ValueError, zlib.error) as error:
             self._begin(FRESH)
             why = f" ({error})" if isinstance(error, MisuseError) else ""
             self.note = f"That link is damaged, so here is a new run.{why}"
             self.is_trouble = True
 
-    def do_cut(self, _: str, question: str) -> None:
-        """Drop the steps that follow, so that others can continue from here."""
-        text = self.recording.text_until(self.at)
-        if question.strip():
-            commands = [line for line in text.split("\n") if not line.startswith("#")]
-            text = "\n".join([f"# {EXERCISE}{' '.join(question.split())}", *commands])
-        self._begin(text)
+    def do_share(self, _: str, field: str) -> None:
+        """Make a link to this step, without the steps that follow. This page stays as it is."""
+        question = typed.question_of(field)
+        run = self.recording
+        text = run.exercise(self.at, question) if question else run.text_until(self.at)
+        if text == FRESH:  # that would open the first screen
+            text = f"# {headline_of(run, 0)}\n{text}"
+        exercise = PageState(
+            pack(text), self.at, lesson=self.lesson, is_shown=self.is_shown, beside=self.beside
+        )
+        self.shared = exercise.link
+
+    def do_copied(self, *_: str) -> None:
+        """Confirm that the clipboard has taken the exercise."""
+        self.do_close("", "")
+        self.note = "Copied. It opens this run at this step."
+        if self.recording.own_code:
+            self.note += " The others need your file, too."
 
     def do_restore(self, *_: str) -> None:
         """Replay the run with all rules, skipping the steps that become impossible."""
         comparison = compare(self.recording)
         at = comparison.counterparts[self.at]
-        self._begin(comparison.correct.text_until(at), settles=True)
+        self._go_on_with(comparison.correct.text_until(at))
         self.note = "All rules hold now. These are the same steps, as far as they are possible."
 
     def do_seek(self, *_: str) -> None:
@@ -253,18 +274,29 @@ class Page(PageState):
 
     # Changing the run.
 
-    def do_act(self, line: str, value: str) -> None:
-        """Perform the reader's command. During a quiz, first ask for the outcome."""
-        line = _filled_in(line, value)
+    def do_act(self, line: str, _: str) -> None:
+        """Perform the command of a button. During a quiz, first ask for the outcome."""
         if self.quiz and line.startswith("deliver"):
-            with self._branch() as run:
-                self.asked = line if possible_answers(run, line) else ""
+            attempt(self._branch(), line)  # ask nothing about an impossible delivery
+            self.asked = line if possible_answers(self._branch(), line) else ""
         if not self.asked:
             self._perform(line)
 
-    def do_type(self, _: str, line: str) -> None:
-        """Perform a command that the reader typed."""
-        self._perform(" ".join(line.splitlines()))
+    def do_propose(self, name: str, field: str) -> None:
+        """Let a node propose the value that the reader typed."""
+        self._perform(f"propose {name} {typed.value_of(field)}")
+
+    def do_write(self, name: str, field: str) -> None:
+        """Ask a node of a log for the write that the reader typed."""
+        self._perform(f"ask {name} put {typed.write_of(field)}")
+
+    def do_type(self, _: str, field: str) -> None:
+        """Perform a command that the reader typed. It always gets an answer."""
+        line = typed.command_of(field)
+        start = self.at
+        self._perform(line)
+        if self.at == start and not self.note:
+            self.note = f"Done: {line}. That adds no step to the picture."
 
     def do_join(self, argument: str, _: str) -> None:
         """Restart a node if it is down, then request the membership change after its name."""
@@ -322,6 +354,7 @@ class Page(PageState):
     def do_open(self, dialog: str, _: str) -> None:
         """Open a dialog or, without a name, close it."""
         self.dialog = dialog
+        self.shared = ""
         self.picked = -1
         if self.lesson < 0:  # in a lesson, the rule is the reader's answer
             self.rule = ""
@@ -374,7 +407,7 @@ class Page(PageState):
     def do_guess(self, index: str, value: str) -> None:
         """Check a quiz answer. If it is right, deliver the message."""
         self.guess = _place(value or index)
-        overlooked = list(possible_answers(self.recording, self.asked).values())
+        overlooked = list(possible_answers(self._branch(), self.asked).values())
         self.guesses += 1
         if 0 <= self.guess < len(overlooked) and not overlooked[self.guess]:
             self.right += 1
@@ -390,7 +423,8 @@ class Page(PageState):
 
     def do_drop(self, rule: str, _: str) -> None:
         """Replay the run without a rule, then deliver the message that the quiz asked about."""
-        self._begin(f"{text_without(self.recording, self.at, rule)}\n{self.asked}", settles=True)
+        run = replayed_without(self._branch(), self.asked, rule)
+        self._go_on_with(run.text_until(run.last))
 
     # The steps that actions share.
 
@@ -404,26 +438,34 @@ class Page(PageState):
             setattr(self, name, value)
         self._keep(run)
 
-    @contextmanager
-    def _branch(self) -> Generator[Recording]:
-        """Drop the steps after the current one, let the block add others, and play those."""
+    def _go_on_with(self, text: str) -> None:
+        """Show the end of a variant of this run. A lecture goes on."""
+        lecture = self.lecture
+        playlist = self.playlist
+        self._begin(text, settles=True)
+        self.lecture = lecture
+        self.playlist = playlist
+
+    def _branch(self) -> Recording:
+        """Return a copy of the run without the steps after the current one."""
         run = self.recording.until(self.at)
         run.end_preparation()
-        start = run.last
-        try:
-            yield run
-        finally:
-            self._keep(run)
-        self._play_from(start)
+        return run
 
     def _play_from(self, step: int) -> None:
         self.at = min(step + 1, self.recording.last)
         self.plays = self.at < self.recording.last
 
     def _perform(self, line: str) -> None:
-        with self._branch() as run:
-            run.perform(line)
-            run.settle()
+        """Perform a command at this step. Only one that has an effect replaces the later steps."""
+        run = self._branch()
+        start = run.last
+        has_effect, output = attempt(run, line)
+        if has_effect:
+            self._keep(run)
+            self._play_from(start)
+        else:
+            self.note = typed.readable("\n".join(output) or f"{line} has no effect here.")
 
     def _skip_through(self, lines: Iterable[str]) -> None:
         """Perform commands, and show their last step. The command `play` extends the run."""
@@ -440,15 +482,23 @@ class Page(PageState):
 
         The newest ballot goes first, so that a new proposer sees the old votes.
         """
-        with self._branch() as run:
-            start = run.last
+        run = self._branch()
+        start = run.last
+        try:
             if run.has_time:
                 run.perform(LET_TIME_PASS)
             while not run.has_time and (ready := run.deliverable()):
                 run.perform(run.line_of(max(ready, key=lambda letter: letter.ballot), run.last))
                 run.settle()
-            if run.last == start:
-                self.note = "Half a second passes, and nothing new happens."
+        except OwnCodeError:
+            # Show the steps before the error. The run is half changed, so it must be replayed.
+            self._keep(played(run.text_until(run.last)))
+            self.at = self.recording.last
+            raise
+        self._keep(run)
+        self._play_from(start)
+        if run.last == start:
+            self.note = "Half a second passes, and nothing new happens."
 
     def _keep(self, run: Recording) -> None:
         """Make this the page's run. A run that was changed loses its link name."""
@@ -495,11 +545,17 @@ def answer(question: str | bytes) -> str:
     state = click.state or Page()
     copy = ""
     state.click(click.do, click.value)
-    if click.do == "cut":
-        state.note = f"Copied {'a link' if click.site else 'a command'} that opens this run."
-        copy = click.site + state.link if click.site else f"paxos lab {state.link[1:]}".strip()
+    if click.do == "share" and not state.is_trouble:
+        copy = click.site + state.shared if click.site else _command_for(state)
+        state.shared = copy
     html = page.body(state.recording, state, max(320, min(click.width, 4000)))
     return msgspec.json.encode(PageAnswer(str(html), state, state.link, copy)).decode()
+
+
+def _command_for(state: Page) -> str:
+    """Return the command that opens the shared exercise. A local address would help nobody."""
+    own_code = ADOPTED_FROM.get(state.recording.own_code)
+    return lab_command(argument_for(state.shared), own_code)
 
 
 def _recording_of(packed: str, newer: Recording | None = None) -> Recording:
@@ -546,13 +602,17 @@ def _new_log(members: str = "ABC", options: str = "") -> str:
     )
 
 
-def _filled_in(line: str, value: str) -> str:
-    """Substitute typed text for a command's final `VALUE` or `KEY`, quoting it as needed."""
-    key, _, held = value.replace("=", " ", 1).strip().partition(" ")
-    both = f"{text_of_value(key or 'tea')} {text_of_value(held.strip() or 'hot')}"
-    if line.endswith(" put KEY"):
-        return line.removesuffix("KEY") + both
-    return re.sub(r"(?<= )VALUE$", lambda _: text_of_value(value.strip() or "tea"), line)
+def _cluster_without(rule: Rule) -> str:
+    """Return a new cluster that lacks a rule, and is of a kind that misses it."""
+    option = f"breaks={rule.id}"
+    if rule.is_of_a_log:
+        return _new_log(options=option)
+    if rule.scenario:
+        opening, _ = next(parts(story(f"break-{rule.id}")))
+        has_timers = opening.text.startswith("cluster heartbeat")
+        if has_timers or rule.id in NEED_THEIR_CLUSTER:
+            return opening.text
+    return f"{FRESH.strip()} {option}"
 
 
 def played(text: str) -> Recording:

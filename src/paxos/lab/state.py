@@ -1,5 +1,6 @@
 """The state of a reader's page. The page sends it with each click, so the server is stateless."""
 
+import re
 import zlib
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 
@@ -18,6 +19,13 @@ LECTURE = (
 
 MAX_SCENARIO_BYTES = 4_000_000
 """The size limit of a scenario in a link (bytes, uncompressed)."""
+
+SHOWN = "shown"
+COMPARE = "compare"
+"""The flags of a link, each after an ampersand: see `PageState.is_shown` and `PageState.beside`."""
+
+OPENS_AS = "# Opens as: "
+"""Starts the line of a scenario that holds the name and the flags of its link."""
 
 
 class PageState(msgspec.Struct, omit_defaults=True):
@@ -87,6 +95,9 @@ class PageState(msgspec.Struct, omit_defaults=True):
     is_trouble: bool = False
     """Whether the note is an error message."""
 
+    shared: str = ""
+    """The link or the command of an exercise, while it waits to be copied."""
+
     @property
     def is_home(self) -> bool:
         """Whether the page shows its first screen."""
@@ -99,7 +110,12 @@ class PageState(msgspec.Struct, omit_defaults=True):
 
     @property
     def link(self) -> str:
-        """The URL fragment of this page: a name, a step, and the run if it was changed."""
+        """The URL fragment of this page: a name, a step, the run if it was changed, and flags."""
+        flags = {SHOWN: self.is_shown, COMPARE: self.beside}
+        return "&".join([self._place, *(flag for flag, is_set in flags.items() if is_set)])
+
+    @property
+    def _place(self) -> str:
         name = f"lesson-{self.lesson + 1}" if self.lesson >= 0 else self.name
         if self.lecture:
             name = f"lecture{self.playlist}.{self.lecture}"
@@ -109,6 +125,34 @@ class PageState(msgspec.Struct, omit_defaults=True):
             return f"#{name}"
         prefix = f"{name}." if name else ""
         return f"#{prefix}{self.at}.{self.run}"
+
+
+def argument_for(link: str) -> str:
+    """Return a link that has a run as `STEP.RUN`, the only such form that `paxos lab` accepts.
+
+    The link's name and flags move into a comment of the run.
+    """
+    place, ampersand, flags = link.removeprefix("#").partition("&")
+    *name, step, run = place.split(".")
+    if not name and not flags:
+        return place
+    text = f"{OPENS_AS}{'.'.join(name)}{ampersand}{flags}\n{unpack(run)}"
+    return f"{step}.{pack(text)}"
+
+
+def fragment_for(argument: str) -> str:
+    """Undo `argument_for`. Any other link, even a damaged one, is returned as it is."""
+    if not re.fullmatch(r"\d+\.[\w-]+", argument):
+        return argument
+    step, run = argument.split(".")
+    try:
+        first_line, _, text = unpack(run).partition("\n")
+    except (ValueError, zlib.error):
+        return argument
+    if not first_line.startswith(OPENS_AS):
+        return argument
+    name, ampersand, flags = first_line.removeprefix(OPENS_AS).partition("&")
+    return f"{name}.{step}.{pack(text)}{ampersand}{flags}".removeprefix(".")
 
 
 def pack(text: str) -> str:

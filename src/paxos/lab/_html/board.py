@@ -77,10 +77,10 @@ def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -
     letter = copies[0]
     sender, recipient = letter.ends
     deliver_command = run.line_of(letter, state.at)
-    is_up = run.beats[state.at].nodes[recipient].is_up
+    obstacle = _obstacle(run, state.at, letter)
     count_prefix = f"{len(copies)} \u00d7 " if len(copies) > 1 else ""
     text = count_prefix + message_text(letter.message, paper=state.paper)
-    title = f"Deliver to {recipient}: {text}" if is_up else f"{recipient} is down: restart it"
+    title = obstacle or f"Deliver to {recipient}: {text}"
     css = f"{kind} {color(run, letter.ballot)}"
     key = f"letter-{letter.id}"
     if kind == "stamp":
@@ -91,14 +91,14 @@ def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -
             data_key=key,
             title=title,
             aria_label=f"From {sender}. {title}",
-            disabled=not is_up,
+            disabled=bool(obstacle),
         )
     deliver = button(
         [el("b", f"{sender}\u2192{recipient}"), f" {text}"],
         f"act {deliver_command}",
         cls="open",
         data_next=NEXT_LETTER,
-        disabled=not is_up,
+        disabled=bool(obstacle),
         title=title,
     )
     # The `lose` command identifies a message with the same arguments as the delivery command.
@@ -113,6 +113,16 @@ def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -
     )
     actions = [deliver] if run.is_explored else [deliver, drop]  # the explorer only delays
     return el("li", actions, cls=css, data_key=key, data_from=sender, data_sent=letter.sent)
+
+
+def _obstacle(run: Recording, at: int, letter: Letter) -> str:
+    """Say why a message cannot be delivered. Empty if it can."""
+    sender, recipient = letter.ends
+    if not run.beats[at].nodes[recipient].is_up:
+        return f"{recipient} is down: restart it"
+    if letter.ends in run.beats[at].cut:
+        return f"The link {sender}-{recipient} is cut: restore it"
+    return ""
 
 
 def card(run: Recording, state: PageState, name: str) -> Html:
@@ -194,9 +204,8 @@ def _ballot(run: Recording, at: int, name: str) -> Child:
     if view.knows:
         return el("p", f"knows: {view.knows.value} is chosen", cls="wish")
     if view.phase is Phase.IDLE or (view.phase is Phase.LEADING and not view.proposes):
-        submit = el("button", "Propose", data_next=NEXT_LETTER)
         wish = view.wants or run.drink(name)
-        return _form(wish, f"What {name} wants", submit, f"act propose {name} VALUE")
+        return _form(wish, f"What {name} wants", "Propose", f"propose {name}")
     return _progress(run, at, name)
 
 
@@ -222,8 +231,9 @@ def _progress(run: Recording, at: int, name: str) -> Html:
     return el("p", dots, " ", text, cls=f"wish {color(run, view.ballot)}")
 
 
-def _form(value: str, label: str, submit: Html, action: str) -> Html:
-    field = el("input", name="value", value=value, maxlength=200, aria_label=label)
+def _form(value: str, label: str, verb: str, action: str) -> Html:
+    field = el("input", name="value", value=value, aria_label=label, data_next=NEXT_LETTER)
+    submit = el("button", verb, data_next=NEXT_LETTER)
     return el("form", field, submit, data_do=action, cls="wish")
 
 
@@ -305,8 +315,7 @@ def _log_footer(run: Recording, state: PageState, view: LogView, name: str) -> H
         proposed = up_to(state.at, run.tally.proposed)
         is_hot = bool(proposed) and proposed[-1].value == "tea = hot"
         suggestion = "tea = cold" if is_hot else "tea = hot"
-        submit = el("button", "Write")
-        return _form(suggestion, f"Write at {name}", submit, f"act ask {name} put KEY")
+        return _form(suggestion, f"Write at {name}", "Write", f"write {name}")
     data = f"data: {view.holds or 'none'}" if view.is_up else ""
     return el("p", data, cls="wish", title=data)
 
@@ -336,8 +345,12 @@ def _box(run: Recording, view: LogView, slot: int, cell: SlotView | None, top: i
 
 def abbreviated(value: str) -> str:
     """Abbreviate a command to fit a slot's box."""
-    text = re.sub(r" \(no\. \d+\)", "", value.replace(" = ", " ", 1).removeprefix("a "))
-    text = re.sub(r"^members (.*)", lambda found: "nodes " + found[1].replace(" ", ""), text)
+    text = re.sub(r" \(no\. \d+\)(?=$| \+ )", "", value)  # its number in a session
+    if " = " in text:
+        text = text.replace(" = ", " ", 1)
+    else:
+        text = text.removeprefix("a ")
+        text = re.sub(r"^members (.*)", lambda found: "nodes " + found[1].replace(" ", ""), text)
     return text if len(text) <= 15 else f"{text[:14]}\u2026"
 
 

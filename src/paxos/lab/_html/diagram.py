@@ -145,6 +145,7 @@ def _marks(run: Recording, at: int, first: int, name: str, *, paper: bool) -> It
     labels use the terms of the Paxos paper.
     """
     sample_interval = first // MAX_OLD_STEPS + 1
+    values = run.values if paper else set[str]()
     for step, beat in enumerate(run.beats[1 : at + 1], start=1):
         is_old = step < first
         if is_old and step % sample_interval != 0:
@@ -153,7 +154,9 @@ def _marks(run: Recording, at: int, first: int, name: str, *, paper: bool) -> It
         if name not in beat.marks and not saves:
             continue
         view = beat.nodes[name]
-        label = beat.marks.get(name, "").replace("for slot", "slot")  # shorter, to save space
+        label = beat.marks.get(name, "")
+        if run.is_log:
+            label = label.replace("for slot", "slot")  # shorter, to save space
         first_word, _, _ = label.partition(" ")
         kind = KINDS.get(first_word, "")
         shows_proposal = paper and kind == "vote" and not run.is_log and view.proposes
@@ -161,7 +164,7 @@ def _marks(run: Recording, at: int, first: int, name: str, *, paper: bool) -> It
             # The proposer has proposed and voted in one beat. Show the proposal, not the vote.
             label = f"proposes {view.proposes.value}"
         if paper and not is_old:
-            label = in_paper_terms(label)
+            label = in_paper_terms(label, values)
         ballot = max(view.promised, view.ballot)
         yield PictureMark(name, step, label, kind, ballot, saves)
 
@@ -200,7 +203,8 @@ def _arrows(run: Recording, at: int, first: int, *, paper: bool) -> Iterator[Pic
             is_redundant_notice = isinstance(message, ChosenBelow) and not has_effect
             if first <= step <= at and not is_redundant_notice:
                 key = f"{letter.id}-{step}"
-                redeliver = f"act {run.line_of(letter, at)}"  # a click delivers it again
+                is_cut = letter.ends in run.beats[at].cut
+                redeliver = "" if is_cut else f"act {run.line_of(letter, at)}"  # sent by a click
                 yield PictureArrow(key, *origin, step, "arrived", message, label, redeliver)
         if letter.lost is not None and first <= letter.lost <= at:
             yield PictureArrow(str(letter.id), *origin, letter.lost, "lost", message, label)
@@ -241,6 +245,8 @@ def side_by_side(run: Recording, state: PageState, width: int) -> Html:
     other = comparison.counterparts[at]
     # With `own_code`, the run uses the reader's classes instead of lacking a rule.
     reference = "our code" if run.own_code else "the rule"
+    if run.has_disjoint_quorums:
+        reference = "majorities"
     row_count = 2 * len(run.visible_nodes)
     room = LOG_ROOM if run.is_log else ROOM
     row_height = max(MIN_ROW, min(MAX_ROW, room // row_count))

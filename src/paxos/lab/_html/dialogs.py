@@ -8,6 +8,7 @@ from textwrap import dedent
 from typing import Any
 from urllib.parse import quote
 
+from paxos.lab._html.header import how_to_see
 from paxos.lab._html.markup import Child, Html, button, buttons, classes, el
 from paxos.lab._model.recording import Recording
 from paxos.lab._text.glossary import in_paper_terms, meanings, table
@@ -30,7 +31,7 @@ def dialog(run: Recording, state: PageState, picture: Picture | None) -> Html | 
     # Each dialog has a title and a function that renders it, so that only the open one is built.
     dialogs: dict[str, tuple[str, Callable[[], Child]]] = {
         "picture": ("Save the picture", lambda: _export(picture, run, state) if picture else None),
-        "share": ("Share this run as an exercise", _share),
+        "share": ("Share this run as an exercise", lambda: _share(state)),
         "stories": ("Stories", _stories),
         "lecture": ("Choose the stories of a lecture", lambda: _lecture(state)),
         "cluster": ("Start a new cluster", _cluster),
@@ -50,16 +51,24 @@ def dialog(run: Recording, state: PageState, picture: Picture | None) -> Html | 
 
 def _export(picture: Picture, run: Recording, state: PageState) -> Child:
     """Preview the picture, and offer it as a file."""
-    title = (in_paper_terms if state.paper else str)(headline_of(run, state.at))
+    title = headline_of(run, state.at)
+    if state.paper:
+        title = in_paper_terms(title, run.values)
     address = f"data:image/svg+xml,{quote(picture.document(title))}"
     link = el("a", "Save as SVG", href=address, download="paxos.svg", cls="primary")
     return [el("div", Html(picture.inline()), cls="preview", inert=True), el("p", link)]
 
 
-def _share() -> Html:
-    field = el("input", name="question", maxlength=200, placeholder="Can coffee still be chosen?")
+def _share(state: PageState) -> Html:
+    """Ask for a question. Then show the text to copy, which stays if the clipboard refuses it."""
+    if state.shared:
+        text = el("textarea", state.shared, readonly=True, rows=5, data_home=True)
+        return el("div", el("label", "Copy this, and send it to the others:", text), cls="fields")
+    field = el("input", name="question", placeholder="Can coffee still be chosen?", autofocus=True)
     about = el("p", "Others get this run up to the current step, with your question above it.")
-    return _form([about, el("label", "Question (optional)", field)], "Copy as exercise", "cut")
+    refusal = el("p", state.note, cls="danger", role="alert") if state.is_trouble else None
+    contents = [about, el("label", "Question (optional)", field), refusal]
+    return _form(contents, "Copy as exercise", "share")
 
 
 def _form(contents: Child, submit: str, action: str, css: str = "fields") -> Html:
@@ -209,9 +218,10 @@ def _about(rule: Rule, why: str) -> list[Html]:
     watch = button("Watch what goes wrong", f"start break-{rule.id}", cls="danger")
     play = button("Play without this rule", f"without {rule.id}", cls="danger")
     ways = [watch, play] if rule.scenario else [play]
+    command = None if rule.scenario else el("p", how_to_see(rule))
     terms = el("small", meanings(rule.rule + why))
     test = el("details", el("summary", "Its test"), el("code", rule.test))
-    return [el("p", why), el("p", terms), el("p", ways, cls="ways"), test]
+    return [el("p", why), el("p", terms), el("p", ways, cls="ways"), command, test]
 
 
 def _question(rule: Rule, state: PageState) -> Html:

@@ -1,20 +1,20 @@
 """The top of the page: a headline about the last step, and a hint about the next one."""
 
 import re
+from html import escape, unescape
 from itertools import pairwise
 from typing import NamedTuple
 
-from paxos.lab._html.markup import Child, Html, button, buttons, classes, el, join
-from paxos.lab._model.log_search import can_search_log
-from paxos.lab._model.quiz import ELSEWHERE, SILENCE, is_said_without, possible_answers, reason
-from paxos.lab._model.recording import Recording
+from paxos.lab._html.markup import Child, Html, button, buttons, classes, el
+from paxos.lab._model.quiz import ELSEWHERE, SILENCE, possible_answers, reason
+from paxos.lab._model.recording import DRINKS, Recording
+from paxos.lab._model.search import can_search
 from paxos.lab._text.glossary import in_paper_terms
 from paxos.lab._text.hints import after_a_loss, new_word, what_to_try
 from paxos.lab._text.lessons import CONDITIONS, COURSE, LESSONS, SEQUENCE, WHY_MISSED
 from paxos.lab._text.log_words import says
 from paxos.lab._text.stories import (
     DROPPED,
-    EXERCISE,
     FIRST,
     headline_of,
     is_simulated,
@@ -24,6 +24,7 @@ from paxos.lab._text.stories import (
     verdict,
 )
 from paxos.lab.state import PageState
+from paxos.proof.rules.rule import Rule
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.commands import Deliver, parse
 from paxos.proof.scenario.diagram.chart import ballot_of
@@ -61,7 +62,7 @@ def guide(run: Recording, state: PageState) -> Html:
     """Return the context, the task if there is one, the headline and the hint."""
     quiz_command = parse(state.asked) if state.asked else None  # the delivery to predict
     if isinstance(quiz_command, Deliver):
-        headline, hint = _question(run, quiz_command, state.guess)
+        headline, hint = _question(run.until(state.at), quiz_command, state.guess)
         narration = Narration(headline, hint, kind="answers")
     else:
         narration = _narration(run, state)
@@ -69,9 +70,11 @@ def guide(run: Recording, state: PageState) -> Html:
     task = _task(run, state)
     headline_element = el("p", headline, cls=classes("now", long=len(headline) > LONG))
     hint_element = el("p", narration.hint, cls=f"hint {narration.kind}")
-    text = join([headline_element, hint_element])
-    if state.paper:  # translate the text, but not the markup, into the Paxos paper's terms
-        text = Html(_BETWEEN_TAGS.sub(lambda found: in_paper_terms(found[0]), text))
+    if state.paper:
+        headline_element = _translated(headline_element, run.values)
+    if state.paper and not state.is_trouble:  # an error quotes what the reader typed
+        hint_element = _translated(hint_element, run.values)
+    text = [headline_element, hint_element]
     violated = [invariant for invariant, (at, _) in run.broken.items() if at == state.at]
     is_violation = not all(map(run.is_premise, violated))
     is_bad = narration.is_stuck or is_violation
@@ -85,6 +88,15 @@ def guide(run: Recording, state: PageState) -> Html:
     )
 
 
+def _translated(markup: Html, values: set[str]) -> Html:
+    """Put the text of some markup into the terms of the Paxos paper."""
+
+    def translate(text: re.Match[str]) -> str:
+        return escape(in_paper_terms(unescape(text[0]), values))
+
+    return Html(_BETWEEN_TAGS.sub(translate, markup))
+
+
 def _narration(run: Recording, state: PageState) -> Narration:
     """Return the headline of this step, and the hint below it.
 
@@ -94,6 +106,7 @@ def _narration(run: Recording, state: PageState) -> Narration:
     at = state.at
     is_in_lesson = state.lesson >= 0
     trouble_css = classes(trouble=state.is_trouble)
+    note = el("span", state.note, cls="note") if state.note else None
     if state.is_home:
         return Narration(
             "Three computers must agree on one drink.", state.note or WELCOME, trouble_css
@@ -104,7 +117,7 @@ def _narration(run: Recording, state: PageState) -> Narration:
         # `state.home` is the beat at which a lesson opens. Its setup needs no headline.
         is_unfinished = not css
         hides_headline = at == state.home and is_unfinished and state.lesson > 0
-        return Narration("" if hides_headline else headline, [state.note, " ", hint], css)
+        return Narration("" if hides_headline else headline, [note, " ", hint], css)
     is_narrated = is_story(state.name) and not run.cluster.breaks
     is_comparing_runs = state.beside
     to_try = None if is_comparing_runs or is_narrated else what_to_try(run, at)
@@ -112,7 +125,7 @@ def _narration(run: Recording, state: PageState) -> Narration:
         return Narration(headline, [state.note, " ", button("Start the quiz", "quiz begin")])
     if state.note:
         suggestion = None if state.is_trouble else to_try
-        return Narration(headline, [state.note, " ", suggestion], trouble_css)
+        return Narration(headline, [note, " ", suggestion], trouble_css)
     is_at_end = at > 0 and at == run.last
     if is_at_end and (is_story(state.name) or is_simulated(run)):
         stuck_headline = verdict(run)  # empty unless the run fails to make progress
@@ -187,18 +200,26 @@ def _removed(run: Recording, state: PageState) -> Html | None:
     text = "One run only" if state.beside else f"Compare with {reference}"
     can_seek = can_search(run) and not state.lecture and state.lesson < 0
     actions = [
-        button(text, "beside") if run.last else None,
+        button(text, "beside") if run.last or state.beside else None,
         button("Find a failure", "seek") if can_seek else None,
     ]
     if run.own_code:
         return el("p", f"All nodes run your {run.own_code}. ", actions, cls="removed")
-    struck_out = el("s", rule_of(run.cluster.breaks).rule)
-    return el("p", "Removed: ", struck_out, " ", actions, cls="removed")
+    rule = rule_of(run.cluster.breaks)
+    is_readers_own = not is_story(state.name) and not state.lecture and state.lesson < 0
+    example = how_to_see(rule) if is_readers_own else None
+    return el("p", "Removed: ", el("s", rule.rule), " ", actions, " ", example, cls="removed")
 
 
-def can_search(run: Recording) -> bool:
-    """Whether the page offers to find a failure."""
-    return can_search_log(run) if run.is_log else not run.has_time
+def how_to_see(rule: Rule) -> Child:
+    """Offer the story of a rule's failure, or else name the command that shows it."""
+    if rule.scenario:
+        return button("Watch what goes wrong", f"start break-{rule.id}")
+    if rule.shown_by is None:
+        return el("span", "This test shows it: ", el("code", rule.test), cls="command")
+    return el(
+        "span", "This command shows it: ", el("code", f"paxos {rule.shown_by}"), cls="command"
+    )
 
 
 def is_solved(run: Recording, state: PageState) -> bool:
@@ -217,11 +238,10 @@ def is_secret(run: Recording, state: PageState) -> bool:
 
 
 def _task(run: Recording, state: PageState) -> str:
-    """Return the task of a lesson, or the question of a shared exercise."""
-    if state.lesson >= 0:
-        return LESSONS[state.lesson].version_for(run).task
-    first = run.beats[0].story or ""
-    return first.removeprefix(EXERCISE) if first.startswith(EXERCISE) else ""
+    """Return the question of a shared exercise, or else the task of a lesson."""
+    if run.question or state.lesson < 0:
+        return run.question
+    return LESSONS[state.lesson].version_for(run).task
 
 
 def _lesson_hint(run: Recording, state: PageState) -> tuple[Child, str]:
@@ -245,6 +265,8 @@ def _lesson_hint(run: Recording, state: PageState) -> tuple[Child, str]:
         return _failure(run, state), "trouble"
     if state.shows_hint:
         return [el("b", "Hint: "), lesson.hint], ""
+    if misspelling := _misspelling(run, lesson.goal):
+        return misspelling, ""
     if state.at == opening_beat and state.lesson > 0:  # at the start of any lesson but the first
         return lesson.opening, ""
     # Help with a ballot that is stuck, or else explain any term that is new in this step.
@@ -252,16 +274,34 @@ def _lesson_hint(run: Recording, state: PageState) -> tuple[Child, str]:
     return advice or new_word(run, state.at), ""
 
 
+def _misspelling(run: Recording, goal: str) -> str:
+    """Point out a proposed value that only resembles the drink which a lesson's goal names."""
+    for drink in set(DRINKS).intersection(goal.split()):
+        for value in sorted(run.values - {drink}):
+            if drink in value.casefold() and not run.is_log:
+                return (
+                    f"The task needs exactly “{drink}”. To the nodes, “{value}” is another value."
+                )
+    return ""
+
+
 def _failure(run: Recording, state: PageState) -> Child:
     """Say why an attempt at a lesson has failed, and offer another one."""
     chosen = [candidate.value for candidate, at in run.tally.chosen.items() if at > state.home]
-    why = f"{chosen[0].capitalize()} was chosen" if chosen else "The nodes know the decision"
+    why = f"The value {chosen[0]} was chosen" if chosen else "The nodes know the decision"
     lesson = LESSONS[state.lesson].version_for(run)
     if run.is_log:
         why = WHY_MISSED[lesson.missed_if]
     hint = [el("b", "Hint: "), lesson.hint] if state.shows_hint else button("Show a hint", "hint")
     again = button("Try this lesson again", f"lesson {state.lesson}")
-    return [f"{why}, so this attempt failed. ", hint, " ", again]
+    return [
+        f"{why}, so this attempt failed. ",
+        _misspelling(run, lesson.goal),
+        " ",
+        hint,
+        " ",
+        again,
+    ]
 
 
 def _success(run: Recording, state: PageState) -> Child:
@@ -301,13 +341,10 @@ def _correction(
     who = command.envelope.recipient
     right = next(text for text, forgotten in answers.items() if not forgotten)
     reply = "says nothing." if right == SILENCE else f"says: \u201c{right}\u201d"
-    drop = None
-    if is_said_without(run, command, wrong, rule):
-        drop = button(
-            "Continue without the rule", f"drop {rule}", "danger", title=rule_of(rule).rule
-        )
-    actions = [button("Continue", "say", data_home=True), " ", drop]
-    return reason(run, command, rule), [f"{who} {reply} ", actions]
+    overlooked = [el("b", "The rule: "), rule_of(rule).rule]
+    go_on = button("Continue", "say", data_home=True)
+    drop = button("Continue without the rule", f"drop {rule}", "danger")
+    return reason(run, command, rule), [f"{who} {reply} ", overlooked, " ", go_on, " ", drop]
 
 
 def reading_time(run: Recording, at: int) -> int:

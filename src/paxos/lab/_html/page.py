@@ -59,7 +59,7 @@ def body(run: Recording, state: PageState, width: int) -> Html:
     elif state.beside and run.cluster.breaks is not None:  # compare with and without the rule
         margin = NARROW_MARGIN if width < NARROW else MARGIN
         room = min(width, WIDEST) - margin
-        parts += [side_by_side(run, state, room), _controls(run, state)]
+        parts += [side_by_side(run, state, room), _controls(run, state), panels.below(run, state)]
     else:
         page_css = classes(watching=is_story(state.name))
         parts += [_board(run, state, width), _controls(run, state), panels.below(run, state)]

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-import json
-import re
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import combinations
 from math import cos, pi, sin
 
 from paxos.lab._html.board import abbreviated, color, slots_at
-from paxos.lab._html.header import can_search, is_secret
+from paxos.lab._html.header import is_secret
 from paxos.lab._html.markup import Child, Html, button, buttons, classes, el
 from paxos.lab._model.ballot_status import may_vote
 from paxos.lab._model.explored import ExploredPlayer
 from paxos.lab._model.recording import Recording
+from paxos.lab._model.search import can_search
 from paxos.lab._model.tally import Candidate, up_to
 from paxos.lab._text.stories import is_story
-from paxos.lab.state import FRESH, PageState
+from paxos.lab._text.typed import readable
+from paxos.lab.state import PageState
 from paxos.messages import ProposalID
 from paxos.node import Phase
 from paxos.proof.scenario.commands import Link
@@ -57,11 +57,10 @@ RING_RADII = (128, 110)
 
 
 def below(run: Recording, state: PageState) -> Html:
-    """Return the lower part. A lecture and a reader's first ballot show only the votes."""
+    """Return the lower part. A lecture shows only the votes."""
     at = state.at
-    is_first = len(run.tally.ballots) < 2 and not run.tally.chosen and state.lesson < 1
     parts: list[Child] = [_slots(run, at) if run.is_log else _votes(run, at)]
-    if not state.lecture and not (is_first and run.text_until(0) == FRESH):
+    if not state.lecture:
         links = ring(run.visible_nodes, run.beats[at].cut, is_live=not run.is_explored)
         advice = None if run.is_explored else el("small", "click to cut")
         parts += [
@@ -70,7 +69,9 @@ def below(run: Recording, state: PageState) -> Html:
             _invariants(run, at),
         ]
     tools = _log_tools(run, at) if run.is_log and not is_story(state.name) else None
-    return el("section", tools, parts, cls="below", aria_label="More about this step")
+    return el(
+        "section", tools, parts, cls="below", data_key="below", aria_label="More about this step"
+    )
 
 
 def _votes(run: Recording, at: int) -> Html:
@@ -191,10 +192,10 @@ def _script(run: Recording, at: int, *, is_secret: bool) -> Html:
         first_step = run.steps_of(beat_index)[0]
         # The opening line names the removed rule after " breaks=". Splitting at a newline instead
         # keeps the whole line.
-        separator = " breaks=" if is_secret else "\n"
-        command, _, _ = first_step.partition(separator)
+        separator = " breaks=" if is_secret and beat_index == 0 else "\n"
+        command, _, _ = readable(first_step).partition(separator)
         shows_caption = run.is_log and beat_index > 0
-        text = run.beats[beat_index].caption.text if shows_caption else _unescaped(command)
+        text = run.beats[beat_index].caption.text if shows_caption else command
         jump = button(text, f"go {beat_index}", title=command[:MAX_TOOLTIP])
         lines.append(el("li", jump, cls=classes(here=beat_index == at)))
     actions = [
@@ -206,13 +207,9 @@ def _script(run: Recording, at: int, *, is_secret: bool) -> Html:
     if run.is_explored:
         example = "A begins a ballot"
     field = el("input", name="line", placeholder=f"Type a command: {example}", aria_label="Command")
-    form = el("form", field, data_do="type", data_key=f"command-{run.last}")
-    return el("section", el("h3", "Steps ", actions), el("ol", lines), form, cls="script")
-
-
-def _unescaped(command: str) -> str:
-    """Decode the Unicode escapes of a scenario file."""
-    return re.sub(r"(?:\\u[0-9a-f]{4})+", lambda found: json.loads(f'"{found[0]}"'), command)
+    form = el("form", field, data_do="type")
+    heading = el("h3", "Steps ", actions)
+    return el("section", heading, el("ol", lines), form, cls="script", data_key="script")
 
 
 @lru_cache(maxsize=64)

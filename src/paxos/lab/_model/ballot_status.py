@@ -136,9 +136,7 @@ def why_lost_by(run: Recording, at: int, ballot: ProposalID) -> str:
 
     outcome = f"Ballot {ballot} cannot win"
     if proposed:
-        value = proposed[0].value
-        capitalized = value[:1].upper() + value[1:]
-        outcome = f"{capitalized} cannot be chosen in {ballot}"
+        outcome = f"The value {proposed[0].value} cannot be chosen in {ballot}"
     promises = {nodes[name].disk.promised for name in blockers}
     promised = promises.pop() if len(promises) == 1 else "higher ballots"
     return f"{outcome} anymore: {have(blockers)} promised {promised}."

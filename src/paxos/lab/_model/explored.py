@@ -107,8 +107,8 @@ class ExploredPlayer:
         steps = self._replay.possible_steps.items()
         return next(line for line, step in steps if step == Deliver(envelope))
 
-    def perform(self, line: str) -> None:
-        """Play a line. Raises `MisuseError` if it is impossible now."""
+    def perform(self, line: str) -> list[str]:
+        """Play a line, which has no output. Raises `MisuseError` if it is impossible now."""
         before = copy(self._replay)
         self._replay.perform(line)
         happenings: list[TraceEvent] = []
@@ -120,6 +120,7 @@ class ExploredPlayer:
                 happenings += self._outputs(name, before.nodes[name], effect)
         happenings += self._replay.broken[len(before.broken) :]
         self.listen(PlayedStep(line, happenings))
+        return []
 
     def _inputs(self, name: str, action: Action) -> Iterator[TraceEvent]:
         yield trace.Commanded(action)

@@ -80,24 +80,14 @@ def possible_answers(run: Recording, line: str) -> dict[str, str]:
     return dict(sorted(answers.items()))
 
 
-def text_without(run: Recording, at: int, rule: str) -> str:
-    """Return the steps up to this beat as a scenario with one rule removed."""
-    opening, *lines = run.steps_until(at)
-    return "\n".join([f"{opening} breaks={rule_of(rule).id}", *lines])
-
-
-def is_said_without(run: Recording, command: Deliver, answer: str, rule: str) -> bool:
-    """Whether the node really gives this answer when the run is replayed without the rule."""
-    opening, *lines = text_without(run, run.last, rule).split("\n")
-    other = Recording(opening)
-    try:
-        for step in (*lines, str(command)):
+def replayed_without(run: Recording, line: str, rule: str) -> Recording:
+    """Replay a run and one more line without a rule, skipping the steps that become impossible."""
+    opening, *steps = run.steps_until(run.last)
+    other = Recording(f"{opening} breaks={rule_of(rule).id}")
+    for step in (*steps, line):
+        with suppress(MisuseError):
             other.perform(step)
-    except MisuseError:  # an earlier step is impossible without the rule
-        return False
-    who = command.envelope.recipient
-    sent = other.sent_in(other.last)
-    return answer in {says(envelope.message) for envelope in sent if envelope.sender.node_id == who}
+    return other
 
 
 def _answer(node: Node[str], envelope: Envelope[Message[str]]) -> str:
@@ -152,4 +142,4 @@ def reason(run: Recording, command: Deliver, rule: str) -> str:
     if rule in REASONS:
         why = REASONS[rule].format(view=view, ballot=ballot_of(message), sender=sender)
         return f"No. {name} {why}."
-    return f"No. That forgets a rule: {rule_of(rule).rule}"
+    return "No. That forgets a rule."

@@ -23,13 +23,13 @@ from paxos.lab._model.tally import VoteCount
 from paxos.lab._model.view import view_of, view_of_explored_node, view_of_log_node
 from paxos.lab._text.captions import Caption, StepFacts, caption, caption_of_links, text_of_broken
 from paxos.lab._text.log_captions import log_caption
-from paxos.lab._text.log_words import says
+from paxos.lab._text.log_words import says, texts_of
 from paxos.log.events import EntryChosen
 from paxos.log.messages import Confirm
 from paxos.messages import Envelope, Heartbeat, HeartbeatAnswer, LeaderChanged, ProposalID
 from paxos.proof.rules.table import RULES
 from paxos.proof.scenario import commands
-from paxos.proof.scenario.cluster import Kind
+from paxos.proof.scenario.cluster import QUORUMS_MEET, Kind
 from paxos.proof.scenario.commands import Link
 from paxos.proof.scenario.header import parse_opening
 from paxos.proof.scenario.invariants import DURABLE_FIRST
@@ -162,8 +162,9 @@ class Recording:
         self.cluster: Any = self.player.cluster
         self.is_log = self.is_explored or isinstance(self.cluster, LogCluster)
         self.tally = VoteCount(self.cluster.real_quorums)
+        self.question, comment = _split_exercise(story)
         self.beats = [
-            Beat(Caption(""), self._node_views({}), cut=frozenset(), story=story, steps=1)
+            Beat(Caption(""), self._node_views({}), cut=frozenset(), story=comment, steps=1)
         ]
         self._track_messages(self.player.happenings, at=0)
 
@@ -194,13 +195,26 @@ class Recording:
         breaks: str | None = self.cluster.breaks
         return "" if breaks is None or breaks in {rule.id for rule in RULES} else breaks
 
+    @property
+    def has_disjoint_quorums(self) -> bool:
+        """Whether the cluster was given quorum sizes that are too small to overlap."""
+        return self.cluster.breaks == QUORUMS_MEET and self.cluster.own_quorums is not None
+
+    @property
+    def values(self) -> set[str]:
+        """The texts that clients have supplied, as captions quote them."""
+        if self.is_log:
+            return {text for asked in self.exchanges for text in texts_of(asked.call)}
+        performed = self.player.commands if isinstance(self.player, Player) else []
+        return {step.value for step in performed if isinstance(step, commands.ProposeValue)}
+
     def drink(self, name: str) -> str:
         """Return the value that a node proposes by default."""
         place: int = self.cluster.node_ids.index(name)
         return DRINKS[place % len(DRINKS)]
 
-    def perform(self, line: str, story: str | None = None) -> None:
-        """Play a line. If it is impossible now, raise `MisuseError` and change nothing.
+    def perform(self, line: str, story: str | None = None) -> list[str]:
+        """Play a line, and return its output. If it is impossible now, raise `MisuseError`.
 
         `story` is the comment above the line. It starts a new part of the scenario.
         """
@@ -213,7 +227,7 @@ class Recording:
             self._story = None if self._is_in_setup else story  # kept for the next beat
         self._begins_part = False
         try:
-            self.player.perform(line)
+            output = self.player.perform(line)
         except Exception as error:
             if isinstance(error, MisuseError) or not self.own_code:
                 raise
@@ -226,6 +240,7 @@ class Recording:
             self._story = None
         if len(self._steps) > first_step:
             self._typed.append(Typed(story, line, first_step, len(self._steps)))
+        return output
 
     def end_preparation(self) -> None:
         """End the setup part, if any, so that the next line starts a new part."""
@@ -249,7 +264,10 @@ class Recording:
         more or fewer beats there: see `counterparts`.
         """
         # The opening line names the removed rule as "breaks=RULE".
-        replay = Recording(re.sub(r" breaks=\S+", "", self._steps[0]))
+        opening = re.sub(r" breaks=\S+", "", self._steps[0])
+        if self.has_disjoint_quorums:  # the rule forbids these sizes, so use majorities
+            opening = re.sub(r" phase[12]=\S+", "", opening)
+        replay = Recording(opening)
         replay.counterparts = [0]
         beat_of_step = [at for at, beat in enumerate(self.beats) for _ in range(beat.steps)]
         for typed in self._typed[1:]:
@@ -351,13 +369,24 @@ class Recording:
             lines += [line] if last <= end else self._steps[first:end]
         return "\n".join(lines).strip() + "\n"
 
+    def exercise(self, at: int, question: str) -> str:
+        """Return the scenario up to this beat, with a question in place of any earlier one."""
+        lines = self.text_until(at).split("\n")
+        if self.question:
+            end = self.question.count("\n") + 1
+            lines = lines[end + 1 :] if lines[end] == "#" else lines[end:]
+        separator = ["#"] if lines[0].startswith("#") else []
+        return "\n".join([f"# {EXERCISE}{question}", *separator, *lines])
+
     def until(self, at: int) -> Recording:
         """Return an independent copy of this run that ends at this beat."""
         end = len(self.steps_until(at))
         if end == len(self._steps) and (same := self._copy()):
             return same
         earlier = [checkpoint for checkpoint in self._copies if len(checkpoint._steps) <= end]
-        run = copy(earlier[-1]) if earlier else Recording(self._steps[0], self.beats[0].story or "")
+        run = (
+            copy(earlier[-1]) if earlier else Recording(self._steps[0], self._typed[0].story or "")
+        )
         stories = {typed.first: typed.story for typed in self._typed}
         for place in range(len(run._steps), end):
             run.perform(self._steps[place], stories.get(place))
@@ -598,6 +627,9 @@ class Recording:
 PREPARATION = "Before the story"
 """Starts the comment above setup commands, which the page applies before the first step."""
 
+EXERCISE = "Exercise: "
+"""Starts the first comment of a run that somebody has shared with a question."""
+
 LET_TIME_PASS = "run 0.5"  # noqa: S105 - a command, not a password
 
 NOTHING_NEW = Caption("Time passes, and nothing new happens.")
@@ -616,6 +648,14 @@ CHATTER = (Heartbeat, HeartbeatAnswer)
 
 RECURRING = (commands.Deliver, Arrive, commands.TickNode, commands.Timer, commands.At)
 """The commands that recur while time passes."""
+
+
+def _split_exercise(story: str) -> tuple[str, str]:
+    """Return the question of an exercise, if any, and the rest of a run's first comment."""
+    if not story.startswith(EXERCISE):
+        return "", story
+    question, _, rest = story.removeprefix(EXERCISE).partition("\n\n")
+    return question, rest
 
 
 def _why_impossible(line: str, error: MisuseError) -> str:

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from paxos.errors import MisuseError
+from paxos.lab._model.log_search import can_search_log
 from paxos.lab._model.recording import DRINKS, Recording
 from paxos.lab._text.captions import text_of_broken
 from paxos.proof.rules.rule import FoundBy
@@ -31,10 +32,22 @@ SKIPPED = (commands.Lose, commands.LoseAll, commands.Cut, commands.Heal, command
 STATES_PER_REQUEST = 8_000
 """How many states one request explores: about 0.1 s of work."""
 
-MAX_STATES = 400_000
+MAX_STATES = 800_000
+"""Enough to find the failure of each rule that the explorer can check, from a new cluster."""
 
 MIN_RIVALS = 2
 """A conflict takes at least this many proposals and ballots."""
+
+
+def can_search(run: Recording) -> bool:
+    """Whether the explorer can check these nodes, and can notice the rule that they lack."""
+    if run.is_log:
+        return can_search_log(run)
+    if run.has_time:
+        return False
+    if not run.cluster.breaks or run.own_code:
+        return True
+    return rule_of(run.cluster.breaks).found_by is FoundBy.EXPLORER
 
 
 class FailureSearch:
@@ -44,6 +57,8 @@ class FailureSearch:
         """Prepare the search. Raises `MisuseError` if the explorer cannot start there."""
         if run.has_time:
             raise MisuseError("the search needs nodes without timers: start over")
+        if not can_search(run):
+            raise MisuseError("the explorer cannot check this rule: watch its story instead")
         steps: list[Any] = []
         for line in run.steps_until(at)[1:]:  # the first line only creates the cluster
             step = commands.parse(line)
@@ -52,11 +67,17 @@ class FailureSearch:
             elif not isinstance(step, SKIPPED):
                 raise MisuseError(f"the search cannot start after “{line}”: go back first")
         bounds, invariant = _bounds(run, steps)
+        for violated, (step, sentence) in run.broken.items():
+            if step <= at and invariant in (None, violated):
+                raise MisuseError(f"This run has already failed, in step {step}. {sentence}")
         table = Table(DecisionModel(bounds), only=invariant, after=steps)
         # `parts` is a generator that pauses after every `look_after` states.
         self._search = Search(table, look_after=STATES_PER_REQUEST)
         self._parts = self._search.parts()
         self._before = run.text_until(at)
+        if run.beats[at].cut:  # the explorer ignores cuts, so its messages need whole links
+            self._before += "heal\n"
+        self._is_other_cluster = bounds.cluster.node_ids != run.cluster.node_ids
         self.is_over = False
         self.start = at
         """The beat after which the steps that were found begin."""
@@ -81,9 +102,11 @@ class FailureSearch:
         self.is_over = next(self._parts, self) is self or self._search.progress.states > MAX_STATES
         if self._search.broken is not None:
             failure = counterexample(self._search, self._search.broken)
-            before = self._before if self.start else failure.opening
+            before = failure.opening if self._is_other_cluster else self._before
             self.scenario = "\n".join(map(str, [before, *failure.commands]))
             self.violation = text_of_broken(Broke(*failure.violation))
+            if self._is_other_cluster:
+                self.violation += " The search has added nodes that only propose."
 
 
 def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:
@@ -91,13 +114,15 @@ def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:
     # Hints are Nacks and announcements of the decision, which would add many states.
     base = Bounds(run.cluster, proposals=(), ballots=1, hints=False)
     invariant = None
-    if run.cluster.breaks and not run.own_code:  # one of the library's rules is removed
+    if run.has_disjoint_quorums:
+        invariant = "agreement"
+    elif run.cluster.breaks and not run.own_code:  # one of the library's rules is removed
         rule = rule_of(run.cluster.breaks)
         invariant = invariant_of(rule)
-        if rule.found_by is FoundBy.EXPLORER:
-            base = bounds_of(rule)  # known to be enough to find this rule's failure
-            if not steps:
-                return _with_drinks(base), invariant
+        base = bounds_of(rule)  # known to be enough to find this rule's failure
+        fits = run.cluster in (base.cluster, replace(base.cluster, proposers=()))
+        if fits and not steps:
+            return _with_drinks(base), invariant
 
     # The steps so far must not use up the bounds, so they are added to them.
     proposed = [step for step in steps if isinstance(step, commands.ProposeValue)]
@@ -105,7 +130,7 @@ def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:
     bounds = replace(
         base,
         cluster=run.cluster,
-        proposals=_proposals(run, proposed, at_least=max(MIN_RIVALS, len(base.proposals))),
+        proposals=_proposals(run, proposed, base),
         number=None,  # no limit on ballot numbers
         ballots=max(MIN_RIVALS, base.ballots + len(proposed)),
         crashes=base.crashes + len(crashed),
@@ -114,14 +139,21 @@ def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:
 
 
 def _proposals(
-    run: Recording, proposed: list[commands.ProposeValue], *, at_least: int
+    run: Recording, proposed: list[commands.ProposeValue], base: Bounds
 ) -> tuple[tuple[str, str], ...]:
-    """Return the distinct proposals so far. If they are too few, other nodes propose too."""
+    """Return the distinct proposals so far, and add rivals until there are enough values."""
     proposals = list(dict.fromkeys((step.node_id, step.value) for step in proposed))
-    proposers = {step.node_id for step in proposed}
-    for name in run.cluster.node_ids:
-        if name not in proposers and len(proposals) < at_least:
-            proposals.append((name, run.drink(name)))
+    proposers = [name for name, _ in proposals]
+    names = [*run.cluster.proposers, *run.cluster.members]
+    rivals = [name for name in names if name not in proposers]
+    needs_change_of_mind = len(dict(base.proposals)) < len(base.proposals)
+    rivals = proposers + rivals if needs_change_of_mind else rivals + proposers
+    for name in rivals:
+        values = {value for _, value in proposals}
+        if len(values) >= max(MIN_RIVALS, len(base.proposals)):
+            break
+        drink = next(drink for drink in (run.drink(name), *DRINKS) if drink not in values)
+        proposals.append((name, drink))
     return tuple(proposals)
 
 

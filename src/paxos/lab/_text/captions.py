@@ -7,6 +7,7 @@ scenarios.
 from __future__ import annotations
 
 import re
+from ast import literal_eval
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -193,11 +194,18 @@ def text_of_broken(broke: Broke, *, is_log: bool = False) -> str:
     if broke.invariant == DURABLE_FIRST.id:
         node_id, verb, *_ = broke.sentence.split()
         return f"{node_id} sent its {SAID[verb]} before saving it."
-    if found := re.fullmatch(r"'(.*)' is chosen under \S+, and '(.*)' under \S+", broke.sentence):
+    # The checker quotes values as Python does, with escapes.
+    sentence = _LITERAL.sub(lambda found: f"'{literal_eval(found[0])}'", broke.sentence)
+    if found := re.fullmatch(r"'(.*)' is chosen under \S+, and '(.*)' under \S+", sentence):
         return f"The nodes have decided on both {found[1]} and {found[2]}."
-    if found := re.fullmatch(r"'(.*)' and '(.*)' are proposed under one ID, (.+)", broke.sentence):
+    if found := re.fullmatch(r"'(.*)' and '(.*)' are proposed under one ID, (.+)", sentence):
         return f"Ballot {found[3]} now proposes both {found[1]} and {found[2]}."
-    return f"{broke.sentence[:1].upper()}{broke.sentence[1:]}."
+    return f"{sentence[:1].upper()}{sentence[1:]}."
+
+
+_ESCAPE = r"""\\(?:[\\'nrt]|x[0-9a-f]{2}|u[0-9a-f]{4})"""
+_LITERAL = re.compile(rf"""(?<!\w)(?:'(?:[^'\\\n]|{_ESCAPE})*'|"(?:[^"\\\n]|{_ESCAPE})*")""")
+"""A string as `repr` writes it."""
 
 
 VIOLATION_MARKS = {DURABLE_FIRST.id: "unsaved", NO_CONFLICT.id: "halts"}

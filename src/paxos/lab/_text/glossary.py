@@ -1,6 +1,7 @@
 """The terms of this page, and what the Paxos papers and Raft call the same things."""
 
 import re
+from collections.abc import Iterable
 
 from paxos.lab._html.markup import Html, el
 from paxos.proof.scenario.diagram.picture import LEGEND
@@ -58,11 +59,23 @@ PAPER = {
 """Rewrites captions and labels with the message names of the papers."""
 
 
-def in_paper_terms(text: str) -> str:
-    """Rewrite a caption or label in the paper's terms: Prepare, Promise, Accept and Accepted."""
+PRIVATE_USE = 0xF0000
+"""The first of the characters that stand in for values. No reader can enter them."""
+
+
+def in_paper_terms(text: str, values: Iterable[str]) -> str:
+    """Rewrite a caption or label in the paper's terms: Prepare, Promise, Accept and Accepted.
+
+    The `values` in it stay as they are. No pattern changes a value that is a single word.
+    """
+    phrases = [value for value in values if value in text and re.search(r"\W", value)]
+    phrases.sort(key=lambda phrase: (-len(phrase), phrase))  # one may contain another
+    hidden = dict(enumerate(phrases, start=PRIVATE_USE))
+    for code, phrase in hidden.items():
+        text = re.sub(rf"(?<!\w){re.escape(phrase)}(?!\w)", chr(code), text)
     for pattern, replacement in PAPER.items():
         text = re.sub(pattern, replacement, text)
-    return text
+    return text.translate(hidden)
 
 
 def meanings(text: str) -> str:

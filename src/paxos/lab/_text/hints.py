@@ -16,8 +16,8 @@ from paxos.lab._model.recording import Recording
 from paxos.lab._model.tally import enough, missing, proposal_in, up_to
 from paxos.lab._text.captions import names
 from paxos.lab._text.log_words import say_call
+from paxos.lab._text.stories import failure_of
 from paxos.messages import NOTHING_ACCEPTED, Accept, Nack
-from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.cluster import has_quorums
 from paxos.proof.sim.log.commands import words_of_call
 
@@ -333,7 +333,7 @@ def _without_a_rule(run: Recording) -> Child:
     again = button(f"See the same steps with {what}", "beside")
     if run.own_code or run.is_explored:
         return again
-    if rule_of(run.cluster.breaks).breaks == "agreement" and "agreement" not in run.broken:
+    if failure_of(run) == "agreement" and "agreement" not in run.broken:
         if run.broken:
             return "That is not allowed. Now get two values chosen."
         wish = _next_proposer(run)[1] if not run.has_time and _is_chosen(run) else None

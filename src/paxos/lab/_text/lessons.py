@@ -8,7 +8,7 @@ import msgspec
 
 from paxos.codec._decoders import decode_toml
 from paxos.lab._model.recording import Recording
-from paxos.lab._text.log_words import say_reply
+from paxos.lab._text.log_words import say_reply, unquoted
 from paxos.proof.sim.log.commands import words_of_call
 
 
@@ -51,7 +51,7 @@ class Exercise(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def version_for(self, run: Recording) -> Exercise:
         """Return the version of this lesson in which a run was started."""
         for version in self.earlier:
-            if run.text_until(run.last).startswith(version.start):
+            if version.start in run.text_until(run.last):  # a question may precede it
                 return version
         return self
 
@@ -154,7 +154,7 @@ def _reads_old_value(run: Recording) -> bool:
         if answered is None:
             continue
         answer = say_reply(question.call, reply)
-        match words_of_call(question.call):
+        match unquoted(words_of_call(question.call)):
             case ["put", key, value] if answer == "done":
                 writes.setdefault(key, []).append((answered, value))
             case ["get", key]:

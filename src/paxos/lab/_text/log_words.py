@@ -1,5 +1,6 @@
 """Plain-English descriptions of messages, and of a log's commands."""
 
+import json
 import re
 from collections.abc import Sequence
 from functools import lru_cache
@@ -57,8 +58,21 @@ PLAIN = {
 
 
 def unpadded(value: str) -> str:
-    """Remove the dots with which a scenario makes a value large."""
-    return re.sub(r"\.{4,}$", "", value)
+    """Abbreviate the dots with which a scenario makes a value large."""
+    return re.sub(rf"\.{{{LONGEST},}}$", "\u2026", value)
+
+
+def unquoted(words: Sequence[str]) -> list[str]:
+    """Return the words of a command with its values as typed. They follow the verb and the key."""
+    values = [json.loads(word) if word.startswith('"') else word for word in words[2:]]
+    return [*words[:2], *values]
+
+
+def texts_of(call: calls.LogCall | str) -> list[str]:
+    """Return the key and the values of a call, and the call as a caption abbreviates it."""
+    if isinstance(call, str):
+        return []
+    return [*unquoted(words_of_call(call))[1:], _cut(say_call(call))]
 
 
 def say(words: Sequence[str]) -> str:
@@ -69,7 +83,7 @@ def say(words: Sequence[str]) -> str:
         words = words[:-4]
         if session != "()":
             number = f" (no. {sequence})"
-    verb, *rest = map(unpadded, words)
+    verb, *rest = map(unpadded, unquoted(words))
     if verb == "members":
         rest = [member.partition(":")[0] for member in rest]  # without their disks
     if verb in ("object", "look"):

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from functools import cache
 
 from paxos.lab._model.recording import Recording
+from paxos.lab._model.search import can_search
 from paxos.lab._text.captions import names
 from paxos.proof.rules.rule import OUTCOMES
 from paxos.proof.rules.table import rule_of
@@ -34,15 +35,21 @@ SOURCES = re.compile(r"\s*\((?:PMS|Ongaro|Lamport|Gray|Howard|CASSANDRA|see |htt
 DROPPED = "Dropped:"
 """The first word of a scenario in which a rule is missing."""
 
-EXERCISE = "Exercise: "
-"""Starts the first comment of a run that somebody has shared with a question."""
-
 WITHOUT_A_RULE = {
     id: text.replace("under one ID", "in one ballot") for text, id in OUTCOMES.items()
 }
 """What goes wrong without a rule, by the ID of the failure. Empty if a run cannot show it."""
 
 WITHOUT_A_RULE["nothing"] = ""
+
+ONLY_MISLEADS = ("quorum-of-votes", "each-voter-once", "wiped-disk-is-refused")
+"""Without these rules, nodes disagree, although only one value gets a quorum of votes."""
+
+IN_THE_STORY = {
+    "promise-and-vote-are-two": "two values are chosen",
+    "trimmed-is-not-promised": "a leader reuses a slot that is chosen",
+}
+"""What the story of a rule shows, if that is not the rule's usual failure."""
 
 NUMBERS = {1: "One", 2: "Two", 3: "Three", 4: "Four", 5: "Five", 6: "Six", 7: "Seven"}
 
@@ -67,15 +74,30 @@ def headline_of(run: Recording, at: int) -> str:
         return run.beats[at].caption.text
     story = run.beats[0].story or ""
     if run.cluster.breaks and not (run.own_code or run.is_explored or is_simulated(run)):
-        outcome = WITHOUT_A_RULE[rule_of(run.cluster.breaks).breaks]
-        if story.startswith(DROPPED):
-            return f"Without this rule, {outcome}. Watch how." if outcome else "Watch what happens."
-        return f"Without this rule, {outcome or 'little changes'}. Can you make that happen?"
+        return _promise(run)
     if title := sentences(story)[:1]:
         return title[0]
     many = len(run.visible_nodes)
     what = "write one log" if run.is_log else "must agree on one value"
     return f"{NUMBERS.get(many, many)} nodes {what}."
+
+
+def failure_of(run: Recording) -> str:
+    """Return the ID of the failure that the rule which this run lacks would prevent."""
+    if run.has_disjoint_quorums:
+        return "agreement"
+    rule = rule_of(run.cluster.breaks)
+    return "learns-what-is-chosen" if rule.id in ONLY_MISLEADS else rule.breaks
+
+
+def _promise(run: Recording) -> str:
+    """Say what goes wrong without a rule. Ask for it only if the page's search can do it, too."""
+    outcome = WITHOUT_A_RULE[failure_of(run)]
+    if (run.beats[0].story or "").startswith(DROPPED):
+        outcome = IN_THE_STORY.get(run.cluster.breaks, outcome)
+        return f"Without this rule, {outcome}. Watch how." if outcome else "Watch what happens."
+    challenge = " Can you make that happen?" if can_search(run) else ""
+    return f"Without this rule, {outcome or 'little changes'}.{challenge}"
 
 
 def verdict(run: Recording) -> str:

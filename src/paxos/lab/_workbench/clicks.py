@@ -69,7 +69,10 @@ class Workbench:
             trouble = f"Back at the start, because {error}."
         at = max(0, min(at, recording.last))
         is_branch = bool(self._first.steps) and recording.run != self._first
-        html = body(self._title, recording, at, click.width, trouble, is_branch=is_branch)
+        plays = click.do == "play" and at < recording.last  # any other click pauses
+        html = body(
+            self._title, recording, at, click.width, trouble, is_branch=is_branch, plays=plays
+        )
         page = {
             "html": str(html),
             "state": _State(_packed(recording.run), at),
@@ -97,6 +100,8 @@ class Workbench:
                 return run, int(argument or click.value)
             case "move":
                 return run, at + int(argument)
+            case "play":
+                return run, at + 1
             case "start":
                 return replace(run, steps=(), heals=False), 0
             case "heal":

@@ -11,10 +11,19 @@ from paxos.workbench._recording import Recording
 
 _MAX_INBOX = 30
 _MIN_WIDTH = 280
+_STEP_TIME = 1600
+"""How long playback shows a step (ms)."""
 
 
 def body(
-    title: str, recording: Recording, at: int, width: int, trouble: str, *, is_branch: bool
+    title: str,
+    recording: Recording,
+    at: int,
+    width: int,
+    trouble: str,
+    *,
+    is_branch: bool,
+    plays: bool,
 ) -> Html:
     """Return the contents of the page's body."""
     diagram = Diagram(recording, at, max(_MIN_WIDTH, min(width, WIDEST) - MARGIN))
@@ -25,7 +34,7 @@ def body(
         "main",
         _guide(recording, at, trouble),
         el("div", Html(diagram.picture.inline())),
-        _controls(recording, at),
+        _controls(recording, at, plays=plays),
         el("div", cards, cls="processes"),
     )
     header = el("header", el("h1", f"Paxos lab: {title}"), menu)
@@ -62,12 +71,17 @@ def _guide(recording: Recording, at: int, trouble: str) -> Html:
     )
 
 
-def _controls(recording: Recording, at: int) -> Html:
+def _controls(recording: Recording, at: int, *, plays: bool) -> Html:
     last = recording.last
+    label, action = ("Pause", "pause") if plays else ("Play", "play")
     return el(
         "section",
-        button("◀ Back", "move -1", data_keys="ArrowLeft", disabled=at == 0, data_home=True),
-        button("Next ▶", "move 1", cls="primary", data_keys="ArrowRight", disabled=at == last),
+        button("◀ Back", "move -1", data_keys="ArrowLeft PageUp", disabled=at == 0, data_home=True),
+        button(label, action, data_keys="p", disabled=at == last),
+        el("i", hidden=True, data_do="play", data_after=_STEP_TIME) if plays else None,
+        button(
+            "Next ▶", "move 1", cls="primary", data_keys="ArrowRight PageDown", disabled=at == last
+        ),
         el("input", type="range", min=0, max=last, value=at, data_do="go", aria_label="Step"),
         el("button", hidden=True, data_do="go 0", data_keys="Home"),
         el("button", hidden=True, data_do=f"go {last}", data_keys="End"),

@@ -18,22 +18,18 @@ const zoom = () => Math.max(innerWidth < 1280 ? 1 : 0.9, Math.min(innerWidth / 1
 
 // Solved lessons and the choice of terms stay in this browser. Without storage, they last until a reload.
 let saved = { solved: [], paper: false };
-try {
-  saved = { ...saved, ...JSON.parse(localStorage.getItem("paxos-lab")) };
-} catch (error) {
-  console.warn(error);
+
+// Another tab may have saved something, so this precedes each use.
+function load() {
+  try {
+    saved = { ...saved, ...JSON.parse(localStorage.getItem("paxos-lab")) };
+  } catch (error) {
+    console.warn(error);
+  }
 }
 
-function remember(action) {
-  const solved = document.querySelector("[data-solved]")?.dataset.solved;
-  if (solved && !saved.solved.includes(solved)) saved.solved.push(solved);
-  if (action === "terms") saved.paper = Boolean(state.paper);
-  for (const button of document.querySelectorAll("[data-lesson]")) {
-    button.classList.toggle("solved", saved.solved.includes(button.dataset.lesson));
-  }
-  for (const line of document.querySelectorAll("[data-progress]")) {
-    line.textContent = `You have solved ${saved.solved.length} of ${line.dataset.progress} lessons.`;
-  }
+function save(changes) {
+  saved = { ...saved, ...changes };
   try {
     localStorage.setItem("paxos-lab", JSON.stringify(saved));
   } catch (error) {
@@ -41,16 +37,30 @@ function remember(action) {
   }
 }
 
-async function send(action, value = "") {
-  const isMoving = value !== "" && waiting.length > 1 && waiting.at(-1)[0] === action;
+function remember(action) {
+  const lesson = document.querySelector("[data-solved]")?.dataset.solved;
+  load();
+  if (lesson && !saved.solved.includes(lesson)) save({ solved: [...saved.solved, lesson] });
+  if (action === "terms") save({ paper: Boolean(state.paper) });
+  for (const button of document.querySelectorAll("[data-lesson]")) {
+    button.classList.toggle("solved", saved.solved.includes(button.dataset.lesson));
+  }
+  for (const line of document.querySelectorAll("[data-progress]")) {
+    line.textContent = `You have solved ${saved.solved.length} of ${line.dataset.progress} lessons.`;
+  }
+}
+
+// `visit` marks a move in the browser's history. It holds the state that was left there, if any.
+async function send(action, value = "", visit = null) {
+  const isMoving = value !== "" && waiting.length > 1 && action === "go" && waiting.at(-1).action === "go";
   if (isMoving) waiting.pop(); // while a slider moves, only its latest position matters
-  waiting.push([action, value]);
+  waiting.push({ action, value, visit });
   if (waiting.length > 1) return;
+  document.body.ariaBusy = "true";
   const busyTimer = setTimeout(() => document.body.classList.add("busy"), 250);
   while (waiting.length) {
-    const [action, value] = waiting[0];
     try {
-      show(JSON.parse(await ask({ do: action, value, state, width: Math.round(innerWidth / zoom()) })), action);
+      await exchange(waiting[0]);
       delete document.body.dataset.trouble;
     } catch (error) {
       waiting.length = 1;
@@ -60,17 +70,32 @@ async function send(action, value = "") {
   }
   clearTimeout(busyTimer);
   document.body.classList.remove("busy");
+  document.body.ariaBusy = null;
+}
+
+async function exchange({ action, value, visit }) {
+  if (visit?.state) state = { ...visit.state, paper: state?.paper, quiz: state?.quiz, beside: state?.beside }; // settings stay
+  const width = Math.round(innerWidth / zoom());
+  const answer = JSON.parse(await ask({ do: action, value: value.toWellFormed(), state, width }));
+  if (waiting.slice(1).some((later) => later.visit)) return; // it would overwrite the place that the reader went to
+  show(answer, action);
+  const field = document.querySelector("[data-do=type] input");
+  if (action === "type" && !state.is_trouble && field?.value === value) field.value = "";
+  // Without the clipboard, the dialog goes on showing the text.
+  if (answer.copy) navigator.clipboard?.writeText(answer.copy).then(() => send("copied"), console.warn);
 }
 
 function show(answer, action) {
   const isNewRun = state !== null && state.run !== answer.state.run && action !== "link";
+  const wasHome = document.querySelector(".home") !== null;
   state = answer.state;
   history[isNewRun ? "pushState" : "replaceState"](state, "", answer.link); // so the browser's Back button undoes
   const focused = document.activeElement;
   const fresh = document.createElement("template");
   fresh.innerHTML = answer.html;
   updateChildren(document.body, fresh.content);
-  if (/^(start|lesson|solve|lecture|playlist|cluster|without|demo)/.test(action)) scrollTo(0, 0);
+  const leavesHome = wasHome && isNewRun;
+  if (leavesHome || /^(start|lesson|solve|lecture|playlist|cluster|without|demo)/.test(action)) scrollTo(0, 0);
   const { style } = document.documentElement;
   style.setProperty("--caption", `${document.querySelector(".told")?.offsetHeight ?? 0}px`); // on a phone, the picture sticks below it
   style.zoom = zoom();
@@ -78,14 +103,32 @@ function show(answer, action) {
   document.querySelectorAll("dialog:not([open])").forEach((dialog) => dialog.showModal());
   if (!focused.isConnected || focused.disabled) {
     const next = focused.dataset.next && document.querySelector(focused.dataset.next);
-    (next || document.querySelector("[data-home]:enabled"))?.focus({ preventScroll: true });
+    const scope = document.querySelector("dialog") ?? document;
+    (next || scope.querySelector("[data-home]:enabled"))?.focus({ preventScroll: true });
   }
+  revealNext();
   remember(action);
   animate();
-  if (answer.copy) navigator.clipboard?.writeText(answer.copy).catch(console.warn);
   clearTimeout(timer);
   const later = document.querySelector("[data-after]");
   if (later) timer = setTimeout(() => waiting.length || send(later.dataset.do), later.dataset.after * pace());
+}
+
+// On a phone, the caption and the picture cover the top of the page, and the playback bar covers the bottom.
+// Scroll a newly highlighted message into the room between them.
+let revealed = null;
+function revealNext() {
+  const letter = document.querySelector(".letter.next");
+  const isNew = letter !== null && letter !== revealed;
+  revealed = letter;
+  if (!isNew || document.activeElement.matches("[data-do=type] input")) return;
+  const covers = [...document.querySelectorAll(".told, .board .space-time")];
+  const stuck = covers.filter((cover) => getComputedStyle(cover).position === "sticky");
+  if (!stuck.length) return;
+  const ceiling = stuck.reduce((sum, cover) => sum + cover.getBoundingClientRect().height, 0);
+  const floor = innerHeight - document.querySelector(".time").offsetHeight;
+  const { top, bottom } = letter.getBoundingClientRect();
+  if (top < ceiling || bottom > floor) scrollBy(0, (top + bottom - ceiling - floor) / 2);
 }
 
 // Patch an element to match a fresh one, changing only what differs.
@@ -149,14 +192,15 @@ addEventListener("keydown", (event) => {
   event.preventDefault();
   button.click();
 });
-addEventListener("popstate", (event) => {
-  if (event.state) state = event.state;
-  send(event.state ? "look" : "link", event.state ? "" : location.hash);
-});
+addEventListener("popstate", ({ state }) => send(state ? "look" : "link", state ? "" : location.hash, { state }));
+addEventListener("focusin", ({ target }) => target.matches("textarea[readonly]") && target.select());
 let shownWidth = innerWidth / zoom();
 addEventListener("resize", () => {
   if (shownWidth !== innerWidth / zoom() || zoom() > 1) send("look"); // phones resize whenever they scroll
   shownWidth = innerWidth / zoom();
 });
+const reloaded = history.state; // null in a new tab
+load();
 send("link", location.hash);
 if (saved.paper) send("terms");
+if (reloaded?.quiz) send("quiz");

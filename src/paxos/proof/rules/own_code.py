@@ -38,7 +38,8 @@ PARTS: dict[str | None, Parts] = {
 }
 """The replaceable classes for each kind of node."""
 
-"""These are defined outside `proof`, because a node needs them too."""
+ADOPTED_FROM: dict[str, str] = {}
+"""The argument of `adopt`, by the name that it returned."""
 
 
 def adopt(named: str, parts: Parts = (*WITH_HEARTBEATS, Log, LogProposer)) -> str:
@@ -80,6 +81,7 @@ def adopt(named: str, parts: Parts = (*WITH_HEARTBEATS, Log, LogProposer)) -> st
     for registry, replaceable in registries:
         if any(issubclass(cls, replaceable) for cls in replacements):
             registry[name] = Breakage(replacements)
+    ADOPTED_FROM[name] = named
     return name
 
 

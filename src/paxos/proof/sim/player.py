@@ -210,7 +210,7 @@ class Player:
                 starts with "no effect".
         """
         commands_before = len(self.commands)
-        state_before = self._state()
+        state_before = self.state()
         try:
             output = self.perform(line)
         except MisuseError:
@@ -223,18 +223,21 @@ class Player:
                 steps = []
             output_before_error = self._narrator.take()
             return [*steps, *output_before_error]
-        if not output and self._state() == state_before:
+        if not output and self.state() == state_before:
             return [f"{NO_EFFECT} {line}"]
         return output
 
-    def _state(self) -> list[object]:
+    def state(self, *, with_clocks: bool = True) -> list[object]:
         """Return all state that a command can change without producing output."""
-        state: list[object] = [self.now, self.cut, self._stage.around.alarm, self._outputs]
+        state: list[object] = [self.cut, self._stage.around.alarm, self._outputs]
+        if with_clocks:
+            state.append(self.now)
+            state += [(server.clock.rate, server.now()) for server in self.servers.values()]
         for server in self._stage.servers.values():
             disk = server.disk
             process = server.process
             machine: Any = server.machine
-            state += [server.hangs, server.clock.rate, server.now(), server.copy]
+            state += [server.hangs, server.copy]
             state += [disk.state, disk.fault, disk.taken_by_a_write, disk.refused, disk.capacity]
             if process is not None:
                 state += [process.machine.node, len(process.works), len(process.connected)]

@@ -305,7 +305,7 @@ def _parse_ask(words: Sequence[str]) -> LogCall:
         session_words = words[-3:]
         words = words[:-4]
     is_read = words[0] in ("get", "look")
-    is_stale = is_read and words[-1] == "stale"
+    is_stale = is_read and len(words) > 2 and words[-1] == "stale"  # and not a key of that name
     if is_stale:
         words = words[:-1]
     operation, key, *values = words
