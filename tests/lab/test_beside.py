@@ -41,7 +41,7 @@ def test_two_runs_diverge_at_the_first_different_message() -> None:
 def test_two_runs_of_a_log_are_shown_together() -> None:
     text = f"{LOG.replace('seed=1', 'seed=1 breaks=retry-is-answered')}ask A put tea hot\nrun 1\n"
     reader = Reader().do("link", f"#2.{pack(text)}").click("Compare with the rule").do("go", "99")
-    assert reader.html.count("<svg") == 2
+    assert reader.html.count("<svg", 0, reader.html.index("</main>")) == 2
     assert "<b>With the rule: </b>" in reader.html
 
 

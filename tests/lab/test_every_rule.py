@@ -33,8 +33,8 @@ SHOWS = {
     "two values are proposed in one ballot": lambda run: "one-value-an-id" in run.broken,
     "a node learns a value that is not chosen": lambda run: "learns-what-is-chosen" in run.broken,
     "a node sees two conflicting values": lambda run: "no-conflict" in run.broken,
-    "a node never learns a decision": lambda run: not all(
-        view.knows for view in run.beats[-1].nodes.values() if view.is_up
+    "a node never learns a decision": lambda run: (
+        not all(view.knows for view in run.beats[-1].nodes.values() if view.is_up)
     ),
     "a working leader is deposed": deposes,
     "a leader reuses a slot that is chosen": lambda run: any(

@@ -284,7 +284,7 @@ def test_building_the_site_does_not_overwrite_existing_files(tmp_path: Path) -> 
 def test_a_client_write_reaches_every_node() -> None:
     reader = Reader().click("Write a log").do("write A", "tea = very hot")
     assert reader.headline == (
-        'A client asks A: write tea = very hot. So A asks for votes for slot 0.'
+        "A client asks A: write tea = very hot. So A asks for votes for slot 0."
     )
     reader.click("A→B Slot 0:")
     assert reader.headline.startswith("A and B have voted. Slot 0 is chosen:")

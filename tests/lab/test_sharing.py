@@ -40,7 +40,10 @@ def test_each_step_of_a_story_is_shared_as_that_step(name: str) -> None:
         assert "What next?</h2>" in student.html
 
 
-@pytest.mark.parametrize("index", first_quick(sorted(range(len(LESSONS)), key=lambda index: not LESSONS[index].is_secret)))
+@pytest.mark.parametrize(
+    "index",
+    first_quick(sorted(range(len(LESSONS)), key=lambda index: not LESSONS[index].is_secret)),
+)
 def test_a_lesson_is_shared_as_a_lesson(index: int) -> None:
     teacher = Reader().do(f"lesson {index}")
     link = teacher.link

@@ -56,7 +56,7 @@ def test_a_value_stays_as_typed(switch: str) -> None:
         (step,) = re.findall(r">(propose B .*?)</button>", reader.html)
         assert parse_value(split_words(unescape(step))[2]) == value
         assert "\\" in value or "\\u" not in step
-        reader.do("act deliver B>C prepare 1.B").do("act deliver C>B promise 1.B nothing")
+        reader.do("act deliver B>C prepare 2.B").do("act deliver C>B promise 2.B nothing")
         assert value in reader.headline
         again = Reader().do(switch).do("link", reader.link).do("open picture")
         assert again.headline == reader.headline

@@ -147,7 +147,7 @@ def fragment_for(argument: str) -> str:
     step, run = argument.split(".")
     try:
         first_line, _, text = unpack(run).partition("\n")
-    except (ValueError, zlib.error):
+    except ValueError, zlib.error:
         return argument
     if not first_line.startswith(OPENS_AS):
         return argument

@@ -223,7 +223,13 @@ def _board(run: Recording, state: PageState, width: int) -> Html:
 def _quiz(state: PageState) -> Html:
     box = el("input", type="checkbox", data_do="quiz", checked=state.quiz)
     score = f": {state.right} of {state.guesses} right" if state.guesses else ""
-    return el("label", box, f" Quiz me{score}", title="Predict a node's reply before it is sent")
+    return el(
+        "label",
+        box,
+        " Quiz me",
+        el("span", score),
+        title="Predict a node's reply before it is sent",
+    )
 
 
 def _controls(run: Recording, state: PageState) -> Html:

@@ -65,7 +65,7 @@ def below(run: Recording, state: PageState) -> Html:
         advice = None if run.is_explored else el("small", "click to cut")
         parts += [
             _script(run, at, is_secret=is_secret(run, state)),
-            el("section", el("h3", "Links ", advice), links, cls="cables"),
+            el("section", el("h2", "Links ", advice), links, cls="cables"),
             _invariants(run, at),
         ]
     tools = _log_tools(run, at) if run.is_log and not is_story(state.name) else None
@@ -80,7 +80,7 @@ def _votes(run: Recording, at: int) -> Html:
     won = {c.value: c.id for c in reversed(up_to(at, run.tally.chosen))}
     shown = sorted(begun, key=lambda ballot: ballot in won.values())[-MAX_BALLOTS:]
     rows = [_ballot(run, at, ballot) for ballot in begun if ballot in shown]
-    heading = el("h3", "Votes ", el("small", "the global view: no node sees this"))
+    heading = el("h2", "Votes ", el("small", "the global view: no node sees this"))
     key: list[Child] = []
     for mark, text in MARKS.items():
         sample = "A" if mark == "never" else ""
@@ -137,7 +137,7 @@ def _slots(run: Recording, at: int) -> Html:
 
     chosen_cells = [_chosen_cell(run, at, slot) for slot in slots]
     rows.append(el("tr", el("th", "chosen"), chosen_cells))
-    heading = el("h3", "The log ", el("small", "who voted where: no node sees this"))
+    heading = el("h2", "The log ", el("small", "who voted where: no node sees this"))
     legend = "In a node's log, an outlined slot is a vote, and a filled one is known to be chosen."
     return el("section", heading, el("table", rows), el("p", legend, cls="legend"), cls="slots")
 
@@ -208,7 +208,7 @@ def _script(run: Recording, at: int, *, is_secret: bool) -> Html:
         example = "A begins a ballot"
     field = el("input", name="line", placeholder=f"Type a command: {example}", aria_label="Command")
     form = el("form", field, data_do="type")
-    heading = el("h3", "Steps ", actions)
+    heading = el("h2", "Steps ", actions)
     return el("section", heading, el("ol", lines), form, cls="script", data_key="script")
 
 
@@ -292,7 +292,7 @@ def _invariants(run: Recording, at: int) -> Html:
             text = labels.get(name, name.replace("-", " ").capitalize())
             rows[name] = el("li", button(f"✕ {text}", f"go {step}", title=sentence), cls="broken")
     seek = button("Find a failure", "seek", title="Try every order of events")
-    heading = el("h3", "Invariants ", seek if can_search(run) and not run.cluster.breaks else None)
+    heading = el("h2", "Invariants ", seek if can_search(run) and not run.cluster.breaks else None)
     return el("section", heading, el("ul", rows.values()), cls="laws")
 
 

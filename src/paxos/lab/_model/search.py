@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from paxos.errors import MisuseError
+from paxos.lab._model.disjoint import AllQuorums, OppositeQuorums
 from paxos.lab._model.log_search import can_search_log
 from paxos.lab._model.recording import DRINKS, Recording
 from paxos.lab._text.captions import text_of_broken
@@ -70,10 +71,9 @@ class FailureSearch:
         for violated, (step, sentence) in run.broken.items():
             if step <= at and invariant in (None, violated):
                 raise MisuseError(f"This run has already failed, in step {step}. {sentence}")
-        table = Table(DecisionModel(bounds), only=invariant, after=steps)
-        # `parts` is a generator that pauses after every `look_after` states.
-        self._search = Search(table, look_after=STATES_PER_REQUEST)
-        self._parts = self._search.parts()
+        models = (OppositeQuorums, AllQuorums) if run.has_disjoint_quorums else (DecisionModel,)
+        self._tables = [Table(model(bounds), only=invariant, after=steps) for model in models]
+        self._begin_next()
         self._before = run.text_until(at)
         if run.beats[at].cut:  # the explorer ignores cuts, so its messages need whole links
             self._before += "heal\n"
@@ -97,6 +97,12 @@ class FailureSearch:
             return f"{tried}: no failure, but the search stopped at its limit."
         return f"{tried}: no failure."
 
+    def _begin_next(self) -> None:
+        self._search = Search(self._tables.pop(0), look_after=STATES_PER_REQUEST)
+        self._parts = (
+            self._search.parts()
+        )  # a generator that pauses after every `look_after` states
+
     def go_on(self) -> None:
         """Run one slice of the search."""
         self.is_over = next(self._parts, self) is self or self._search.progress.states > MAX_STATES
@@ -107,6 +113,9 @@ class FailureSearch:
             self.violation = text_of_broken(Broke(*failure.violation))
             if self._is_other_cluster:
                 self.violation += " The search has added nodes that only propose."
+        elif self.is_over and self._tables:
+            self.is_over = False
+            self._begin_next()
 
 
 def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:
