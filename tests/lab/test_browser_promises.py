@@ -286,7 +286,8 @@ def test_on_a_small_phone_the_highlighted_message_is_in_view(page: Page) -> None
     page.set_viewport_size({"width": 360, "height": 640})
     is_on_top = """letter => {
         const { left, top, bottom } = letter.getBoundingClientRect();
-        return [top + 2, bottom - 2].every((y) => letter.contains(document.elementFromPoint(left + 40, y)));
+        const shows = (y) => letter.contains(document.elementFromPoint(left + 40, y));
+        return shows(top + 2) && shows(bottom - 2);
     }"""
     for name in ("Tea, please!", "A→B", "B→A"):
         click(page, name)

@@ -3,6 +3,8 @@
 `WALK_SEED=NUMBER` repeats a walk, except for the timing of playback.
 """
 
+# ruff: noqa: T201 - pytest shows the transcript of a test that fails
+
 from __future__ import annotations
 
 import os
@@ -53,14 +55,15 @@ FIND_DISAGREEMENTS = """() => {
         const name = node.querySelector("h2").textContent;
         const marks = all(`.board .mark[data-node="${name}"]`);
         const power = marks.findLast((mark) => mark.matches(".crash, .restart"));
-        if (power?.matches(".restart") && node.querySelector(".down")) problems.push(`${name} is up`);
+        const isDown = node.querySelector(".down") !== null;
+        if (power?.matches(".restart") && isDown) problems.push(`${name} is up`);
         const hasCrashed = marks.at(-1)?.querySelector("title")?.textContent === "crashes";
-        if (hasCrashed && !node.querySelector(".down")) problems.push(`${name} is down`);
+        if (hasCrashed && !isDown) problems.push(`${name} is down`);
         const labels = marks.map((mark) => mark.querySelector("title")?.textContent);
-        const vote = labels.findLast((label) => label?.startsWith("votes "))?.slice("votes ".length);
+        const vote = labels.findLast((label) => label?.startsWith("votes "))?.slice(6);
         const card = all("dd", node)[1]?.textContent;
         const isPlain = !document.querySelector(".removed, .task, .watching");
-        if (isPlain && vote && card === "–") problems.push(`${name} has voted for ${vote}`);
+        if (isPlain && vote && card === "\u2013") problems.push(`${name} has voted for ${vote}`);
         for (const { dataset } of all(".letter", node)) {
             const arrow = `.board .arrow.waiting[data-from="${dataset.from}"][data-to="${name}"]`;
             if (!document.querySelector(arrow)) problems.push(`no arrow ${dataset.from}>${name}`);

@@ -24,7 +24,7 @@ PIECES = (
 def texts(count: int) -> Iterator[str]:
     """Yield each piece, and then random mixtures that no caption has to abbreviate."""
     seed = randrange(1 << 32)
-    print(f"seed {seed}")
+    print(f"seed {seed}")  # noqa: T201 - pytest shows it if the test fails
     random = Random(seed)
     yield from PIECES
     for _ in range(count):
