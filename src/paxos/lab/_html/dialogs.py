@@ -213,7 +213,7 @@ def _offer(state: PageState) -> Html:
     return el("div", el("p", rule.rule, cls="question"), _about(rule, without), data_key="way")
 
 
-def _about(rule: Rule, why: str) -> Child:
+def _about(rule: Rule, why: str) -> list[Html | None]:
     """Explain why a rule is needed, and offer to remove it."""
     watch = button("Watch what goes wrong", f"start break-{rule.id}", cls="danger")
     play = button("Play without this rule", f"without {rule.id}", cls="danger")
