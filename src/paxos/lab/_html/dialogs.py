@@ -213,15 +213,15 @@ def _offer(state: PageState) -> Html:
     return el("div", el("p", rule.rule, cls="question"), _about(rule, without), data_key="way")
 
 
-def _about(rule: Rule, why: str) -> list[Html | None]:
+def _about(rule: Rule, why: str) -> list[Html]:
     """Explain why a rule is needed, and offer to remove it."""
     watch = button("Watch what goes wrong", f"start break-{rule.id}", cls="danger")
     play = button("Play without this rule", f"without {rule.id}", cls="danger")
     ways = [watch, play] if rule.scenario else [play]
-    command = None if rule.scenario else el("p", how_to_see(rule))
+    command = [] if rule.scenario else [el("p", how_to_see(rule))]
     terms = el("small", meanings(rule.rule + why))
     test = el("details", el("summary", "Its test"), el("code", rule.test))
-    return [el("p", why), el("p", terms), el("p", ways, cls="ways"), command, test]
+    return [el("p", why), el("p", terms), el("p", ways, cls="ways"), *command, test]
 
 
 def _question(rule: Rule, state: PageState) -> Html:
