@@ -84,7 +84,7 @@ async def test_status_claims_that_the_tokens_revoked_here_are_refused(
 @pytest.mark.long
 @pytest.mark.usefixtures("admin")
 @pytest.mark.parametrize(
-    ("text", "complaint"), [("", "would accept web-00000000 again"), ("?", "cannot read its list")]
+    ("text", "complaint"), [("", "has lost web-00000000"), ("?", "cannot read its list")]
 )
 @with_threads
 async def test_status_claims_that_revocations_survive_a_restart(secured, text, complaint):

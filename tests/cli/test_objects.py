@@ -174,7 +174,7 @@ MISTAKES = [
     ("get report", "`paxos locks`"),
     ("delete nothing --all", "there is no object 'nothing'"),
     ("delete stock", "pass --all"),
-    ("delete stock bolt --all", "name one KEY"),
+    ("delete stock bolt --all", "either name a KEY"),
     ("set nothing a 1", "create a dict with `set --type"),
     ("get stock nut", "'stock' has no key 'nut'"),
     ("delete stock nut", "'stock' has no key 'nut'"),

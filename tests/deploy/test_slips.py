@@ -25,6 +25,7 @@ from deploy.test_manual import (
 from docs.manual import advice_in
 from paxos._engine.reports.advice import NEEDS_QUORUM
 from paxos.durable.store import STATE_FILE
+from paxos.runtime import read_backup
 from support.hosts import ADMIN, TIMEOUT
 
 pytestmark = pytest.mark.long
@@ -345,12 +346,15 @@ def test_all_data_directories_are_deleted_under_running_nodes(hosts, before):
     for node in "ABC":
         shutil.rmtree(hosts.data_dir(node))
     if before == "a write":
-        hosts.check()
+        hosts.try_write(hosts.cluster, 2)  # the nodes may not have noticed yet
     for node in "ABC":
-        hosts.wait_for(node, "Take a backup now, with `paxos backup FILE`")
-    hosts.run(BACK_UP)
+        hosts.wait_for(node, f"`paxos backup --node {node} FILE`")
     for node in "ABC":
+        hosts.run(f"paxos backup --node {node} {node}.backup")
         assert not hosts.data_dir(node).exists()
+    backups = hosts.path(ADMIN).glob("?.backup")
+    newest = max(backups, key=lambda file: read_backup(file).chosen_below)
+    newest.rename(hosts.path(ADMIN, "shop.backup"))
     restore_all(hosts)
     hosts.start_all()
     hosts.check()
@@ -444,6 +448,6 @@ def test_a_rolling_upgrade_does_not_wait_for_the_first_node(hosts):
 def test_access_control_is_enabled_without_allow_plaintext(hosts):
     set_up_access(hosts)
     restart(hosts, "A")
-    hosts.wait_for("A", "use [tls] everywhere or nowhere")
+    hosts.wait_for("A", "use one secret, or [tls], everywhere")
     restart(hosts, *"BC")
     hosts.check()

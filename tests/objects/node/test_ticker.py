@@ -193,7 +193,8 @@ async def test_a_node_sees_new_timers_at_once_but_at_most_once_per_interval() ->
     await asyncio.sleep(START)
     node, _ = running_node()
     objects = node.replica.machine.objects
-    async with ticking(node) as ticker:
+    async with ticking(node):
+        ticker = objects.local_clock._ticker
         for number in range(3):
             objects.put_for(*SEEN, b"%d" % number, b"1", DAY)
             await asyncio.sleep(SAMPLE_INTERVAL / 4)
