@@ -215,3 +215,9 @@ def test_integrations_import_only_public_names() -> None:
                 assert node.module.count(".") <= 1
                 public = {*import_module(node.module).__all__, "blocking", "objects"}
                 assert {alias.name for alias in node.names} <= public
+
+
+def test_a_negative_cost_earns_no_credit_in_a_moving_window(paxos_cluster: LocalCluster) -> None:
+    limiter = strategies.MovingWindowRateLimiter(PaxosStorage(cluster=paxos_cluster))
+    limiter.hit(THREE, "alice", cost=-100)
+    assert [limiter.hit(THREE, "alice") for _ in range(4)] == [True, True, True, False]

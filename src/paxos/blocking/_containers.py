@@ -11,7 +11,18 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast, get_args, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Generic,
+    NoReturn,
+    Protocol,
+    TypeVar,
+    Unpack,
+    cast,
+    get_args,
+    overload,
+)
 
 from paxos.blocking._base import Blocking, BlockingMaker
 from paxos.blocking._handles import ReceivedJob, wait_for_job, wait_for_jobs
@@ -80,6 +91,9 @@ class SharedObject(Named[async_base.SharedObject]):
     """The base class of dicts, sets, counters and queues."""
 
     asynchronous = async_base.SharedObject
+
+    def __bool__(self) -> bool:
+        return bool(self._inner)  # it raises
 
     @property
     def kind(self) -> str:
@@ -299,6 +313,18 @@ class Dict(SharedObject, Generic[K, V]):
         keys = self._wait(self._inner._keys())
         yield from self._while_open(keys)
 
+    def __contains__(self, key: K) -> bool:
+        return self._wait(self._inner._has_key(key))
+
+    if not TYPE_CHECKING:
+
+        def keys(self) -> NoReturn:
+            """Keep `dict` from taking each key for a pair of a key and a value.
+
+            :meta private:
+            """
+            raise TypeError(f"{self!r} is not a Python dict: call its method `copy`")
+
     def watch(
         self,
         *,
@@ -379,6 +405,9 @@ class Set(SharedObject, Generic[V]):
 
     def __iter__(self) -> Iterator[V]:
         yield from self._while_open(self.copy())
+
+    def __contains__(self, item: V) -> bool:
+        return self.contains(item)
 
     def watch(
         self,

@@ -16,7 +16,7 @@ from paxos.testing import LocalCluster
 
 ONCE = {"max_attempts": 1, "dead_letters": "dead"}
 
-UNDECODABLE = repr(b"\x81\xa2by\xa3sms")
+UNDECODABLE = "<8 bytes>"
 """`NewJob("sms")`, as a log message shows it."""
 
 
@@ -51,7 +51,7 @@ def test_undecodable_items_are_moved_only_to_reach_another_item(
         assert commands == []
         moved, left = logged(caplog)
         assert f"<queue[Job] 'jobs'>: moving the item {UNDECODABLE} to the end" in moved
-        assert "fax" in left
+        assert f"leaving the undecodable item {UNDECODABLE}" in left
         jobs.put(NewJob("mail"))
         assert get(worker.queue[OldJob]("jobs"), 0) == OldJob("mail")
     assert jobs.copy() == [NewJob("sms"), NewJob("fax")]
@@ -74,7 +74,7 @@ def test_pop_moves_an_undecodable_item_to_the_end(
 ) -> None:
     for by in ("sms", "mail"):
         node.queue[NewJob]("jobs").put(NewJob(by))
-    with pytest.raises(DecodeError, match=r"'jobs', item \{'by': 'sms'\}"):
+    with pytest.raises(DecodeError, match=r"'jobs', an item"):
         node.queue[OldJob]("jobs").pop()
     assert node.queue[NewJob]("jobs").copy() == [NewJob("mail"), NewJob("sms")]
     assert f"moving the item {UNDECODABLE} to the end" in caplog.text

@@ -73,7 +73,7 @@ def test_an_undecodable_job_is_reported_with_its_queue(node: LocalCluster) -> No
         node.queue[NewJob]("jobs").put(NewJob(by))
     queue = node.queue[OldJob]("jobs")
     for read in (queue.jobs, queue.copy):
-        with pytest.raises(DecodeError, match=r"'jobs', item \{'by': 'sms'\}"):
+        with pytest.raises(DecodeError, match=r"'jobs', an item"):
             read()
     errors: list[DecodeError] = []
     assert [job.item for job in queue.jobs(on_error=errors.append)] == [OldJob("mail")]

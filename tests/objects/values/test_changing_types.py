@@ -475,7 +475,7 @@ async def check_queue(local, old, new, good, bad):
     first, _ = await rules.copy(on_error=errors.append)
     assert len(errors) == 1
     for read in (rules.copy(), rules.pop()):
-        with pytest.raises(DecodeError, match=r"'rules', item \{"):
+        with pytest.raises(DecodeError, match=r"'rules', an item"):
             await read
     assert await rules.pop() == first
     async with rules.take() as item:

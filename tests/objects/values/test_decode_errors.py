@@ -25,7 +25,7 @@ REASON = "cannot decode a int written with a different definition: Expected `int
             f"'stock', key 7: {REASON}. Upgrade this client, or overwrite the key",
         ),
         (lambda: decode_key("stock", INTEGERS, TEA), "tea", f"'stock', key 'tea': {REASON}"),
-        (lambda: decode_item("stock", INTEGERS, TEA), None, f"'stock', item 'tea': {REASON}"),
+        (lambda: decode_item("stock", INTEGERS, TEA), None, f"'stock', an item: {REASON}"),
     ],
     ids=["value", "key", "item"],
 )

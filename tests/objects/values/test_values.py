@@ -413,7 +413,7 @@ def test_a_waiting_worker_logs_each_unreadable_item_once(caplog: pytest.LogCaptu
                 await worker
 
     run_in_virtual_time(main())
-    assert [sum(by in line for line in caplog.messages) for by in ("sms", "fax")] == [1, 1]
+    assert sum("<8 bytes>" in line for line in caplog.messages) == 2
 
 
 @pytest.mark.parametrize("size", [4000, 260_000])

@@ -208,6 +208,7 @@ class _Limits:
     # Moving windows.
 
     async def hit_moving(self, key: str, limit: int, expiry: int, cost: int) -> bool:
+        cost = max(0, _check_cost(cost))  # as with Redis, a hit earns no credit
         return bool(await self._hit(cost, self._decide_moving, key, limit, expiry))
 
     async def _decide_moving(

@@ -21,7 +21,7 @@ from paxos.objects._client.cached import cached_property
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.contexts import block
 from paxos.objects._client.first_start import ending_on_stop_signal
-from paxos.objects._client.names import stored_text
+from paxos.objects._client.names import lock_name
 from paxos.objects._client.signals import cancel_on_sigterm
 from paxos.objects._containers.base import SharedObject
 from paxos.objects._containers.counters import Counter
@@ -389,7 +389,7 @@ class ObjectCluster(ObjectClient):
         Returns:
             A claim for each contender, with its `note`. The list is empty if the lock is free.
         """
-        name = stored_text("the name of a lock", lock)
+        name = lock_name(lock)
         return await self.read(Objects.line.call(name))
 
     async def force_release(self, claim: Claim) -> bool:

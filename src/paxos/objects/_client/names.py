@@ -1,5 +1,7 @@
 """Names as the cluster stores them. A program may pass an enum member or a UUID for a string."""
 
+from paxos.errors import MisuseError
+from paxos.objects._machine.locks import QUEUE
 from paxos.objects._values.serializers import check_text, coder_for
 
 
@@ -10,6 +12,14 @@ def stored_text(what: str, text: str) -> str:
         return text
     coder = coder_for(str)
     stored: str = coder.decode(coder.encode(text, to_store=False))
+    return stored
+
+
+def lock_name(name: str) -> str:
+    """Return the stored name of a user's lock. Raises `MisuseError` for one of a queue."""
+    stored = stored_text("the name of a lock", name)
+    if stored.startswith(QUEUE):
+        raise MisuseError(f"the name of a lock must not start with {QUEUE!r}: add a prefix")
     return stored
 
 

@@ -5,7 +5,7 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing
 from functools import partial
-from typing import Any, ClassVar, Final, TypeVar, cast, get_args
+from typing import Any, ClassVar, Final, NoReturn, TypeVar, cast, get_args
 
 from paxos.errors import FaultError, MisuseError
 from paxos.objects._client.cached import cached_property
@@ -47,6 +47,10 @@ class SharedObject(Named):
 
     def __repr__(self) -> str:
         return f"<{self.kind} {self.name!r}>"
+
+    def __bool__(self) -> NoReturn:
+        method = "get" if self.word == "counter" else "size"
+        raise TypeError(f"{self!r} has no truth value: call its method `{method}`")
 
     @cached_property
     def kind(self) -> str:

@@ -191,9 +191,15 @@ class Dict(SharedObject, Generic[K, V]):
 
         Raises:
             MisuseError: A record with unknown fields cannot be matched with a record in `new`,
-                as when an item of a list is replaced. The key was not changed.
+                as when an item of a list is replaced. Or `old` or `new` is None, but the values are
+                declared as optional. The key was not changed.
         """
         lifetime = lifetime_of(ttl, holding, ephemeral=ephemeral, keep_ttl=keep_ttl)
+        if (old is None or new is None) and self._value.is_optional:
+            raise MisuseError(
+                f"in a {self.kind}, None could mean a value or a missing key: use a transaction, "
+                "with `get(key, default)`, `set` and `pop`"
+            )
         if new is None and (lifetime.ttl or lifetime.is_ephemeral):
             raise MisuseError("`new` is None, which removes the key: omit `ttl` and `ephemeral`")
         old_data = None if old is None else self._value.encode(old, to_store=False)
@@ -436,6 +442,9 @@ class Dict(SharedObject, Generic[K, V]):
     async def __aiter__(self) -> AsyncIterator[K]:
         async for key in paced(await self._keys()):
             yield key
+
+    async def _has_key(self, key: K) -> bool:
+        return await self._get(await self._stored_key(key)) is not None
 
     async def _keys(self) -> dict[K, None]:
         """Return the keys at one point in time, without decoding any value."""

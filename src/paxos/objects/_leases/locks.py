@@ -27,7 +27,7 @@ from paxos.objects._client.deadlines import (
     time_until,
     wait_of,
 )
-from paxos.objects._client.names import stored_text
+from paxos.objects._client.names import lock_name, stored_text
 from paxos.objects._client.signals import is_crash, observe_shutdown
 from paxos.objects._leases.ephemeral_keys import KeyWrite
 from paxos.objects._leases.handles import AcquiredLock, OnLost
@@ -137,7 +137,7 @@ class Locks(Holds):
         """Check the arguments of a lock, and wait for it."""
         if note is None:
             note = self._owner._default_note  # pyright: ignore[reportPrivateUsage] - not for applications
-        name = stored_text("the name of a lock", lock)
+        name = lock_name(lock)
         note = stored_text("a note", note)
         # `LARGEST` stands for the lease and the claim number, which are not known yet.
         self._cluster.check_size(claim_of(name, note, terms, LARGEST, LARGEST))

@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from paxos.objects._client.contexts import timed
-from paxos.objects._client.names import Named
+from paxos.objects._client.names import Named, lock_name
 from paxos.objects._leases.handles import OnLost
 from paxos.objects._leases.lock_handle import HeldLock
 from paxos.objects._machine.machine import Objects
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 class _NamedLock(Named):
     def __init__(self, cluster: ObjectClient, name: str) -> None:
         """Refer to the lock or election with this name."""
+        lock_name(name)
         self.name = name
         self._cluster = cluster
 

@@ -166,7 +166,7 @@ class Consumer(Generic[V]):
             return self.coder.decode(taken.data), taken.attempt
         except MisuseError as error:
             if self._has_dead_letters:
-                item = self._quote(taken.data)
+                item = _describe(taken.data)
                 log.warning("%s: attempt at %s failed: %s", self._label, item, error)
                 return None
             if hash(taken.data) not in self._logged:
@@ -180,7 +180,7 @@ class Consumer(Generic[V]):
 
     def log_move(self, data: bytes, error: MisuseError) -> None:
         """Log that an undecodable item goes to the end of the queue."""
-        log.warning("%s: moving the item %s to the end: %s", self._label, self._quote(data), error)
+        log.warning("%s: moving the item %s to the end: %s", self._label, _describe(data), error)
 
     async def is_stuck(self, deadline: float) -> bool:
         """Whether the queue has only items that cannot be decoded. If so, set `resume_at`.
@@ -209,12 +209,8 @@ class Consumer(Generic[V]):
     def _report_once(self, data: bytes) -> None:
         if hash(data) != self.hint.last_reported:
             self.hint.last_reported = hash(data)
-            item = self._quote(data)
+            item = _describe(data)
             log.warning("%s: leaving the undecodable item %s in the queue", self._label, item)
-
-    def _quote(self, data: bytes) -> str:
-        """Describe an item for the log. The stored form of a model may show its secrets."""
-        return f"<{len(data)} bytes>" if self.coder.has_models else f"{data!r:.200}"
 
     async def _can_decode_any(self, entries: list[tuple[bytes, bytes]]) -> bool:
         for _, data in entries:
@@ -494,3 +490,8 @@ async def _read_with_retries(
             return await retrying(read, queues)
     except TimeoutError:
         raise cluster.locks.unavailable(f"a job of {queues}") from None
+
+
+def _describe(data: bytes) -> str:
+    """Describe an item for the log, without its contents, which may be secret."""
+    return f"<{len(data)} bytes>"

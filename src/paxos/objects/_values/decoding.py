@@ -60,9 +60,7 @@ def decode_item(name: str, coder: Coder[T], data: bytes) -> T:
     try:
         return coder.decode(data)
     except MisuseError as error:
-        # The stored form of a model shows the secrets that its `repr` would mask.
-        item = "an item" if coder.has_models else f"item {_without_type(data)!r:.200}"
-        message = f"{name!r}, {item}: {error}"
+        message = f"{name!r}, an item: {error}"  # its contents may be secret
         raise DecodeError(message, name, None, data) from error.__cause__
 
 

@@ -85,6 +85,7 @@ class Coder(Generic[T]):
         self._verbatim_type = annotation if annotation in (str, bytes, int) else None
         """The declared type, if all its values are read back exactly as they were written."""
 
+        self.is_optional = self.kind == "None" or self.kind.endswith(" | None")
         self.info = info
         self.has_models = any(map(is_model_type, self._types))
         self._records = [inner for inner in self._types if isinstance(inner, Record)]
