@@ -113,7 +113,7 @@ def test_set_writes_the_same_value_as_the_python_api(cluster, paxos, kind, text,
     paxos("set", "config", "flags/beta", text)
     assert config.get("flags/beta") == value
     assert len({*map(json.dumps, paxos("get", "config")["value"].values())}) == 1
-    assert config.compare_and_set("flags/beta", value, None)
+    assert config.compare_and_set("flags/beta", value, value)
 
 
 def test_stats_counts_the_items_that_get_does_not_show(cluster, paxos, capsys):

@@ -265,15 +265,15 @@ def test_the_cluster_is_started_in_the_wrong_directory_on_one_host(hosts):
 # Restoring.
 
 
-def prepare_restore(hosts):
-    hosts.run(BACK_UP)
+def prepare_restore(hosts, back_up=BACK_UP):
+    hosts.run(back_up)
     hosts.stop(*"ABC")
     hosts.configure(replace(hosts.settings, name="shop-2"))
     hosts.distribute("shop.backup")
 
 
-def restore_all(hosts):
-    prepare_restore(hosts)
+def restore_all(hosts, back_up=BACK_UP):
+    prepare_restore(hosts, back_up)
     for node in "ABC":
         hosts.run(for_node(node, RESTORE), node)
 
@@ -354,8 +354,7 @@ def test_all_data_directories_are_deleted_under_running_nodes(hosts, before):
         assert not hosts.data_dir(node).exists()
     backups = hosts.path(ADMIN).glob("?.backup")
     newest = max(backups, key=lambda file: read_backup(file).chosen_below)
-    newest.rename(hosts.path(ADMIN, "shop.backup"))
-    restore_all(hosts)
+    restore_all(hosts, back_up=f"mv {newest.name} shop.backup")
     hosts.start_all()
     hosts.check()
 

@@ -127,7 +127,7 @@ class Node:
 
 
 def accuses(refusal):
-    return refusal.kind is RefusalKind.STALE_DIRECTORY
+    return refusal is not None and refusal.kind is RefusalKind.STALE_DIRECTORY
 
 
 def test_a_node_that_missed_batches_learns_of_them_from_the_next_run() -> None:
