@@ -135,7 +135,7 @@ def test_a_shown_solution_never_counts_as_solved(page: Page) -> None:
 def test_a_shared_mystery_keeps_its_secret(page: Page) -> None:
     show(page, "lesson-18")
     student = student_of(page, share(page, "Which rule is missing?"))
-    expect(student.locator(".task")).to_have_text("Which rule is missing?")
+    expect(student.locator(".task")).to_contain_text("Which rule is missing?")
     expect(student.locator("body")).not_to_contain_text(re.compile("Removed|promise-refuses"))
     assert page.url.endswith("#lesson-18")
 

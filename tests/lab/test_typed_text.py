@@ -89,7 +89,7 @@ def test_a_question_stays_as_typed() -> None:
         teacher = Reader().do("lesson 2").do("open share").do("share", text)
         if not is_refused(teacher, "#lesson-3") and text.strip():
             student = Reader().do("link", teacher.copy.split()[-1])
-            assert f'"task">{" ".join(text.split())}</h2>' in unescape(student.html)
+            assert f"anyway. {' '.join(text.split())}</h2>" in unescape(student.html)
 
 
 @pytest.mark.parametrize(
@@ -101,7 +101,7 @@ def test_a_question_stays_as_typed() -> None:
         ("write A", "tea", "an equals sign"),
         ("write A", "k" * 2000 + " = v", "The key is too long"),
         ("type", 'ask A put k ""', "The value is empty"),
-        ("type", 'ask A put k "a\\nb"', "remove U+000A"),
+        ("type", 'ask A put k "a\\nb"', "an unusual space"),
         ("type", 'ask A put k "\\ud800"', "lone surrogate"),
         ("type", " ", "The command is empty"),
         ("share", "?" * 201, "at most 200 characters"),

@@ -44,6 +44,7 @@ def test_a_link_restores_the_page_after_any_click():
     for _ in range(40):
         enabled = re.findall(r'<button(?![^>]* disabled)[^>]* data-do="([^"]*)"', page["html"])
         page = click(workbench, html.unescape(choose(enabled)), page["state"])
+        page = click(workbench, "pause", page["state"])  # a link does not start playback
         assert click(workbench, "link", value=page["link"]) == page, f"seed {seed}"
 
 

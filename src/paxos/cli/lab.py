@@ -12,6 +12,7 @@ from contextlib import suppress
 from paxos.cli.output import OK, Answer, Output
 from paxos.cli.replay import find_scenario
 from paxos.errors import MisuseError
+from paxos.lab._model.search import can_search
 from paxos.lab._workbench.clicks import Workbench, parse_link
 from paxos.lab.play import Page, answer, new_cluster, played
 from paxos.lab.server import LabServer
@@ -112,6 +113,10 @@ def _link_to_failure(link: str, out: Output) -> str:
     """Click "Find a failure" on the page of a link, and return the link of the result."""
     page = Page()
     page.click("link", link)
+    run = page.recording
+    if not (can_search(run) or run.has_time or run.is_log):
+        out.print("The search cannot check this rule, so here is the run as it is.")
+        return link
     out.print("Searching for a failure ...")
     page.click("seek", "")
     while page.seeks:

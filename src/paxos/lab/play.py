@@ -241,8 +241,9 @@ class Page(PageState):
         text = run.exercise(self.at, question) if question else run.text_until(self.at)
         if text == FRESH:  # that would open the first screen
             text = f"# {headline_of(run, 0)}\n{text}"
+        is_shown = self.is_shown and self.at > self.home
         exercise = PageState(
-            pack(text), self.at, lesson=self.lesson, is_shown=self.is_shown, beside=self.beside
+            pack(text), self.at, lesson=self.lesson, is_shown=is_shown, beside=self.beside
         )
         self.shared = exercise.link
 
@@ -423,8 +424,13 @@ class Page(PageState):
 
     def do_drop(self, rule: str, _: str) -> None:
         """Replay the run without a rule, then deliver the message that the quiz asked about."""
-        run = replayed_without(self._branch(), self.asked, rule)
+        line = self.asked
+        run = replayed_without(self._branch(), rule)
         self._go_on_with(run.text_until(run.last))
+        try:
+            self._perform(line)
+        except MisuseError:
+            self.note = "Without the rule, the earlier steps differ, so that message is not sent."
 
     # The steps that actions share.
 

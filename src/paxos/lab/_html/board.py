@@ -77,7 +77,7 @@ def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -
     letter = copies[0]
     sender, recipient = letter.ends
     deliver_command = run.line_of(letter, state.at)
-    obstacle = _obstacle(run, state.at, letter)
+    obstacle = run.obstacle(letter, state.at)
     count_prefix = f"{len(copies)} \u00d7 " if len(copies) > 1 else ""
     text = count_prefix + message_text(letter.message, paper=state.paper)
     title = obstacle or f"Deliver to {recipient}: {text}"
@@ -113,16 +113,6 @@ def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -
     )
     actions = [deliver] if run.is_explored else [deliver, drop]  # the explorer only delays
     return el("li", actions, cls=css, data_key=key, data_from=sender, data_sent=letter.sent)
-
-
-def _obstacle(run: Recording, at: int, letter: Letter) -> str:
-    """Say why a message cannot be delivered. Empty if it can."""
-    sender, recipient = letter.ends
-    if not run.beats[at].nodes[recipient].is_up:
-        return f"{recipient} is down: restart it"
-    if letter.ends in run.beats[at].cut:
-        return f"The link {sender}-{recipient} is cut: restore it"
-    return ""
 
 
 def card(run: Recording, state: PageState, name: str) -> Html:

@@ -203,8 +203,8 @@ def _arrows(run: Recording, at: int, first: int, *, paper: bool) -> Iterator[Pic
             is_redundant_notice = isinstance(message, ChosenBelow) and not has_effect
             if first <= step <= at and not is_redundant_notice:
                 key = f"{letter.id}-{step}"
-                is_cut = letter.ends in run.beats[at].cut
-                redeliver = "" if is_cut else f"act {run.line_of(letter, at)}"  # sent by a click
+                obstacle = run.obstacle(letter, at)
+                redeliver = "" if obstacle else f"act {run.line_of(letter, at)}"  # for a click
                 yield PictureArrow(key, *origin, step, "arrived", message, label, redeliver)
         if letter.lost is not None and first <= letter.lost <= at:
             yield PictureArrow(str(letter.id), *origin, letter.lost, "lost", message, label)

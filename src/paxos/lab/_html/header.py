@@ -238,10 +238,9 @@ def is_secret(run: Recording, state: PageState) -> bool:
 
 
 def _task(run: Recording, state: PageState) -> str:
-    """Return the question of a shared exercise, or else the task of a lesson."""
-    if run.question or state.lesson < 0:
-        return run.question
-    return LESSONS[state.lesson].version_for(run).task
+    """Return the task of a lesson, and the question of a shared exercise."""
+    task = LESSONS[state.lesson].version_for(run).task if state.lesson >= 0 else ""
+    return f"{task} {run.question}".strip()
 
 
 def _lesson_hint(run: Recording, state: PageState) -> tuple[Child, str]:
@@ -265,7 +264,8 @@ def _lesson_hint(run: Recording, state: PageState) -> tuple[Child, str]:
         return _failure(run, state), "trouble"
     if state.shows_hint:
         return [el("b", "Hint: "), lesson.hint], ""
-    if misspelling := _misspelling(run, lesson.goal):
+    just_proposed = {it for it in run.values if f" wants {it}" in run.beats[state.at].caption.text}
+    if misspelling := _misspelling(run, lesson.goal, just_proposed):
         return misspelling, ""
     if state.at == opening_beat and state.lesson > 0:  # at the start of any lesson but the first
         return lesson.opening, ""
@@ -274,10 +274,10 @@ def _lesson_hint(run: Recording, state: PageState) -> tuple[Child, str]:
     return advice or new_word(run, state.at), ""
 
 
-def _misspelling(run: Recording, goal: str) -> str:
+def _misspelling(run: Recording, goal: str, values: set[str]) -> str:
     """Point out a proposed value that only resembles the drink which a lesson's goal names."""
     for drink in set(DRINKS).intersection(goal.split()):
-        for value in sorted(run.values - {drink}):
+        for value in sorted(values - {drink}):
             if drink in value.casefold() and not run.is_log:
                 return (
                     f"The task needs exactly “{drink}”. To the nodes, “{value}” is another value."
@@ -296,7 +296,7 @@ def _failure(run: Recording, state: PageState) -> Child:
     again = button("Try this lesson again", f"lesson {state.lesson}")
     return [
         f"{why}, so this attempt failed. ",
-        _misspelling(run, lesson.goal),
+        _misspelling(run, lesson.goal, run.values),
         " ",
         hint,
         " ",

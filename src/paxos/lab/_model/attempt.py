@@ -25,20 +25,20 @@ def attempt(run: Recording, line: str) -> Attempt:
     before = _state_of(run)
     first_happening = len(run.player.happenings)
     output = run.perform(line)
-    for happening in run.player.happenings[first_happening:]:
-        if isinstance(happening, Arrived):
-            sender = happening.envelope.sender.node_id
-            recipient = happening.envelope.recipient
-            if (sender, recipient) in run.player.cut:
-                raise MisuseError(f"The link {sender}-{recipient} is cut: restore it first.")
-    has_effect = _state_of(run) != before
+    arrivals = [it for it in run.player.happenings[first_happening:] if isinstance(it, Arrived)]
+    for arrival in arrivals:
+        sender = arrival.envelope.sender.node_id
+        recipient = arrival.envelope.recipient
+        if (sender, recipient) in run.player.cut:
+            raise MisuseError(f"The link {sender}-{recipient} is cut: restore it first.")
+    has_effect = bool(arrivals) or _state_of(run) != before  # an ignored message is shown too
     run.settle()
     return Attempt(has_effect, output)
 
 
 def _state_of(run: Recording) -> list[object]:
     """Return everything that a command can change."""
-    shown = [run.last, list(run.letters), list(run.player.undelivered)]
+    shown = [list(run.letters), list(run.player.undelivered)]
     if isinstance(run.player, Player):
         return [shown, run.player.state(with_clocks=run.has_time)]
     return [shown, run.steps_until(run.last)]  # the explorer offers only steps that have an effect

@@ -80,11 +80,11 @@ def possible_answers(run: Recording, line: str) -> dict[str, str]:
     return dict(sorted(answers.items()))
 
 
-def replayed_without(run: Recording, line: str, rule: str) -> Recording:
-    """Replay a run and one more line without a rule, skipping the steps that become impossible."""
+def replayed_without(run: Recording, rule: str) -> Recording:
+    """Replay a run without a rule, skipping the steps that become impossible."""
     opening, *steps = run.steps_until(run.last)
     other = Recording(f"{opening} breaks={rule_of(rule).id}")
-    for step in (*steps, line):
+    for step in steps:
         with suppress(MisuseError):
             other.perform(step)
     return other

@@ -327,9 +327,16 @@ class Recording:
         This excludes messages to a node that is down, and messages across a cut link.
         """
         at = self.last if at is None else at
-        cut = self.beats[at].cut
-        nodes = self.beats[at].nodes
-        return [m for m in self.in_flight(at) if m.ends not in cut and nodes[m.ends[1]].is_up]
+        return [letter for letter in self.in_flight(at) if not self.obstacle(letter, at)]
+
+    def obstacle(self, letter: Letter, at: int) -> str:
+        """Say why a message cannot be delivered after a beat. Empty if it can."""
+        sender, recipient = letter.ends
+        if not self.beats[at].nodes[recipient].is_up:
+            return f"{recipient} is down: restart it"
+        if letter.ends in self.beats[at].cut:
+            return f"The link {sender}-{recipient} is cut: restore it"
+        return ""
 
     def sent_in(self, at: int) -> set[Envelope[Any]]:
         """Return the messages that were sent in a beat."""

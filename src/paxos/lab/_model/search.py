@@ -99,9 +99,8 @@ class FailureSearch:
 
     def _begin_next(self) -> None:
         self._search = Search(self._tables.pop(0), look_after=STATES_PER_REQUEST)
-        self._parts = (
-            self._search.parts()
-        )  # a generator that pauses after every `look_after` states
+        # This generator pauses after every `look_after` states.
+        self._parts = self._search.parts()
 
     def go_on(self) -> None:
         """Run one slice of the search."""

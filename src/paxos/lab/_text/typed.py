@@ -12,6 +12,11 @@ MAX_QUESTION = 200
 DAMAGED = "\ufffd"
 """What the page's script sends in place of half a character."""
 
+JOINERS = "\u200c\u200d"
+"""Invisible, but a part of Persian words and of emoji."""
+
+_ONE_WORD = "A key is one word: use only letters, digits and _ . / + - in it."
+_QUOTED_KEY = re.compile(r'ask \S+ \S+ "')
 _QUOTED = re.compile(r'"(?:[^"\\]|\\.)*"')
 _ESCAPES = re.compile(r"\\\\|(?:\\u[0-9a-f]{4})+")
 """An escaped backslash is matched too, because the `u` after it starts no escape."""
@@ -22,11 +27,17 @@ def check_text(text: str, what: str) -> None:
     if not text:
         raise MisuseError(f"The {what} is empty: type a word or two.")
     for character in text:
-        if character == DAMAGED or not character.isprintable():
+        if character.isspace() and character != " ":
+            raise MisuseError(f"The {what} has an unusual space: type a plain one instead.")
+        if character == DAMAGED or not _can_show(character):
             code = f"U+{ord(character):04X}"
             raise MisuseError(f"The {what} has a character that cannot be shown: remove {code}.")
     if text != " ".join(text.split()):
         raise MisuseError(f"The {what} has a space that would not show: remove the extra spaces.")
+
+
+def _can_show(text: str) -> bool:
+    return all(character.isprintable() or character in JOINERS for character in text)
 
 
 def value_of(field: str) -> str:
@@ -44,7 +55,7 @@ def write_of(field: str) -> str:
     key = before.strip()
     check_text(key, "key")
     if text_of_value(key) != key:  # a scenario cannot quote a key
-        raise MisuseError("A key is one word: use only letters, digits and _ . / + - in it.")
+        raise MisuseError(_ONE_WORD)
     if len(key.encode()) > MAX_VALUE_BYTES:
         raise MisuseError(f"The key is too long: use at most {MAX_VALUE_BYTES} bytes.")
     return f"{key} {value_of(value)}"
@@ -56,6 +67,8 @@ def command_of(field: str) -> str:
     if not words:
         raise MisuseError("The command is empty: type one, such as crash A.")
     line = " ".join(words)
+    if _QUOTED_KEY.match(line):
+        raise MisuseError(_ONE_WORD)
     for quoted in _QUOTED.findall(line):
         check_text(parse_value(quoted), "value")
     check_text(line, "command")
@@ -77,6 +90,6 @@ def readable(line: str) -> str:
 
     def decoded(escapes: re.Match[str]) -> str:
         text: str = json.loads(f'"{escapes[0]}"')
-        return text if text.isprintable() and not text.isascii() else escapes[0]
+        return text if _can_show(text) and not text.isascii() else escapes[0]
 
     return _ESCAPES.sub(decoded, line)

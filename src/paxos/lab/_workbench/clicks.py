@@ -19,8 +19,8 @@ MAX_STEPS = 2000
 
 
 class _State(msgspec.Struct):
-    run: str
-    at: int
+    run: str = ""
+    at: int = 0
 
 
 class _Click(msgspec.Struct):

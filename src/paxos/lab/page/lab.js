@@ -74,10 +74,17 @@ async function send(action, value = "", visit = null) {
 }
 
 async function exchange({ action, value, visit }) {
-  if (visit?.state) state = { ...visit.state, paper: state?.paper, quiz: state?.quiz, beside: state?.beside }; // settings stay
+  if (visit?.state) {
+    const { beside } = document.querySelector("[data-do=beside]") ? state : visit.state; // if this page had the choice
+    state = { ...visit.state, paper: state?.paper, quiz: state?.quiz, beside }; // settings stay
+  }
   const width = Math.round(innerWidth / zoom());
   const answer = JSON.parse(await ask({ do: action, value: value.toWellFormed(), state, width }));
-  if (waiting.slice(1).some((later) => later.visit)) return; // it would overwrite the place that the reader went to
+  if (waiting.slice(1).some((later) => later.visit)) {
+    state = answer.state; // keep its settings, but showing it would overwrite the place that the reader went to
+    remember(action);
+    return;
+  }
   show(answer, action);
   const field = document.querySelector("[data-do=type] input");
   if (action === "type" && !state.is_trouble && field?.value === value) field.value = "";
@@ -104,7 +111,7 @@ function show(answer, action) {
   if (!focused.isConnected || focused.disabled) {
     const next = focused.dataset.next && document.querySelector(focused.dataset.next);
     const scope = document.querySelector("dialog") ?? document;
-    (next || scope.querySelector("[data-home]:enabled"))?.focus({ preventScroll: true });
+    (next || scope.querySelector("[data-home]:enabled") || scope.querySelector("[data-do=type] input"))?.focus({ preventScroll: true });
   }
   revealNext();
   remember(action);
@@ -199,8 +206,7 @@ addEventListener("resize", () => {
   if (shownWidth !== innerWidth / zoom() || zoom() > 1) send("look"); // phones resize whenever they scroll
   shownWidth = innerWidth / zoom();
 });
-const reloaded = history.state; // null in a new tab
 load();
+const quiz = history.state?.quiz; // a new tab has no history
+if (saved.paper || quiz) state = { paper: saved.paper, quiz }; // without a state, a static site has the first answers ready
 send("link", location.hash);
-if (saved.paper) send("terms");
-if (reloaded?.quiz) send("quiz");

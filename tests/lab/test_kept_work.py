@@ -1,0 +1,52 @@
+"""The page keeps a reader's steps, credit and text, and says what it cannot do."""
+
+import pytest
+
+from lab.reader import Reader
+from paxos.cli.lab import _link_to_failure
+from paxos.cli.output import Output
+
+
+def lesson_3():
+    return Reader().do("link", "#lesson-3")
+
+
+def student_of(teacher, question=""):
+    shared = teacher.do("share", question).copy
+    return Reader().do("link", shared.split()[-1])
+
+
+def test_a_command_with_only_a_caption_keeps_the_later_steps():
+    reader = lesson_3().do("go", "2")
+    before = reader.state["run"]
+    assert reader.do("type", "free A").state["run"] == before
+
+
+def test_a_shared_lesson_shows_its_task_and_the_question():
+    html = student_of(lesson_3(), "What does B see?").html
+    assert "Get coffee chosen anyway. What does B see?" in html
+
+
+def test_a_lesson_that_is_shared_at_its_start_can_be_solved():
+    teacher = lesson_3().click("Show me").do("go", "4")
+    assert "is_shown" not in student_of(teacher).state
+
+
+def test_the_hint_about_spelling_is_only_at_its_proposal():
+    reader = lesson_3().do("propose B", "Coffee")
+    assert "needs exactly" in reader.html
+    assert "needs exactly" not in reader.do("type", "lose all").html
+
+
+@pytest.mark.parametrize("value", ["\u0645\u06cc\u200c\u062e", "\U0001f468\u200d\U0001f467"])
+def test_a_joiner_stays_in_a_value(value):
+    assert f"B wants {value}" in lesson_3().do("propose B", value).html
+
+
+def test_a_typed_command_refuses_a_quoted_key():
+    assert "one word" in Reader().do("link", "#log").do("type", 'ask A put "a b" x').state["note"]
+
+
+def test_find_opens_a_story_that_the_search_cannot_check():
+    link = "#break-saved-means-synced"
+    assert _link_to_failure(link, Output()) == link
