@@ -91,7 +91,7 @@ def _init_running_node(
         if named is None or named.disk != record.disk:
             raise MisuseError(
                 f"{node_id} is running with another data directory than {data_dir}. If that is "
-                f"intended, run `paxos init --node {node_id}` without a directory"
+                f"intended, and it has never run before, run `paxos init --node {node_id}` alone"
             )
     asyncio.run(initialize(cluster, node))
     out.print(f'Initialized cluster "{cluster.name}". It starts once all its nodes are running')

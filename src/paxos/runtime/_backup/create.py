@@ -164,7 +164,8 @@ async def _rescue(node: LogClient, cluster: Cluster, file: File, timeout: float)
     backup = await _fetch(node, cluster, file, status.applied_below, timeout)
     log.warning(
         "%s has lost its data directory, so this backup ends at slot %d, and may lack later "
-        "writes. Back up each such node, and restore the backup with the most slots",
+        "writes. Back up each such node. If most have lost theirs, stop all nodes, and "
+        "restore the backup with the most slots",
         status.node_id,
         backup.chosen_below,
     )
