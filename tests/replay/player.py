@@ -76,7 +76,7 @@ def fill(cluster_file):
     all_done = Barrier(len(node_ids), timeout=60)
 
     def run(node_id):
-        with blocking.join(path, node_id, timeout=60) as cluster:
+        with blocking.join(path, node_id) as cluster:
             if node_id == "A":
                 cluster.dict[str, int]("stock").set("bolt", 3)
                 cluster.dict[str, int]("stock").set("nut", 4)

@@ -1,9 +1,10 @@
 """A state machine that is bound to its thread gets every command, however a node loads it."""
 
 import asyncio
+import gc
 import sqlite3
 import threading
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
 from contextlib import AsyncExitStack
 from functools import cached_property
 from pathlib import Path
@@ -27,6 +28,13 @@ from runtime.log_loopback import LogLoopback
 
 # A node discards machines without closing them.
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
+
+
+@pytest.fixture(autouse=True)
+def collect_machines() -> Generator[None]:
+    """Let those warnings come while they are ignored, and not in a later test."""
+    yield
+    gc.collect()
 
 
 def new_database() -> sqlite3.Connection:
