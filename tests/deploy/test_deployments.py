@@ -150,6 +150,9 @@ def is_ready(host: str, port: int) -> bool:
     try:
         with urllib.request.urlopen(f"http://{host}:{port}/readyz", timeout=5) as answer:
             return answer.status == 200
+    except urllib.error.HTTPError as refusal:
+        refusal.close()
+        return False
     except OSError:
         return False
 

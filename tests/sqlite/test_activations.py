@@ -91,8 +91,8 @@ async def test_a_client_without_unique_numbers_is_refused_too(tmp_path):
     async with open_shop(tmp_path, machine=app(TABLE)) as shop:
         client = await deploy(shop, **dict.fromkeys("ABC", UNIQUE))
         await client.call(App.run.call("insert into t values (1)"))
-        with pytest.raises(RefusedError, match="UNIQUE"):
-            await client._request(rpc.AskToActivate(0, 2), 10)
+        reply = await client._request(rpc.AskToActivate(0, 2), 10)
+        assert "UNIQUE" in reply.reason
 
 
 @pytest.mark.parametrize(

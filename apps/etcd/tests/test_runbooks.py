@@ -9,6 +9,7 @@ import sys
 from collections import defaultdict
 from contextlib import closing
 from pathlib import Path
+from secrets import token_hex
 
 import pytest
 
@@ -190,6 +191,7 @@ def test_the_cluster_file_in_the_readme_takes_the_import_of_the_guide(tmp_path, 
     with closing(Operator(tmp_path)) as operator:
         reader = Reader(operator)
         (tmp_path / "cluster.toml").write_text(reader.localized(file))
+        (tmp_path / "etcd.secret").write_text(token_hex())
         for node_id, name in zip("ABC", THREE, strict=True):
             reader.addresses["10.0.0.1:2379"] = f"127.0.0.1:{operator[name].port}"
             own = reader.localized(start.replace("--node A", f"--node {node_id}"))

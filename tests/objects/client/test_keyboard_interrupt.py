@@ -48,9 +48,11 @@ class Interrupt:
         finally:
             sys.settrace(before)
 
-    def _trace(self, frame: FrameType, event: str, _: object) -> Any:
+    def _trace(self, frame: FrameType, event: str, argument: Any) -> Any:
         if self.place or not frame.f_code.co_filename.startswith(TRACED):
             return None
+        if event == "exception" and argument[0] is GeneratorExit:
+            frame.f_trace_lines = False  # Python ignores errors in the finalizer of a generator
         self._left -= event == "line"
         if self._left < 0:
             self.place = f"{frame.f_code.co_qualname}, line {frame.f_lineno}"

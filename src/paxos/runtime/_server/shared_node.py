@@ -150,7 +150,7 @@ def import_for_node(settings: Cluster) -> None:
 
     A child waits forever for a module that another thread was importing at the fork.
     """
-    names = ["ctypes", "encodings.idna", "importlib.metadata", "resource"]
+    names = ["ctypes._layout", "encodings.idna", "importlib.metadata", "resource"]
     if settings.http is not None:
         names.append("paxos.runtime._metrics.prometheus")
     for name in names:
