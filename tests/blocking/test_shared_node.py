@@ -13,7 +13,7 @@ LATE_IMPORTS = """
 import sys, time
 from paxos import blocking
 
-with blocking.join("cluster.toml", "A", shared=True) as cluster:
+with blocking.join("cluster.toml", "A", shared={shared}) as cluster:
     before = set(sys.modules)
     while cluster.not_ready_reason():
         time.sleep(0.05)
@@ -59,8 +59,9 @@ def output_of(program, cluster_file):
 
 
 @pytest.mark.long
-def test_the_node_imports_nothing_that_a_forked_worker_could_wait_for(cluster_file):
-    assert output_of(LATE_IMPORTS, cluster_file) == "[]\n"
+@pytest.mark.parametrize("shared", [False, True])
+def test_the_node_imports_nothing_that_a_forked_worker_could_wait_for(cluster_file, shared):
+    assert output_of(LATE_IMPORTS.format(shared=shared), cluster_file) == "[]\n"
 
 
 @pytest.mark.long

@@ -48,6 +48,7 @@ from paxos.runtime._message_network.network import MessageNetwork
 from paxos.runtime._message_network.settings import on_network
 from paxos.runtime._metrics.readiness import ask_for_report, reason_from
 from paxos.runtime._process.forks import UWSGI_HOOKS, expects_unsafe_forks
+from paxos.runtime._server.early_imports import import_for_node
 from paxos.state_machine._classes.application import Call, TypedStateMachine
 from paxos.state_machine._classes.durations import milliseconds
 from paxos.state_machine._errors import shown
@@ -577,6 +578,7 @@ async def join(
     directory = first_start.data_dir_of(settings, node) if data_dir is None else Path(data_dir)
     if data_dir is None and isinstance(cluster, Cluster):  # its data may be where it was started
         first_start.refuse_namesake(directory)
+    import_for_node(settings)
     open_cluster = _sharing_node if shared else _owning_node
     opening = open_cluster(settings, node, directory, machine, timeout, _checked_ttl(session_ttl))
     with cancel_on_sigterm():
@@ -625,13 +627,9 @@ async def _sharing_node(
         NodeCheck,
         check_once,
     )
-    from paxos.runtime._server.shared_node import (  # noqa: PLC0415 - as above
-        SharedNode,
-        import_for_node,
-    )
+    from paxos.runtime._server.shared_node import SharedNode  # noqa: PLC0415 - as above
     from paxos.state_machine._fingerprints import command_code as _command_code  # noqa: PLC0415 - as above
 
-    import_for_node(settings)
     directory = directory.absolute()  # noqa: ASYNC240 - no I/O. A takeover may follow a `chdir`
     combined = with_objects(machine)
     own = machine()

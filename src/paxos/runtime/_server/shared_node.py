@@ -10,8 +10,7 @@ import gc
 import logging
 import os
 from collections.abc import AsyncGenerator, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
-from importlib import import_module
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from pathlib import Path
 from typing import Final
 
@@ -19,7 +18,6 @@ from paxos.durable.disk import Directory, Reservation, real_disk
 from paxos.durable.errors import LockedError
 from paxos.errors import MisuseError, PaxosError
 from paxos.runtime._capacity.allocator import release_free_memory
-from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._driver.cleanup import run_to_completion
 from paxos.runtime._driver.disk_thread import off_the_loop
 from paxos.runtime._server.log_server import LogServer
@@ -143,19 +141,6 @@ class SharedNode:
             delay,
             exc_info=None if is_expected else error,
         )
-
-
-def import_for_node(settings: Cluster) -> None:
-    """Import now what the node would import later, when the program may be forking its workers.
-
-    A child waits forever for a module that another thread was importing at the fork.
-    """
-    names = ["ctypes._layout", "encodings.idna", "importlib.metadata", "resource"]
-    if settings.http is not None:
-        names.append("paxos.runtime._metrics.prometheus")
-    for name in names:
-        with suppress(ImportError):  # the node does without it, or reports it
-            import_module(name)
 
 
 async def _free_failed_node() -> None:
