@@ -47,7 +47,7 @@ OUTAGES: dict[str, Callable[[str], list[str]]] = {
 BLOCKS = {"lock", "semaphore", "read", "write", "lead", "take", "take_with_attempt"}
 WAITS = {*BLOCKS, "acquire", "receive", "receive_many"}
 LOCAL = {"rwlock", "check", "close", "counter", "election", "around", "opened"}
-LOCAL |= {"await_on_loop", "run_on_loop", "use_reserve"}
+LOCAL |= {"await_on_loop", "keys", "run_on_loop", "use_reserve"}
 """The methods that need no node."""
 NEEDS_OWN_NODE = {"read_local", "not_ready_reason", "obstacle"}  # the last is an alias
 """A client refuses these. `test_read_local.py` has their outages."""

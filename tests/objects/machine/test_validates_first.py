@@ -162,7 +162,10 @@ def compare(cls, seed, version, steps, workload=random_calls):
                 is_distorted = call.name in names and rng.random() < 0.15
                 payload = distorted(call.payload, rng) if is_distorted else call.payload
                 result = outcome(fast, call.kind, payload)
-                assert result == outcome(reference, call.kind, payload), decode(payload)
+                expected_result = outcome(reference, call.kind, payload)
+                # Only the current version answers queries. An older one has a shorter record.
+                if call.name != "delivery" or version == cls.version:
+                    assert result == expected_result, decode(payload)
                 if isinstance(result, bytes):
                     succeeded.add(call.name)
             assert state_of(fast) == state_of(reference), drawn.name

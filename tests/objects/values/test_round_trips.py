@@ -3,10 +3,12 @@
 import os
 from contextlib import suppress
 from itertools import permutations
+from typing import Any
+from unittest.mock import ANY
 
 import pytest
 from hypothesis import HealthCheck, find, given, settings
-from pydantic import create_model
+from pydantic import Field, create_model
 
 from cli.test_dump import reload
 from cli.test_objects import cluster, node, paxos
@@ -92,3 +94,9 @@ def restored_from_a_snapshot(cluster):
     restored = Objects()
     restored.restore(cluster._wait(take_snapshot()))
     return restored
+
+
+def test_an_excluded_value_that_equals_everything_is_refused():
+    model = create_model("Model", field=(Any, Field(default=None, exclude=True)))
+    with pytest.raises(MisuseError, match="would be read back as"):
+        Coder(model).encode(model(field=ANY))

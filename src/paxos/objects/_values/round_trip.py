@@ -341,6 +341,8 @@ def _pair_unordered(place: Place) -> list[tuple[Any, Any]]:
 
 
 def _is_scalar_preserved(given: Any, decoded: Any) -> bool:
+    if decoded is None:  # the value was dropped, whatever its `==` says
+        return given is None
     if isinstance(decoded, _NUMBERS):
         given = as_builtin_number(given)  # NumPy rounds an integer to compare it with a float
     if are_equal(given, decoded):
