@@ -9,6 +9,7 @@ from pathlib import Path
 
 from paxos import durable
 from paxos._engine.cluster.bootstrap import BootstrapRecord, Voter
+from paxos.cli._init_requests import find_running, initialize, require_unknown
 from paxos.cli.node import default_data_dir
 from paxos.cli.output import OK, Answer, Output
 from paxos.durable.disk import real_disk
@@ -21,7 +22,6 @@ from paxos.runtime._bootstrap.first_start import (
     inspect_bootstrap,
     settings_for_joining,
 )
-from paxos.runtime._bootstrap.initialize import find_running, initialize, require_unknown
 from paxos.runtime._message_network.settings import on_network
 
 START_TIME = 3.0

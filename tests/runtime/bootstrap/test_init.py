@@ -11,6 +11,7 @@ from secrets import token_hex
 import pytest
 
 from paxos import MisuseError
+from paxos.cli._init_requests import find_running, initialize
 from paxos.objects import join
 from paxos.runtime import (
     Address,
@@ -21,7 +22,6 @@ from paxos.runtime import (
     write_cluster_file,
 )
 from paxos.runtime._bootstrap.first_start import WARN_AFTER
-from paxos.runtime._bootstrap.initialize import find_running, initialize
 from paxos.runtime._bootstrap.protocol import decode_record
 from paxos.runtime._decision.client import decide, knows
 from runtime.event_loop import in_event_loop, on_real_sockets
