@@ -20,6 +20,7 @@ class OppositeQuorums(AllQuorums):
     """The nodes stand in a row, with a proposer at each end that asks only the nearest ones."""
 
     def is_delivered(self, envelope: AnyEnvelope) -> bool:
+        is_prepare = isinstance(envelope.message, Prepare)
         if not isinstance(envelope.message, Prepare | Accept):
             return super().is_delivered(envelope)
         proposals = self.bounds.proposals
@@ -29,5 +30,5 @@ class OppositeQuorums(AllQuorums):
         if envelope.sender.node_id != first:
             row.reverse()
         quorums = self.bounds.cluster.real_quorums
-        size = quorums.phase1 if isinstance(envelope.message, Prepare) else quorums.phase2
+        size = quorums.phase1 if is_prepare else quorums.phase2
         return envelope.recipient in row[:size]
