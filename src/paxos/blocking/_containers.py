@@ -319,10 +319,7 @@ class Dict(SharedObject, Generic[K, V]):
     if not TYPE_CHECKING:
 
         def keys(self) -> NoReturn:
-            """Keep `dict` from taking each key for a pair of a key and a value.
-
-            :meta private:
-            """
+            """Raise `TypeError`, or `dict` would take each key for a key and a value."""
             raise TypeError(f"{self!r} is not a Python dict: call its method `copy`")
 
     def watch(

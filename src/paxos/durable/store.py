@@ -282,12 +282,10 @@ class Store:
                 _write_slot(self._file, slot, image)
             self._has_earlier_format = False
 
-    def restore_file(self) -> None:
+    def _restore_file(self) -> None:
         """Write the store's file again, if another program has deleted or replaced it.
 
         Raises `LostError` if the directory itself is gone. The store then remains usable.
-
-        :meta private:
         """
         with self._guard.turn():
             if missing_names(self._directory, [self._file]):

@@ -16,6 +16,7 @@ from paxos.runtime import (
     find_cluster,
     read_cluster_file,
 )
+from paxos.runtime._config.cluster_file import is_exposed, require_credentials
 from paxos.runtime._config.secret import client_tls, read_secrets
 from runtime.access_kit import paxos
 from runtime.event_loop import on_real_sockets
@@ -50,16 +51,16 @@ def cluster_in(directory, text):
     ],
 )
 def test_only_literal_loopback_addresses_need_no_secret(tmp_path, node, exposed):
-    assert cluster_in(tmp_path, f"nodes.A = {{ {node} }}").is_exposed == exposed
+    assert is_exposed(cluster_in(tmp_path, f"nodes.A = {{ {node} }}")) == exposed
 
 
 def test_an_exposed_node_needs_a_secret_unless_it_is_declared_insecure(tmp_path, monkeypatch):
     cluster = cluster_in(tmp_path, 'nodes.A.address = "10.0.0.1:1"')
     with pytest.raises(MisuseError, match="`paxos secret FILE`"):
-        cluster.require_credentials()
-    replace(cluster, insecure=True).require_credentials()
+        require_credentials(cluster)
+    require_credentials(replace(cluster, insecure=True))
     monkeypatch.setenv("PAXOS_SECRET", OLD)
-    cluster.require_credentials()
+    require_credentials(cluster)
 
 
 @on_real_sockets

@@ -40,7 +40,11 @@ from paxos.objects._transactions.driver import Attempt
 from paxos.objects._values.serializers import Timeout, check_seconds
 from paxos.objects._waiting.watch import ChangePoller
 from paxos.runtime._client.log_client import LogClient
-from paxos.runtime._config.cluster_file import Cluster, read_cluster_file
+from paxos.runtime._config.cluster_file import (
+    Cluster,
+    read_cluster_file,
+    require_credentials,
+)
 from paxos.runtime._config.cluster_url import find_cluster
 from paxos.runtime._driver.cleanup import run_to_completion
 from paxos.runtime._errors import UnreachableError
@@ -638,7 +642,7 @@ async def _sharing_node(
     serve = partial(runtime.serve_log, settings, directory, combined, node_id=node)
 
     settings.require_log()
-    settings.require_credentials()
+    require_credentials(settings)
     tls = settings.load_tls(settings.require(node))
     connecting = None if tls is None else tls.connecting
     without_token = dataclasses.replace(settings, token_context=None)

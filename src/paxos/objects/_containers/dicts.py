@@ -195,11 +195,8 @@ class Dict(SharedObject, Generic[K, V]):
                 declared as optional. The key was not changed.
         """
         lifetime = lifetime_of(ttl, holding, ephemeral=ephemeral, keep_ttl=keep_ttl)
-        if (old is None or new is None) and self._value.is_optional:
-            raise MisuseError(
-                f"in a {self.kind}, None could mean a value or a missing key: use a transaction, "
-                "with `get(key, default)`, `set` and `pop`"
-            )
+        if old is None or new is None:
+            self._refuse_optional_values()
         if new is None and (lifetime.ttl or lifetime.is_ephemeral):
             raise MisuseError("`new` is None, which removes the key: omit `ttl` and `ephemeral`")
         old_data = None if old is None else self._value.encode(old, to_store=False)
@@ -442,6 +439,13 @@ class Dict(SharedObject, Generic[K, V]):
     async def __aiter__(self) -> AsyncIterator[K]:
         async for key in paced(await self._keys()):
             yield key
+
+    def _refuse_optional_values(self) -> None:
+        if self._value.is_optional:
+            raise MisuseError(
+                f"in a {self.kind}, None could mean a value or a missing key: use a transaction, "
+                "with `get(key, default)`, `set` and `pop`"
+            )
 
     async def _has_key(self, key: K) -> bool:
         return await self._get(await self._stored_key(key)) is not None

@@ -43,7 +43,7 @@ from paxos.runtime._bootstrap.from_backup import BACKUP, begin_restored
 from paxos.runtime._bootstrap.protocol import BootstrapServer, SilentError, ask, decode_record
 from paxos.runtime._client.log_client import ProbeClient
 from paxos.runtime._config.address import Address
-from paxos.runtime._config.cluster_file import Cluster
+from paxos.runtime._config.cluster_file import Cluster, is_exposed
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.create import create_store, require_cluster
 from paxos.runtime._driver.disk_thread import DiskThread
@@ -429,7 +429,7 @@ async def bootstrap_log(
     with store:
         record = decode_record(store.state)
         bootstrapper = Bootstrapper(
-            record, cluster.initial_configuration, needs_init=cluster.is_exposed
+            record, cluster.initial_configuration, needs_init=is_exposed(cluster)
         )
         if record.state and not record.initial_members:  # a record without its members
             await _save(store, worker, bootstrapper.record)

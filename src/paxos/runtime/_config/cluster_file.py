@@ -253,29 +253,10 @@ class Cluster:
 
         Raises:
             MisuseError: The secret cannot be used.
-
-        :meta private:
         """
         if self.tls is not None or self._secrets():
             return False
-        return self.is_exposed and not self.insecure
-
-    @property
-    def is_exposed(self) -> bool:
-        """Whether the cluster uses TCP, and has an address or `bind` that is not loopback.
-
-        :meta private:
-        """
-        addresses = *self.addresses.values(), *self.binds.values()
-        return self.network is None and not all(address.is_loopback for address in addresses)
-
-    def require_credentials(self) -> None:
-        """Raise `MisuseError` if a node would let in anyone who reaches its port.
-
-        :meta private:
-        """
-        if self.is_open():
-            raise MisuseError(NO_SECRET)
+        return is_exposed(self) and not self.insecure
 
     def _secrets(self) -> tuple[str, ...]:
         if self.network is not None:  # it vouches for its senders
@@ -444,6 +425,18 @@ def warn_of_unreachable(addresses: Mapping[str, Address]) -> None:
                 address,
                 address,
             )
+
+
+def is_exposed(cluster: Cluster) -> bool:
+    """Whether the cluster uses TCP, and has an address or `bind` that is not loopback."""
+    addresses = *cluster.addresses.values(), *cluster.binds.values()
+    return cluster.network is None and not all(address.is_loopback for address in addresses)
+
+
+def require_credentials(cluster: Cluster, tls: TLS | None = None) -> None:
+    """Raise `MisuseError` if a node would let in anyone who reaches its port."""
+    if tls is None and cluster.is_open():
+        raise MisuseError(NO_SECRET)
 
 
 def read_cluster_file(path: Path | str) -> Cluster:

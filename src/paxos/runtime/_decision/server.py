@@ -38,7 +38,7 @@ from paxos.heartbeat import HeartbeatNode
 from paxos.machine import Propose
 from paxos.messages import NO_PROPOSAL, Event, Identity, Proposal, ValueChosen
 from paxos.node import DurableState
-from paxos.runtime._config.cluster_file import Cluster
+from paxos.runtime._config.cluster_file import Cluster, require_credentials
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.create import open_store
 from paxos.runtime._driver.disk_thread import DiskThread, off_the_loop
@@ -89,8 +89,7 @@ async def serve(
         AddressTakenError: The node's port is in use.
         SyncHungError: The disk still hangs when the block exits.
     """
-    if tls is None:
-        cluster.require_credentials()
+    require_credentials(cluster, tls)
     data_dir = Path(data_dir)
     store = await off_the_loop(lambda: open_store(data_dir, cluster), discard=durable.Store.close)
     disk = DiskThread(store.close, data_dir)
@@ -225,10 +224,13 @@ class NodeServer:
 
     def _save(self, state: DurableState[bytes]) -> None:
         self._store.save(encode_state(state))
-        self._store.restore_file()  # a promise in a deleted file is none
+        self._restore_file()  # a promise in a deleted file is none
+
+    def _restore_file(self) -> None:
+        self._store._restore_file()  # pyright: ignore[reportPrivateUsage] - same library
 
     def _check_directory(self) -> None:
-        self.world.disk.perform(self._store.restore_file, self._checked_directory)
+        self.world.disk.perform(self._restore_file, self._checked_directory)
 
     def _checked_directory(self, _: object, error: BaseException | None) -> None:
         # Any other error stops the node at its next save, if it lasts.

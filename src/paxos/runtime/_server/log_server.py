@@ -55,7 +55,7 @@ from paxos.messages import Identity, LeadershipAcquired, LeadershipLost
 from paxos.runtime._capacity.memory_monitor import MemoryMonitor
 from paxos.runtime._client.inquiries import ask_applied_below
 from paxos.runtime._client.log_client import LogClient
-from paxos.runtime._config.cluster_file import Cluster
+from paxos.runtime._config.cluster_file import Cluster, require_credentials
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.revocations import Revocations
 from paxos.runtime._driver.disk_thread import DiskThread
@@ -153,8 +153,7 @@ async def serve_log(
     """
     cluster.require_log()
     cluster = on_network(cluster, network, tls)
-    if tls is None:
-        cluster.require_credentials()
+    require_credentials(cluster, tls)
     data_dir = Path(data_dir)
     may_bootstrap = node_id is not None
     startup = Startup(cluster, data_dir, tls, disk, worker)
