@@ -49,7 +49,7 @@ WAITS = {*BLOCKS, "acquire", "receive", "receive_many"}
 LOCAL = {"rwlock", "check", "close", "counter", "election", "around", "opened"}
 LOCAL |= {"await_on_loop", "keys", "run_on_loop", "use_reserve"}
 """The methods that need no node."""
-NEEDS_OWN_NODE = {"read_local", "not_ready_reason", "obstacle"}  # the last is an alias
+NEEDS_OWN_NODE = {"read_local", "not_ready_reason"}
 """A client refuses these. `test_read_local.py` has their outages."""
 
 
