@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 class _NamedLock(Named):
     def __init__(self, cluster: ObjectClient, name: str) -> None:
         """Refer to the lock or election with this name."""
-        lock_name(name)
         self.name = name
+        lock_name(name)  # only to check it
         self._cluster = cluster
 
 
