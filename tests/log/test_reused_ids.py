@@ -78,3 +78,10 @@ def test_a_node_without_a_vote_also_learns_from_its_contacts():
     step = replace(node, contacts=("B", "C", "D")).step(Tick(), node.deadline)
     asked = [(envelope.recipient, envelope.message) for envelope in step.messages]
     assert asked == [(name, Learn(0)) for name in "ABD"]
+
+
+def test_the_members_from_a_slot_omit_earlier_ones():
+    old, new = (Configuration.of([Member(name, name)]) for name in "AB")
+    configurations = Configurations(((0, old), (5, new)))
+    assert configurations.members_from(4) == (*old.members, *new.members)
+    assert configurations.members_from(5) == new.members

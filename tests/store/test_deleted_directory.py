@@ -19,6 +19,7 @@ from paxos.store._disk_tasks import (
     ReadEntries,
     ReadSnapshot,
 )
+from paxos.store._log_store import files_of
 from paxos.store._memory_snapshot import MemorySnapshot
 from paxos.store._snapshot_info import SnapshotInfo
 from paxos.store._task_results import TaskRefusedError
@@ -75,10 +76,23 @@ def test_a_snapshot_that_cannot_be_fetched_leaves_the_log_usable(archive, data_d
     append(archive.store, 1)
 
 
-def test_a_lost_segment_stops_the_node(archive, data_dir):
-    shutil.rmtree(data_dir)
-    with pytest.raises(LostError):
+def test_a_save_that_needs_a_new_segment_works_once_the_directory_is_back(archive, data_dir):
+    moved = data_dir.rename(data_dir.with_name("moved"))
+    with pytest.raises(TaskRefusedError, match="the directory is gone"):
         archive.perform(lambda it: append(it.store, 60, size=1000))
+    before = archive.store.state.chosen_below
+    moved.rename(data_dir)
+    append(archive.store, 60, size=1000)
+    assert archive.store.state.chosen_below == before + 60
+
+
+def test_a_lost_file_that_breaks_the_log_stops_the_node(archive, data_dir):
+    def lose_a_file(_):
+        with files_of(archive.store)._guard.final:
+            raise LostError(data_dir, "rename failed")
+
+    with pytest.raises(LostError):
+        archive.perform(lose_a_file)
 
 
 def test_a_deleted_snapshot_counts_as_none(archive, data_dir):
