@@ -252,6 +252,7 @@ def test_a_lecture_goes_on_after_a_comparison(page: Page) -> None:
     show(page, "lecture.3")
     press(page, "End")
     click(page, "Compare with the rule", "Continue with all rules")
+    hint(page, "All rules hold now")
     page.reload()
     click(page, "Next story")
     expect(page.locator(".context")).to_contain_text("Story 4 of 4")
