@@ -1,6 +1,7 @@
 """An open log restores the files that it still has open."""
 
 import errno
+import shutil
 from contextlib import suppress
 from random import Random
 
@@ -133,3 +134,24 @@ def test_a_deleted_segment_that_was_being_read_stays_readable(tmp_path):
             (tmp_path / name).unlink()
         log.restore_files()
         assert log.read(position, 6) == b"second"
+
+
+@pytest.mark.parametrize("batches_before", range(8))  # at each stage of the next spare
+def test_no_segment_is_created_in_a_copy_of_the_directory(tmp_path, batches_before):
+    path = tmp_path / "data"
+    acknowledged = [b"first"]
+
+    def append(count):
+        for _ in range(count):
+            log.append(bytes(1000))
+            acknowledged.append(bytes(1000))
+
+    with new_log(path) as log:
+        append(batches_before)
+        moved = path.rename(tmp_path / "moved")
+        shutil.copytree(moved, path)
+        copied = {file: file.read_bytes() for file in path.iterdir()}
+        with pytest.raises(LostError):
+            append(100)
+        assert {file: file.read_bytes() for file in path.iterdir()} == copied
+    assert batches_in(moved) == acknowledged

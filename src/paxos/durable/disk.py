@@ -514,13 +514,17 @@ class Directory:
             return False
         return True
 
+    def refuse_substitute(self) -> None:
+        """Raise `LostError` if the path leads to another directory now, such as a copy."""
+        if _is_replaced(self._disk, self._handle, self.path):
+            raise LostError(self.path, "the directory was moved while it was in use")
+
     def is_in_place(self) -> bool:
         """Return whether the path still leads to this directory, which the caller has locked.
 
-        Raises `LostError` if it leads nowhere.
+        Raises `LostError` if it leads nowhere, or is known to lead to another one.
         """
-        if _is_replaced(self._disk, self._handle, self.path):
-            return False
+        self.refuse_substitute()
         with Directory(self._disk, self.path) as present:
             return not present.lock(shared=True)
 

@@ -228,6 +228,7 @@ def make_spare(
 
     With `at_once`, it takes a single sync, which is faster on a slow disk.
     """
+    directory.refuse_substitute()
     if UNFINISHED in directory.names():
         directory.remove(UNFINISHED)  # never overwrite it: it may be a link to a segment
     file = directory.create(UNFINISHED)
@@ -246,6 +247,7 @@ def make_spare(
         directory.discard(UNFINISHED)  # frees its space
         raise
     file.close()
+    directory.refuse_substitute()  # the pieces may have taken long
     try:
         directory.rename(UNFINISHED, segment_name(number))
     except LostError:  # on a quiet node, the file lasts long enough for a cleanup job to delete it
