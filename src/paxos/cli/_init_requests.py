@@ -54,11 +54,13 @@ async def require_unknown(cluster: Cluster, node_id: str) -> None:
         try:
             async with asyncio.timeout(TIMEOUT):
                 return await knows(cluster, peer_id, node_id, _credentials(cluster, node_id))
-        except UnreachableError, TimeoutError:
-            return False  # it has not started yet
-        except PaxosError as error:
+        except (PaxosError, TimeoutError) as error:
+            has_answered = isinstance(error.__cause__, ssl.SSLError)
+            if isinstance(error, UnreachableError) and not has_answered:
+                return False  # it has not started yet
+            reason = str(error) or "it does not reply"
             raise MisuseError(
-                f"cannot ask {peer_id} whether {node_id} has run before: {error}"
+                f"cannot ask {peer_id} whether {node_id} has run before: {reason}"
             ) from error
 
     peers = [peer_id for peer_id in cluster.addresses if peer_id != node_id]

@@ -11,7 +11,7 @@ from secrets import token_hex
 import pytest
 
 from paxos import MisuseError
-from paxos.cli._init_requests import find_running, initialize
+from paxos.cli._init_requests import find_running, initialize, require_unknown
 from paxos.objects import join
 from paxos.runtime import (
     Address,
@@ -24,7 +24,9 @@ from paxos.runtime import (
 from paxos.runtime._bootstrap.first_start import WARN_AFTER
 from paxos.runtime._bootstrap.protocol import decode_record
 from paxos.runtime._decision.client import decide, knows
+from runtime.access_kit import Secured
 from runtime.event_loop import in_event_loop, on_real_sockets
+from runtime.log_loopback import log_loopback
 from support.hosts import Hosts, poll
 from support.ledger import Ledger
 
@@ -140,3 +142,23 @@ def test_the_command_uses_the_directory_of_a_waiting_node(tmp_path):
         hosts.check()
         assert not hosts.data_dir("A").exists()
         assert "needs no `paxos init`" in hosts.refusal("paxos init --node A", "A")
+
+
+@in_event_loop
+async def test_a_peer_that_runs_but_does_not_answer_is_not_taken_for_a_new_one(pair):
+    silent = []
+    server = await asyncio.start_server(lambda _, writer: silent.append(writer), *pair.where("B"))
+    with pytest.raises(MisuseError, match="cannot ask B whether A has run before"):
+        await require_unknown(pair.cluster, "A")
+    for writer in silent:
+        writer.close()
+    server.close()
+
+
+@on_real_sockets
+async def test_a_peer_that_fails_the_tls_handshake_is_not_taken_for_a_new_one(tmp_path):
+    with log_loopback(tmp_path, "AB") as log:
+        with_tls = Secured(log).tls_only.cluster
+        async with log.serve("B"):
+            with pytest.raises(MisuseError, match="cannot ask B whether A has run before"):
+                await require_unknown(with_tls, "A")
