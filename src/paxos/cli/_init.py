@@ -25,6 +25,7 @@ from paxos.runtime._bootstrap.first_start import (
 from paxos.runtime._message_network.settings import on_network
 
 START_TIME = 3.0
+"""Seconds from locking a directory to listening. A script may run `init` right after a start."""
 
 
 def init(options: argparse.Namespace, out: Output) -> Answer:
