@@ -163,8 +163,10 @@ def compare(cls, seed, version, steps, workload=random_calls):
                 payload = distorted(call.payload, rng) if is_distorted else call.payload
                 result = outcome(fast, call.kind, payload)
                 expected_result = outcome(reference, call.kind, payload)
-                # Only the current version answers queries. An older one has a shorter record.
-                if call.name != "delivery" or version == cls.version:
+                if call.name == "delivery" and result != expected_result and version < 5:
+                    known_fields = decode(expected_result)  # these versions had a shorter record
+                    assert decode(result)[: len(known_fields)] == known_fields
+                else:
                     assert result == expected_result, decode(payload)
                 if isinstance(result, bytes):
                     succeeded.add(call.name)
