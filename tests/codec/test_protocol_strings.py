@@ -21,7 +21,6 @@ from paxos.log.entries import Commands
 from paxos.objects import Counter, Dict, Queue, Set
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import with_objects
-from paxos.objects._values.serializers import Coder
 from paxos.proof.rules.table import RULES
 from paxos.state_machine import StateMachine, TypedStateMachine, command
 from paxos.state_machine._calls.sessions import (
@@ -35,6 +34,7 @@ from paxos.state_machine._calls.sessions import (
 from paxos.state_machine._classes.application import name_of
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._replica.replica import Replica
+from paxos.state_machine._values.serializers import Coder
 
 SOURCE = Path(paxos.__file__).parent
 

@@ -49,7 +49,6 @@ from paxos.blocking._loop_thread import ClosedError
 from paxos.blocking._portal import ThreadBlock
 from paxos.objects._client import client
 from paxos.objects._client import cluster as async_cluster
-from paxos.objects._client.cached import cached_property
 from paxos.objects._client.first_start import recording_for_another_thread
 from paxos.objects._containers.changed import Changed
 from paxos.objects._errors import (
@@ -84,11 +83,12 @@ from paxos.objects._mirror.mapping import Mirror
 from paxos.objects._node.combined import EmptyMachine
 from paxos.objects._queues.job_list import JobInfo
 from paxos.objects._transactions.driver import Attempt
-from paxos.objects._values.serializers import Timeout
 from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._message_network.network import MessageNetwork
 from paxos.runtime._process.forks import expects_unsafe_forks
 from paxos.state_machine._classes.application import Call, TypedStateMachine
+from paxos.state_machine._typed.cached import cached_property
+from paxos.state_machine._values.serializers import Timeout
 
 __all__ = [
     "AccessDeniedError",

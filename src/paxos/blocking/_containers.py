@@ -31,7 +31,6 @@ from paxos.blocking._portal import ThreadBlock
 from paxos.blocking._watches import Watch
 from paxos.errors import MisuseError
 from paxos.objects._client import cluster as async_cluster
-from paxos.objects._client.cached import cached_property
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.contexts import timed
 from paxos.objects._containers import base as async_base
@@ -44,7 +43,8 @@ from paxos.objects._queues.job_list import JobInfo, JobState
 from paxos.objects._queues.queues import Queue as AsyncQueue
 from paxos.objects._queues.queues import QueueOptions
 from paxos.objects._values.decoding import DecodeError, OnError, report
-from paxos.objects._values.serializers import Timeout
+from paxos.state_machine._typed.cached import cached_property
+from paxos.state_machine._values.serializers import Timeout
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -30,13 +30,13 @@ from paxos.objects._machine.keys import THERE, TRANSIENT
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import LARGEST, ONLY
 from paxos.objects._queues.job_list import read_jobs
-from paxos.objects._values.serializers import check_integer
 from paxos.runtime import Cluster
 from paxos.runtime._backup.format import sync_directory
 from paxos.runtime._client.inquiries import ask_applied_below
 from paxos.runtime._process.private_files import for_owner_only
 from paxos.state_machine._classes.application import Call
-from paxos.state_machine._classes.durations import milliseconds
+from paxos.state_machine._typed.durations import milliseconds
+from paxos.state_machine._values.serializers import check_integer
 
 WRITES_PER_COMMAND: Final = 200
 

@@ -31,7 +31,7 @@ from paxos.objects._client.client import ObjectClient
 from paxos.objects._containers.base import SharedObject
 from paxos.objects._machine.machine import Objects
 from paxos.objects._queues.job_list import cancel_call, move_items, read_claims, read_jobs
-from paxos.objects._values.serializers import Coder
+from paxos.state_machine._values.serializers import Coder
 
 _SCALARS = str, int, float, bool, bytes
 _CONTAINERS = list, dict, tuple, set, frozenset

@@ -32,6 +32,7 @@ from paxos.state_machine._errors import (
     MalformedCommandError,
     UnknownCommandError,
 )
+from paxos.state_machine._typed.stored_as import StoredAs
 from paxos.state_machine._typed.versions import Since
 
 if TYPE_CHECKING:
@@ -71,6 +72,7 @@ __all__ = [
     "SnapshotError",
     "SnapshotStream",
     "StateMachine",
+    "StoredAs",
     "Timers",
     "TypedStateMachine",
     "UnknownCommandError",

@@ -48,7 +48,7 @@ from paxos.runtime._config.cluster_file import (
     Cluster,
 )
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
-from paxos.state_machine._classes.durations import milliseconds
+from paxos.state_machine._typed.durations import milliseconds
 from paxos.store import create_log_store
 from paxos.testing._gateway import Gateway
 from paxos.testing._replica_check import ReplicaCheck

@@ -17,8 +17,8 @@ from msgspec import Meta, Struct, defstruct
 from objects.local import on_local_nodes
 from paxos import MisuseError
 from paxos.objects import Changed, CommandError, DecodeError, Dict, Queue, Set
-from paxos.objects._values.serializers import Coder
 from paxos.objects._values.unknown_fields import UnknownFields
+from paxos.state_machine._values.serializers import Coder
 from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 
 

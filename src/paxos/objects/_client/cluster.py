@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from paxos import runtime
 from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT
 from paxos.errors import MisuseError, PaxosError
-from paxos.objects._client.cached import cached_property
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.contexts import block
 from paxos.objects._client.first_start import ending_on_stop_signal
@@ -37,7 +36,6 @@ from paxos.objects._machine.state import LARGEST
 from paxos.objects._node.combined import EmptyMachine, with_objects
 from paxos.objects._queues.queues import Queue, QueueOptions, receive_from, receive_many_from
 from paxos.objects._transactions.driver import Attempt
-from paxos.objects._values.serializers import Timeout, check_seconds
 from paxos.objects._waiting.watch import ChangePoller
 from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._config.cluster_file import (
@@ -54,8 +52,10 @@ from paxos.runtime._metrics.readiness import ask_for_report, reason_from
 from paxos.runtime._process.forks import UWSGI_HOOKS, expects_unsafe_forks
 from paxos.runtime._server.early_imports import import_for_node
 from paxos.state_machine._classes.application import Call, TypedStateMachine
-from paxos.state_machine._classes.durations import milliseconds
 from paxos.state_machine._errors import shown
+from paxos.state_machine._typed.cached import cached_property
+from paxos.state_machine._typed.durations import milliseconds
+from paxos.state_machine._values.serializers import Timeout, check_seconds
 
 if TYPE_CHECKING:
     from paxos.runtime._server.node_check import NodeCheck

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Generic, Never, ParamSpec, TypeVar
 
 from paxos.errors import MisuseError
 from paxos.objects._client.deadlines import HasClient, waiting_for_change
-from paxos.objects._values.serializers import Timeout, check_seconds
+from paxos.state_machine._values.serializers import Timeout, check_seconds
 
 P = ParamSpec("P")
 T = TypeVar("T")

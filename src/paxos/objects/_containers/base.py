@@ -8,7 +8,6 @@ from functools import partial
 from typing import Any, ClassVar, Final, NoReturn, TypeVar, cast, get_args
 
 from paxos.errors import FaultError, MisuseError
-from paxos.objects._client.cached import cached_property
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.contexts import timed
 from paxos.objects._client.deadlines import no_change_error
@@ -18,9 +17,10 @@ from paxos.objects._leases.lock_handle import HeldLock
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import Watched
 from paxos.objects._node.combined import MARK
-from paxos.objects._values.serializers import Coder, Timeout, check_seconds, coder_for
 from paxos.objects._waiting.reader import RETRY_DELAY, Entries, ObjectReader, Step, batches
 from paxos.state_machine._classes.application import Call
+from paxos.state_machine._typed.cached import cached_property
+from paxos.state_machine._values.serializers import Coder, Timeout, check_seconds, coder_for
 
 R = TypeVar("R")
 Prefix = str | bytes | None

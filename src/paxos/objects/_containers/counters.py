@@ -11,7 +11,7 @@ from paxos.objects._containers.lifetimes import lifetime_of
 from paxos.objects._leases.lock_handle import HeldLock
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import ONLY
-from paxos.objects._values.serializers import Coder, Timeout
+from paxos.state_machine._values.serializers import Coder, Timeout
 
 
 class Counter(SharedObject):

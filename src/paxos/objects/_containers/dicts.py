@@ -11,7 +11,6 @@ from msgspec.inspect import BoolType, BytesType, IntType, StrType
 from msgspec.msgpack import encode
 
 from paxos.errors import MisuseError
-from paxos.objects._client.cached import cached_property
 from paxos.objects._client.deadlines import no_change_error, one_deadline, waiting_for_change
 from paxos.objects._containers.base import SharedObject, paced
 from paxos.objects._containers.changed import Changed
@@ -31,13 +30,14 @@ from paxos.objects._values.decoding import (
     readable,
     report,
 )
-from paxos.objects._values.equality import are_equal
-from paxos.objects._values.serializers import Coder, Timeout, check_integer, check_seconds
 from paxos.objects._values.unknown_fields import UnknownFields, differs_only_in_defaults
 from paxos.objects._waiting.waits import Subject
 from paxos.runtime._errors import UnreachableError
 from paxos.state_machine._classes.application import Call
-from paxos.state_machine._classes.durations import milliseconds
+from paxos.state_machine._typed.cached import cached_property
+from paxos.state_machine._typed.durations import milliseconds
+from paxos.state_machine._values.equality import are_equal
+from paxos.state_machine._values.serializers import Coder, Timeout, check_integer, check_seconds
 
 K = TypeVar("K")
 V = TypeVar("V")

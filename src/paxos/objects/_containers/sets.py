@@ -6,7 +6,6 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from datetime import timedelta
 from typing import ClassVar, Generic, TypeVar
 
-from paxos.objects._client.cached import cached_property
 from paxos.objects._client.deadlines import one_deadline
 from paxos.objects._containers.base import SharedObject, paced
 from paxos.objects._containers.changed import Changed
@@ -15,7 +14,8 @@ from paxos.objects._leases.lock_handle import HeldLock
 from paxos.objects._machine.keys import THERE
 from paxos.objects._machine.machine import Objects
 from paxos.objects._values.decoding import DecodeError, OnError, decode_key, readable, report
-from paxos.objects._values.serializers import Coder, Timeout
+from paxos.state_machine._typed.cached import cached_property
+from paxos.state_machine._values.serializers import Coder, Timeout
 
 V = TypeVar("V")
 

@@ -10,7 +10,7 @@ from typing import Generic, TypeAlias, TypeVar
 from paxos.errors import MisuseError
 from paxos.objects._leases.holds import Hold, Holds
 from paxos.objects._leases.lock_handle import HeldLock
-from paxos.state_machine._classes.durations import milliseconds
+from paxos.state_machine._typed.durations import milliseconds
 
 V_co = TypeVar("V_co", covariant=True)
 

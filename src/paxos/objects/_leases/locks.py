@@ -41,7 +41,7 @@ from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import PLAIN, READ, Retry, Source, Terms
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._queues.queue_hints import QueueHints
-from paxos.objects._values.serializers import Timeout, check_seconds
+from paxos.state_machine._values.serializers import Timeout, check_seconds
 
 R = TypeVar("R")
 

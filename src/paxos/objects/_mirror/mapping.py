@@ -8,7 +8,7 @@ from paxos.errors import MisuseError
 from paxos.objects._mirror.entries import LocalEntries
 from paxos.objects._mirror.follower import Follower
 from paxos.objects._values.decoding import DecodeError, OnError, decode_key, decode_value, report
-from paxos.objects._values.serializers import Coder
+from paxos.state_machine._values.serializers import Coder
 
 K = TypeVar("K")
 V = TypeVar("V")

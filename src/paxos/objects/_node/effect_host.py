@@ -9,7 +9,6 @@ from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.timers import CALL
-from paxos.objects._values.serializers import coder_for
 from paxos.state_machine._classes.application import TypedStateMachine
 from paxos.state_machine._disk.receipts import checksum_of_effect
 from paxos.state_machine._errors import CommandError, MachineError, words
@@ -23,6 +22,7 @@ from paxos.state_machine._typed.effects import (
     in_fixed_order,
 )
 from paxos.state_machine._typed.undo import Changes
+from paxos.state_machine._values.serializers import coder_for
 
 A = TypeVar("A")
 R = TypeVar("R")

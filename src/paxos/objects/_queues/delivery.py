@@ -37,11 +37,11 @@ from paxos.objects._machine.queues import MAX_BATCH
 from paxos.objects._machine.records import Retry, Source
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._queues.queue_hints import MAX_REMEMBERED, QueueHint
-from paxos.objects._values.serializers import Coder
 from paxos.objects._waiting.semaphore import FifoSemaphore
 from paxos.objects._waiting.waits import Subject
 from paxos.runtime._client.client_driver import answer_timeout
 from paxos.state_machine._classes.application import Call
+from paxos.state_machine._values.serializers import Coder
 
 R = TypeVar("R")
 V = TypeVar("V")

@@ -8,7 +8,6 @@ from functools import partial
 from typing import Any, ClassVar, Generic, TypedDict, TypeVar, cast
 
 from paxos.errors import MisuseError
-from paxos.objects._client.cached import cached_property
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.contexts import ReusableContext
 from paxos.objects._client.deadlines import one_deadline
@@ -24,8 +23,9 @@ from paxos.objects._queues.job_list import JobInfo, JobState, cancel_call, move_
 from paxos.objects._queues.popping import Popper
 from paxos.objects._transactions.driver import unknown_fields_of
 from paxos.objects._values.decoding import DecodeError, OnError, decode_item, report
-from paxos.objects._values.serializers import Coder, Timeout, check_seconds
-from paxos.state_machine._classes.durations import milliseconds
+from paxos.state_machine._typed.cached import cached_property
+from paxos.state_machine._typed.durations import milliseconds
+from paxos.state_machine._values.serializers import Coder, Timeout, check_seconds
 
 V = TypeVar("V")
 

@@ -13,13 +13,13 @@ from paxos.objects._leases.ephemeral_keys import Place
 from paxos.objects._leases.lock_handle import HeldLock
 from paxos.objects._machine.machine import Objects
 from paxos.objects._transactions.buffer import UNSUPPORTED, TransactionBuffer
-from paxos.objects._values.serializers import Timeout, check_seconds
 from paxos.objects._values.unknown_fields import UnknownFields
 from paxos.runtime._client.client_driver import answer_timeout
 from paxos.runtime._client.inquiries import ONE_TRY_TIMEOUT
 from paxos.runtime._errors import UnknownOutcomeError
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._errors import CommandError
+from paxos.state_machine._values.serializers import Timeout, check_seconds
 
 R = TypeVar("R")
 

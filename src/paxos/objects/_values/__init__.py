@@ -1,1 +1,1 @@
-"""How keys and values are encoded, checked and compared."""
+"""How stored values that do not fit their declared type are reported, or kept."""

@@ -9,7 +9,7 @@ from msgspec import msgpack
 
 from paxos.codec._decision import UNREADABLE
 from paxos.errors import MisuseError
-from paxos.objects._values.serializers import Coder
+from paxos.state_machine._values.serializers import Coder
 
 T = TypeVar("T")
 

@@ -20,10 +20,10 @@ from typing import Any, NamedTuple
 from msgspec import inspect, msgpack
 
 from paxos.errors import MisuseError
-from paxos.objects._values.serializers import Coder
 from paxos.objects._values.value_tree import ValueNode, infer_type, matches_some_reading, parse
 from paxos.state_machine._encoding import encoded
 from paxos.state_machine._encoding.encoded import Slot
+from paxos.state_machine._values.serializers import Coder
 
 
 class _Stored(NamedTuple):

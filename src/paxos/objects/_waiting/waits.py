@@ -18,12 +18,12 @@ from paxos.errors import MisuseError
 from paxos.objects._client.deadlines import no_change_error
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import Watched
-from paxos.objects._values.serializers import Timeout, check_seconds
 from paxos.objects._waiting.query_polls import QueryPolls, fail, wake
 from paxos.objects._waiting.reader import NO_OBJECT
 from paxos.objects._waiting.semaphore import FifoSemaphore
 from paxos.objects._waiting.watch import CLOSED, ChangePoller, Changes
 from paxos.state_machine._classes.application import Call
+from paxos.state_machine._values.serializers import Timeout, check_seconds
 
 R = TypeVar("R")
 

@@ -7,8 +7,8 @@ from msgspec import msgpack
 
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.application import Call
-from paxos.state_machine._classes.durations import milliseconds
 from paxos.state_machine._errors import CommandError, shown
+from paxos.state_machine._typed.durations import milliseconds
 from paxos.state_machine._typed.effects import CancelTimer, EffectHandle, PutJob, SetTimer
 from paxos.state_machine._typed.shapes import Shape
 from paxos.state_machine._typed.undo import NEWEST

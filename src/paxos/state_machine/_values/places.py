@@ -8,8 +8,8 @@ from typing import Any, Final, Literal, TypeVar, get_args, get_type_hints
 
 from msgspec import Struct
 
-from paxos.objects._values.models import is_model_class
 from paxos.state_machine._typed.annotations import members_of, origin_of, plain_type
+from paxos.state_machine._values.models import is_model_class
 
 MEMBER: Final = object()
 """The step to a key of a dict, or to an item of a set."""

@@ -13,10 +13,10 @@ from typing import Any, ClassVar, Final
 
 from msgspec import Struct, inspect, structs
 
-from paxos.objects._values.builtin_types import as_builtin_number
-from paxos.objects._values.equality import Fields, canonical, fields_of, is_same_number
-from paxos.objects._values.models import is_model_class
 from paxos.state_machine._encoding.encoded import Record
+from paxos.state_machine._values.builtin_types import as_builtin_number
+from paxos.state_machine._values.equality import Fields, canonical, fields_of, is_same_number
+from paxos.state_machine._values.models import is_model_class
 
 _ANY: Final = inspect.AnyType()
 _COLLECTIONS: Final[list[Any]] = [list, tuple, deque, set, frozenset]

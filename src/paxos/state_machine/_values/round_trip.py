@@ -22,9 +22,9 @@ from msgspec import UNSET, Raw, Struct, msgpack
 from msgspec.structs import astuple, replace
 
 from paxos.codec._decoders import msgpack_decoder
-from paxos.objects._values import models
-from paxos.objects._values.builtin_types import as_builtin_number, dtype_kind
-from paxos.objects._values.equality import (
+from paxos.state_machine._values import models
+from paxos.state_machine._values.builtin_types import as_builtin_number, dtype_kind
+from paxos.state_machine._values.equality import (
     Fields,
     are_equal,
     fields_of,
@@ -34,7 +34,7 @@ from paxos.objects._values.equality import (
     public_attributes,
     stored_name,
 )
-from paxos.objects._values.places import MEMBER, PLAIN, Place
+from paxos.state_machine._values.places import MEMBER, PLAIN, Place
 
 Parts: TypeAlias = Iterable[tuple[Any, Any, Any]]
 """For each part of a container: the step to it, its given value, and its decoded value."""

@@ -11,9 +11,9 @@ from inspect import isroutine
 from typing import Any, Final, TypeAlias
 from uuid import UUID
 
-from paxos.objects._values.models import is_model_class, model_fields
 from paxos.state_machine._errors import shown
 from paxos.state_machine._typed.annotations import origin_of
+from paxos.state_machine._values.models import is_model_class, model_fields
 
 Fields: TypeAlias = dict[Any, Any]
 """The items of a dict, or the fields of a record by name."""

@@ -15,16 +15,20 @@ from msgspec import inspect
 from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
-from paxos.objects._client.cached import cached_property
-from paxos.objects._values.coercion import coerce
-from paxos.objects._values.equality import (
+from paxos.state_machine._encoding.encoded import Record
+from paxos.state_machine._errors import shown
+from paxos.state_machine._typed.annotations import origin_of
+from paxos.state_machine._typed.cached import cached_property
+from paxos.state_machine._typed.durations import milliseconds
+from paxos.state_machine._values.coercion import coerce
+from paxos.state_machine._values.equality import (
     are_equal,
     canonical,
     fields_of,
     is_exact_copy,
     stored_name,
 )
-from paxos.objects._values.models import (
+from paxos.state_machine._values.models import (
     check_pydantic_version,
     dump_model,
     encode_any,
@@ -33,11 +37,7 @@ from paxos.objects._values.models import (
     load_model,
     to_encodable,
 )
-from paxos.objects._values.round_trip import AlteredError, check_round_trip
-from paxos.state_machine._classes.durations import milliseconds
-from paxos.state_machine._encoding.encoded import Record
-from paxos.state_machine._errors import shown
-from paxos.state_machine._typed.annotations import origin_of
+from paxos.state_machine._values.round_trip import AlteredError, check_round_trip
 
 T = TypeVar("T")
 Timeout: TypeAlias = float | timedelta | None

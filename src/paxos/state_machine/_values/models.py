@@ -13,7 +13,7 @@ from typing import Any, Final
 from msgspec import UNSET, inspect, msgpack
 
 from paxos.codec._decoders import type_info
-from paxos.objects._values.builtin_types import as_base_class, as_builtin_number
+from paxos.state_machine._values.builtin_types import as_base_class, as_builtin_number
 
 _OLDEST_PYDANTIC: Final = (2, 11)
 

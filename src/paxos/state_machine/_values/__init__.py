@@ -1,0 +1,1 @@
+"""How values of a declared type are encoded, checked and compared."""
