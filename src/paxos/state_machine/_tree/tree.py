@@ -1,0 +1,132 @@
+"""The state of a class. Followers, replay, snapshots and backups need nothing else."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final, Self
+from weakref import finalize
+
+from msgspec import msgpack
+
+from paxos.codec._decision import UNREADABLE, MalformedError
+from paxos.state_machine._tree.changes import DELETE, SET, SPLICE, Change
+from paxos.state_machine._tree.chunks import chunks_of, root_of
+from paxos.state_machine._tree.nodes import Root, is_node
+
+_decode: Final = msgpack.decode
+
+
+class Shared:
+    """A root that does not change until it is released. Any thread may read and release it."""
+
+    __slots__ = ("is_released", "newer", "root")
+
+    def __init__(self, root: Root) -> None:
+        self.root = root
+        self.is_released = False
+        self.newer: set[int] = set()
+        """The IDs of branches that the tree has made since, and that this root cannot reach.
+
+        If an ID is reused, its new branch is also newer.
+        """
+
+    def release(self) -> None:
+        """Let the tree change these branches in place again."""
+        self.is_released = True
+
+
+class Tree:
+    """A map of attributes. It belongs to one thread: give others a `share` or a `fork`."""
+
+    def __init__(self, root: Root | None = None) -> None:
+        self.root: Root = {} if root is None else root
+        self._shares: list[Shared] = []
+        """Oldest first. A branch that any of them can reach is copied before it is changed."""
+
+    def share(self) -> Shared:
+        """Return the present state. This costs nothing if it is released before `apply`."""
+        self._forget_released()
+        shared = Shared(self.root)
+        self._shares.append(shared)
+        return shared
+
+    def fork(self) -> Tree:
+        """Return an independent tree at once. Each side copies a branch before it changes it."""
+        other = Tree(self.root)
+        # These are never released, so they cover all earlier shares, and need no root.
+        self._shares = [Shared({})]
+        other._shares = [Shared({})]
+        return other
+
+    def apply(self, changes: bytes) -> list[Change]:
+        """Apply the encoded changes of one command, and return them.
+
+        Raises `MalformedError` if they do not fit this tree, which is then unusable.
+        """
+        if not changes:
+            return []
+        shares = self._shares
+        if shares and shares[-1].is_released:
+            self._forget_released()
+        try:
+            decoded: list[Change] = _decode(changes)
+            for change in decoded:
+                self._apply_one(change)
+        except (*UNREADABLE, LookupError, TypeError, AttributeError) as error:
+            raise MalformedError(f"a change does not fit the state: {error!r}") from error
+        return decoded
+
+    def _apply_one(self, change: Change) -> None:
+        kind = change[0]
+        path = change[1]
+        if kind == SET and (type(change[2]) is bytes or is_node(change[2])):
+            self._writable(path[:-1])[path[-1]] = change[2]
+        elif kind == DELETE:
+            del self._writable(path[:-1])[path[-1]]
+        elif kind == SPLICE and is_node(change[4]):
+            self._writable(path)[change[2] : change[3]] = change[4]
+        else:
+            raise TypeError("unknown change")
+
+    def _writable(self, path: Sequence[Any]) -> Any:
+        """Return the branch at a path, after copying the shared ones on the way to it."""
+        node: Any = self.root
+        if not self._shares:
+            for step in path:
+                node = node[step]
+            return node
+        newer = self._shares[-1].newer
+        if id(node) not in newer:
+            node = self.root = node.copy()
+            newer.add(id(node))
+        for step in path:
+            child = node[step]
+            if id(child) not in newer:
+                child = node[step] = child.copy()
+                newer.add(id(child))
+            node = child
+        return node
+
+    def _forget_released(self) -> None:
+        kept: list[Shared] = []
+        for shared in self._shares:
+            if not shared.is_released:
+                kept.append(shared)
+            elif kept:
+                kept[-1].newer |= shared.newer
+        self._shares = kept
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Return the chunks of the present state. Changes may be applied while they are read."""
+        shared = self.share()
+
+        def read() -> Iterator[bytes]:
+            yield from chunks_of(shared.root)
+            release()
+
+        chunks = read()
+        release = finalize(chunks, shared.release)  # also runs if the snapshot is abandoned
+        return chunks
+
+    @classmethod
+    def restore(cls, chunks: Iterable[bytes]) -> Self:
+        """Load the chunks of `snapshot`. Raises `MalformedError` if they are damaged."""
+        return cls(root_of(chunks))
