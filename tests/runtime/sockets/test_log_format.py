@@ -119,7 +119,7 @@ def test_the_fixture_has_one_of_each_kind() -> None:
 
 def test_a_protocol_has_one_version_of_the_objects() -> None:
     """The leader activates that version without asking the members."""
-    assert (PROTOCOL, Objects.version) == (2, 8), RAISE_PROTOCOL
+    assert (PROTOCOL, Objects.version) == (2, 9), RAISE_PROTOCOL
 
 
 @pytest.mark.parametrize("name", FROZEN)

@@ -15,6 +15,7 @@ from paxos.objects._machine.failed_calls import FailedCallStore
 from paxos.objects._machine.lifecycle import Lifecycle
 from paxos.objects._machine.queue_admin import QueueAdminStore
 from paxos.objects._machine.records import Taken
+from paxos.objects._machine.state import SAFE_DEFAULTS
 from paxos.objects._machine.transactions import TransactionStore
 
 
@@ -26,7 +27,7 @@ class Objects(OldVersions, Lifecycle, FailedCallStore, QueueAdminStore, Transact
     To change what a command does, add a version, and keep its old effect in `OldVersions`.
     """
 
-    version: ClassVar[int] = 8
+    version: ClassVar[int] = SAFE_DEFAULTS
     _may_use_heapq: ClassVar[bool] = False
 
     def topics_of(self, query: bytes) -> list[Topic] | None:

@@ -42,6 +42,9 @@ SERVES_MACHINES: Final = 6
 KEEPS_FAILED_TIMERS: Final = 7
 RESETS_TIME: Final = 7
 
+SAFE_DEFAULTS: Final = 9
+"""The version from which timers count downtime, and other defaults give no wrong answer."""
+
 ITEM_BYTES: Final = 64
 """The approximate size of an item without its key and value."""
 
