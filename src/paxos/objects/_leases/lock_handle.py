@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Literal, TypeAlias
 
 from paxos.errors import FaultError
 
@@ -61,3 +62,7 @@ class HeldLock:
         return LockLostError(
             f"{self._what} {self.lock!r} was lost: somebody else may have it by now"
         )
+
+
+Holding: TypeAlias = HeldLock | Literal[False] | None
+"""What fences a write: one lock, nothing, or by default the locks of the enclosing blocks."""

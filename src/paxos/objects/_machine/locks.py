@@ -10,12 +10,14 @@ from msgspec.structs import replace
 from paxos.objects._machine.records import Claim, Contender, LockInfo, LockLease, QueuedClaim
 from paxos.objects._machine.state import (
     LARGEST,
+    SAFE_DEFAULTS,
     ObjectState,
     size_of,
 )
 from paxos.objects._machine.timers import timer_of
 from paxos.state_machine._classes.application import command, query, validates_first
 from paxos.state_machine._errors import CommandError
+from paxos.state_machine._fenced_calls import Fences
 
 QUEUE: Final = "\0queue "
 """The prefix of the pseudo-lock on which clients wait for the items of a queue."""
@@ -105,11 +107,22 @@ class LockStore(ObjectState):
     @command
     def guarded(self, lock: str, token: int, call: bytes) -> bytes:
         """Apply another command if the lock is still held with this token."""
-        line = self.locks.get(lock, [])
-        place = _holders_below(line, token)
-        if place == len(line) or line[place].token != token:
-            raise CommandError(f"the lock {lock!r} is no longer held with token {token}")
+        self.check_fences([(lock, token)])
         return self.apply(call)
+
+    @command(since=SAFE_DEFAULTS)
+    def fenced(self, fences: list[tuple[str, int]], call: bytes) -> bytes:
+        """Like `guarded`, for any number of locks."""
+        self.check_fences(fences)
+        return self.apply(call)
+
+    def check_fences(self, fences: Fences) -> None:
+        """Raise `not_held` for the first of these locks that is no longer held with its token."""
+        for lock, token in fences:
+            line = self.locks.get(lock, [])
+            place = _holders_below(line, token)
+            if place == len(line) or line[place].token != token:
+                raise not_held(lock, token)
 
     @validates_first()
     @query
@@ -294,6 +307,11 @@ class LockStore(ObjectState):
         return Contender(
             claim.lease, claim.number, claim.note, claim.token, is_exclusive, host, pid
         )
+
+
+def not_held(lock: str, token: int) -> CommandError:
+    """Return the error of a fenced write. Its text is replicated, and clients compare it."""
+    return CommandError(f"the lock {lock!r} is no longer held with token {token}")
 
 
 def _plain_claim(claim: QueuedClaim) -> Claim:

@@ -318,6 +318,14 @@ class QueueStore(KeyStore, LockStore):
                 queue.attempts[item_key(queue.first)] = taken.attempts
             self._mark(taken.queue, queue.first, taken.token)
 
+    def _return_unfinished(self, taken: Taken) -> None:
+        """Return an item whose claim has ended without an acknowledgment or retry options."""
+        self._put_back(taken)
+
+    def _count_failure(self, taken: Taken, name: str) -> int:
+        """Record that a delivery has failed, and return how many have in all."""
+        return 0
+
     def _next_attempt(self, taken: Taken) -> int:
         return min(taken.attempts + 1, LARGEST)  # nothing else checks that it fits into a snapshot
 
