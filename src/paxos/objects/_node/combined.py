@@ -18,7 +18,7 @@ from paxos.errors import MisuseError
 from paxos.objects._machine.calls import LATEST_TIME
 from paxos.objects._machine.failed_calls import key_text
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.state import SERVES_MACHINES, Timer
+from paxos.objects._machine.state import SAFE_DEFAULTS, SERVES_MACHINES, Timer
 from paxos.objects._node.effect_host import EffectHost, change
 from paxos.objects._node.memory import adds_data, largest_of, usage_of
 from paxos.objects._node.ticking import start_clock
@@ -28,6 +28,7 @@ from paxos.state_machine._classes.collisions import check_identity
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._disk.machine import DiskStateMachine
 from paxos.state_machine._errors import UnknownCommandError
+from paxos.state_machine._fenced_calls import split_fences
 from paxos.state_machine._fingerprints.logged_calls import may_decode, name_of_call
 from paxos.state_machine._typed.effects import effect_attributes, effects_of
 from paxos.state_machine._typed.undo import Changes
@@ -145,7 +146,17 @@ class MachineWithObjects(StateMachine, Topics, Composite):
             return self._host.run(self._active.apply, command)
         if not self.has_objects:
             raise UnknownCommandError("nothing of this name can be called")  # as without objects
+        if command[1:2] == MARK and self.objects.active_version >= SAFE_DEFAULTS:
+            return self._apply_fenced(command)
         return self.objects.apply(command[1:])
+
+    def _apply_fenced(self, envelope: bytes) -> bytes:
+        """Run a command of your machine, if the locks of its caller are still held."""
+        fences, command = split_fences(envelope)
+        if command[:1] == MARK:  # the envelope is malformed
+            return self.objects.apply(command[1:])
+        self.objects.check_fences(fences)
+        return self.apply(command)
 
     def recorded_time(self) -> float:
         """Return the latest Unix time that the log has recorded, or 0."""

@@ -57,6 +57,7 @@ from paxos.state_machine._errors import (
     with_deeper_stack,
     words,
 )
+from paxos.state_machine._fenced_calls import is_for_objects
 from paxos.state_machine._fingerprints.checksums import Checksummer
 from paxos.state_machine._fingerprints.logged_calls import name_of_call, why_slow
 from paxos.state_machine._incidents import FailedTimer, Incidents
@@ -66,7 +67,6 @@ from paxos.state_machine._trust import Trust
 from paxos.state_machine._typed.effects import check_needs_no_objects
 from paxos.state_machine._typed.versions import (
     BOOTSTRAP,
-    OBJECTS_MARK,
     joined,
     knows,
     version_text,
@@ -346,7 +346,7 @@ class Executor(Generic[M]):
 
     def _is_cached(self, command: bytes) -> bool:
         """Whether a large result is cached anyway. Otherwise, a lost reply loses a popped value."""
-        return command.startswith(OBJECTS_MARK) and caches_large_results(self.machine)
+        return is_for_objects(command) and caches_large_results(self.machine)
 
     def _run_traced(self, command: bytes) -> bytes:
         tracer = self.tracer  # another thread may remove it
