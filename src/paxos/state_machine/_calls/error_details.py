@@ -1,23 +1,32 @@
-"""Describes a subclass of `CommandError` on a node, and rebuilds it in a client.
+"""Describes the error of a command on a node, and rebuilds it in a client.
 
-A description is neither stored nor hashed. So nodes need not agree on it, and an application can
-add or rename its error classes without a new version.
+A description is no part of the replicated state. So nodes need not agree on it, and an application
+can add or rename its error classes without a new version.
 
 A client only picks among the classes that it has already defined. It imports nothing by a name from
 the network, and calls no `__init__`, whose parameters it could only guess.
 """
 
+import builtins
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import wraps
 from types import NoneType
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias, cast
 
 from msgspec import Struct, msgpack
+from msgspec.structs import replace
 
 from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder
 from paxos.state_machine._calls.error_attributes import Tagged, rebuild_attribute, tag_attribute
+from paxos.state_machine._calls.error_classes import (
+    RaisedByCommandError,
+    attributes_of,
+    combined_error,
+    may_reach_caller,
+    set_attribute,
+)
 from paxos.state_machine._errors import CommandError
 
 MAX_DETAILS_BYTES: Final = 1024
@@ -45,6 +54,13 @@ class _Details(Struct, array_like=True):
     other_attributes: dict[str, Tagged] = {}
 
 
+class _ExceptionDetails(_Details, array_like=True):
+    """Describes an error that is no `CommandError`. Its `classes` are empty."""
+
+    own_classes: list[_ClassName] = []
+    other_args: Tagged | None = None
+
+
 def describe_error(error: CommandError, base: type[Exception], message: str) -> bytes:
     """Encode what a client needs besides the base class and the message. Never fails."""
     classes = [
@@ -61,6 +77,35 @@ def describe_error(error: CommandError, base: type[Exception], message: str) -> 
     with suppress(Exception):
         return _encode(_Details(classes))
     return b""
+
+
+def describe_exception(error: BaseException, text: str) -> bytes:
+    """Encode an exception that is no `CommandError`, as far as it fits. Never fails."""
+    if not may_reach_caller(type(error)):
+        return b""
+    details = _ExceptionDetails([])
+    for cls in type(error).__mro__:
+        if issubclass(cls, Exception) and cls is not Exception:
+            name = _ClassName(cls.__module__, cls.__qualname__)
+            details = _if_fits(details, own_classes=[*details.own_classes, name])
+    with suppress(Exception):
+        if error.args != (text,):
+            details = _if_fits(details, other_args=tag_attribute(error.args, MAX_DETAILS_BYTES))
+    with suppress(Exception):
+        for attribute, value in attributes_of(error).items():
+            with suppress(Exception):
+                tagged = {attribute: tag_attribute(value, MAX_DETAILS_BYTES)}
+                if not attribute.startswith("__"):
+                    details = _if_fits(details, other_attributes=details.other_attributes | tagged)
+    return _encode(details)
+
+
+def _if_fits(details: _ExceptionDetails, **changes: object) -> _ExceptionDetails:
+    with suppress(Exception):
+        extended = replace(details, **changes)
+        _encode(extended)
+        return extended
+    return details
 
 
 def _with_other_attributes(details: _Details, error: CommandError) -> _Details:
@@ -92,9 +137,11 @@ def _encode(details: _Details) -> bytes:
 def rebuild_error(description: bytes, base: type[Exception], message: str) -> Exception | None:
     """Return an error of the closest known subclass of `base` that has this message, or None."""
     try:
-        details: _Details = msgpack_decoder(_Details).decode(description)
+        details = msgpack_decoder(_ExceptionDetails).decode(description)
     except UNREADABLE:
         return None
+    if details.own_classes and base is CommandError:
+        return _rebuild_exception(details, message)
     known = list(dict.fromkeys(_subclasses(base)))
     for name in details.classes:
         cls = _find(name, known)
@@ -111,6 +158,40 @@ def rebuild_error(description: bytes, base: type[Exception], message: str) -> Ex
                 _repair_repr(error)
                 return error
     return None
+
+
+def _rebuild_exception(details: _ExceptionDetails, message: str) -> Exception | None:
+    """Return a `CommandError` that also has the closest known class of the original."""
+    _, _, text = message.partition(": ")
+    for name in details.own_classes:
+        cls = _find_exception(name)
+        if cls is None:
+            continue
+        if not may_reach_caller(cls):
+            return None
+        with suppress(Exception):  # a class may be final, or need arguments to be created
+            # The message keeps the name of a class that the caller lacks.
+            shown = text if name is details.own_classes[0] else message
+            error = combined_error(cls, (text,), shown)
+            _add_attributes(error, cls, details)
+            return error
+    return None
+
+
+def _add_attributes(error: Exception, cls: type[Exception], details: _ExceptionDetails) -> None:
+    if details.other_args is not None:
+        with suppress(Exception):
+            error.args = cast("tuple[object, ...]", rebuild_attribute(cls, "", details.other_args))
+    for name, tagged in details.other_attributes.items():
+        with suppress(Exception):
+            set_attribute(error, name, rebuild_attribute(cls, name, tagged))
+
+
+def _find_exception(name: _ClassName) -> type[Exception] | None:
+    built_in = vars(builtins).get(name.name) if name.module == "builtins" else None
+    if isinstance(built_in, type) and issubclass(built_in, Exception):
+        return built_in  # the search below visits every class of the process
+    return _find(name, list(_subclasses(Exception)))
 
 
 def _repair_repr(error: Exception) -> None:
@@ -136,8 +217,9 @@ def _repair_repr(error: Exception) -> None:
 
 def _subclasses(base: type[Exception]) -> Iterator[type[Exception]]:
     for cls in base.__subclasses__():
-        yield cls
-        yield from _subclasses(cls)
+        if not issubclass(cls, RaisedByCommandError):
+            yield cls
+            yield from _subclasses(cls)
 
 
 def _find(wanted: _ClassName, known: list[type[Exception]]) -> type[Exception] | None:

@@ -6,7 +6,9 @@ from typing import Any, Generic, TypeVar, cast
 from msgspec import msgpack
 
 from paxos.errors import MisuseError
-from paxos.state_machine._classes.application import Call
+from paxos.state_machine._classes.calls import decode_call, named
+from paxos.state_machine._classes.codecs import INVALID, Codec
+from paxos.state_machine._classes.methods import Call
 from paxos.state_machine._errors import CommandError, shown
 from paxos.state_machine._typed.durations import milliseconds
 from paxos.state_machine._typed.effects import CancelTimer, EffectHandle, PutJob, SetTimer
@@ -29,59 +31,85 @@ class Timers(EffectHandle):
         It is the same on all nodes and in a replay, and never decreases. In a command, it is
         normally less than a second old. In a query of an idle cluster, it can be much older.
         """
+        if self._running is not None:
+            return self._running.now()
         host = self._effects.host
         if self._is_dropped() or host is None:
             return self._effects.log_time()
         return host.now()
 
-    def set(self, key: str | int, seconds: float | timedelta, call: Call[Any]) -> None:
+    def set(self, key: str | int, seconds: float | timedelta | datetime, call: Call[Any]) -> None:
         """Run a command once, after a delay. This replaces the key's timer, if it has one.
 
         Args:
             key: Identifies the timer within this attribute.
-            seconds: The minimum delay. Time without a leader does not count.
+            seconds: The minimum delay, or a time with a time zone, which becomes the delay from
+                `now`. Time without a leader does not count.
             call: A command of this class, such as `Rentals.overdue.call(bike)`.
 
         Raises:
             MisuseError: An argument is invalid, or the key and the call exceed 256 KiB. A plain
-                instance also raises it if the call needs a version that is not active.
+                instance of a classic class also raises it if the call needs an inactive version.
         """
         if self._is_dropped():
             return
         encoded_key = _encode_key(key)
-        delay_ms = milliseconds("seconds", seconds, may_be_zero=True)
+        delay_ms = milliseconds("seconds", self._delay_of(seconds), may_be_zero=True)
         try:
-            method, arguments = self._machine._commands.decode(call.payload, NEWEST)
+            runs_once = self._running is not None or self._effects.journal.runs_once
+            payload = self._by_name(call) if runs_once else self._by_position(call)
         except AttributeError, CommandError:
             owner = type(self._machine).__name__
             raise MisuseError(
                 f"a timer needs the call of a command, as in `{owner}.my_command.call(...)`, "
                 f"not {shown(call)}"
             ) from None
+        if payload is not None:
+            self._check_size("timer", len(encoded_key) + len(payload))
+            self._record(SetTimer(self._name, encoded_key, delay_ms, payload, call))
+
+    def _delay_of(self, seconds: float | timedelta | datetime) -> float | timedelta:
+        if not isinstance(seconds, datetime):
+            return seconds
+        if seconds.utcoffset() is None:
+            raise MisuseError(
+                f"the time of a timer needs a time zone, but {seconds} has none: pass `tzinfo=UTC`"
+            )
+        return max(seconds - self.now(), timedelta(0))
+
+    def _by_name(self, call: Call[Any]) -> bytes:
+        cls = type(self._machine)
+        decode_call(cls, "command", call.payload, NEWEST)
+        return named(cls, call.payload)
+
+    def _by_position(self, call: Call[Any]) -> bytes | None:
+        """Return the payload of a classic timer, or None if its version drops it."""
+        commands = self._machine._commands
+        method, arguments = commands.decode(commands.by_position(call.payload), NEWEST)
         # `.call(5)` converts 5 to a float only in code that has newer parameters. After decoding,
         # the bytes are the same in every version.
-        payload = method._arguments.encode_for_all(arguments)
+        payload: bytes = method._arguments.encode_for_all(arguments)
         journal = self._effects.journal
-        if not method.is_known(payload, journal.version):
-            if not (journal.may_drop and journal.has_revised_rules):
-                raise MisuseError(
-                    f"this timer's call of {method.name} needs version {method.newest}: run "
-                    f"`paxos activate {method.newest}` first, or set the timer only if "
-                    f"`self.active_version >= {method.newest}`"
-                )
-            if method.since > journal.version:
-                journal.drop(f"a timer for {method.name}", method.since)
-                return
-            older = journal.without_inactive(method._arguments, arguments)
-            payload = method._arguments.encode_for_all(method._arguments.decode(older))
-        self._check_size("timer", len(encoded_key) + len(payload))
-        self._effects.record(SetTimer(self._name, encoded_key, delay_ms, payload, call))
+        if method.is_known(payload, journal.version):
+            return payload
+        if not (journal.may_drop and journal.has_revised_rules):
+            raise MisuseError(
+                f"this timer's call of {method.name} needs version {method.newest}: run "
+                f"`paxos activate {method.newest}` first, or set the timer only if "
+                f"`self.active_version >= {method.newest}`"
+            )
+        if method.since > journal.version:
+            journal.drop(f"a timer for {method.name}", method.since)
+            return None
+        older = journal.without_inactive(method._arguments, arguments)
+        payload = method._arguments.encode_for_all(method._arguments.decode(older))
+        return payload
 
     def cancel(self, key: str | int) -> None:
         """Cancel the key's timer, if it has one. Its command does not run, even if it is due."""
         if self._is_dropped():
             return
-        self._effects.record(CancelTimer(self._name, _encode_key(key)))
+        self._record(CancelTimer(self._name, _encode_key(key)))
 
     def recorded(self) -> dict[str | int, tuple[float, Call[Any]]]:
         """In a unit test, return the seconds and the call of each timer that is set, by key."""
@@ -124,11 +152,22 @@ class Outbox(EffectHandle, Generic[T]):
         """
         if self._is_dropped():
             return
-        journal = self._effects.journal
-        checked = self._jobs.check(job, journal)
-        encoded = self._jobs.codec.encode(checked, journal.version)
+        if self._running is None:
+            journal = self._effects.journal
+            checked = self._jobs.check(job, journal)
+            encoded = self._jobs.codec.encode(checked, journal.version)
+        else:
+            encoded = self._encode(self._running.plain(job))
         self._check_size("job", len(encoded))
-        self._effects.record(PutJob(self._name, encoded))
+        self._record(PutJob(self._name, encoded))
+
+    def _encode(self, job: T) -> bytes:
+        codec = self._jobs.codec
+        try:
+            data = codec.checked(job) if isinstance(codec, Codec) else codec.encode(job, NEWEST)
+            return codec.encode(codec.decode(data), NEWEST)
+        except INVALID as error:
+            raise MisuseError(f"{self._name} cannot hold {shown(job)}: {error}") from error
 
     def recorded(self) -> list[T]:
         """In a unit test, return the jobs that have been put, oldest first."""

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from paxos.state_machine._classes.parameters import Parameters
 from paxos.state_machine._watching.analysis import Analysis
 
 
@@ -10,13 +11,18 @@ from paxos.state_machine._watching.analysis import Analysis
 class Traits:
     """The options of `@command` and `@query`, and what inspecting the method has found."""
 
-    adds_data: bool = False
+    adds_data: bool | None = None
+    """Whether the command may enlarge the state, or None if the user has not said."""
+
     is_read_only: bool = False
     is_atomic: bool | None = None
     """Whether a `CommandError` undoes its changes, or None if the user has not said."""
 
     check_fields: Callable[[bytes], object] | None = None
     """Rejects a call with unknown fields, if its decoder cannot. `resolve` sets it."""
+
+    parameters: Parameters = field(init=False)
+    """Encodes calls by name. `resolve` sets it, unless only classic classes have the method."""
 
     analyses: dict[type, Analysis] = field(default_factory=dict[type, Analysis])
     """The analysis of the method in each class, cached on first use."""

@@ -76,11 +76,11 @@ def arguments_of(function: Callable[..., object]) -> tuple[type[Struct], Any]:
     Raises `MisuseError` for a parameter that is not annotated or cannot be encoded.
     """
     where = function.__qualname__
-    hints = _hints(function, where)
+    hints = hints_of(function, where)
     parameters = list(signature(function).parameters.values())[1:]  # skip `self`
     fields: list[Any] = []
     for parameter in parameters:
-        _check_parameter(parameter, hints, where)
+        check_parameter(parameter, hints, where)
         annotation = hints[parameter.name]
         # `strict` rejects types that skip unknown fields: all nodes must decode a command alike.
         _check_type(annotation, f"{where}, parameter {parameter.name}", strict=True)
@@ -112,30 +112,62 @@ def has_keyword_only(function: Callable[..., object]) -> bool:
 
 
 def attributes_of(cls: type, base: type) -> dict[str, Shape]:
-    """Return the annotated attributes of this class, and of the classes between it and `base`.
+    """Return the state of a classic class that derives from `base`.
 
-    `Timers` and `Outbox` are not part of the state. The class gets a descriptor for each instead.
     Raises `MisuseError` for a type that cannot be in a snapshot, and for a missing initial value.
     """
-    reserved = _hints(base, where=base.__qualname__)  # the base's own attributes are not state
-    shapes: dict[str, Shape] = {}
-    for name, annotation in _hints(cls, where=cls.__qualname__).items():
+    annotations = state_annotations(cls, base)
+    return {name: _attribute(cls, name, annotation) for name, annotation in annotations.items()}
+
+
+def state_annotations(cls: type, base: type) -> dict[str, Any]:
+    """Return the attributes that are state, of this class and those between it and `base`."""
+    annotations = _own_annotations(cls, base)
+    return {name: each for name, each in annotations.items() if not _is_effect(each)}
+
+
+def add_effect_attributes(cls: type, base: type, jobs_of: Callable[[str, Any, str], Shape]) -> None:
+    """Give a class a descriptor for each of its `Timers` and `Outbox`, which are not state.
+
+    `jobs_of` gets the name of an outbox, the type of its jobs, and its place for error messages.
+    """
+    for name, annotation in _own_annotations(cls, base).items():
+        if _is_effect(annotation):
+            setattr(cls, name, _effect_attribute(cls, name, annotation, jobs_of))
+
+
+def classic_jobs(name: str, job_type: Any, where: str) -> Shape:
+    """Return the shape of the jobs of a classic class."""
+    _check_type(job_type, where, strict=False)
+    return Shape(name=name, codec=VersionedCodec(job_type))
+
+
+def _is_effect(annotation: Any) -> bool:
+    return origin_of(plain_type(annotation)) in EffectHandle.__subclasses__()
+
+
+def _own_annotations(cls: type, base: type) -> dict[str, Any]:
+    reserved = hints_of(base, where=base.__qualname__)  # the base's own attributes are not state
+    annotations: dict[str, Any] = {}
+    for name, annotation in hints_of(cls, where=cls.__qualname__).items():
         if origin_of(annotation) is ClassVar:
             continue
+        if name.startswith("__"):
+            raise MisuseError(
+                f"{cls.__qualname__}.{name}: Python mangles names that start with __: rename it"
+            )
         if name not in reserved:
-            if origin_of(plain_type(annotation)) in EffectHandle.__subclasses__():
-                setattr(cls, name, _effect_attribute(cls, name, annotation))
-            else:
-                shapes[name] = _attribute(cls, name, annotation)
+            annotations[name] = annotation
         elif annotation != reserved[name]:
             raise MisuseError(
                 f"{cls.__qualname__}.{name} is reserved by {base.__name__}: to override it, "
                 "annotate it as ClassVar or not at all; otherwise use another name"
             )
-    return shapes
+    return annotations
 
 
-def _hints(annotated: Any, where: str) -> dict[str, Any]:
+def hints_of(annotated: Any, where: str) -> dict[str, Any]:
+    """Return the annotations of a class or function. Raises `MisuseError` for unknown names."""
     try:
         return get_type_hints(annotated, include_extras=True)
     except (NameError, TypeError) as error:
@@ -145,7 +177,8 @@ def _hints(annotated: Any, where: str) -> dict[str, Any]:
         ) from error
 
 
-def _check_parameter(parameter: Parameter, hints: dict[str, Any], where: str) -> None:
+def check_parameter(parameter: Parameter, hints: dict[str, Any], where: str) -> None:
+    """Raise `MisuseError` unless a parameter has a name and a type."""
     if parameter.kind not in {Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY}:
         raise MisuseError(f"{where}: make {parameter} a plain parameter, without * or /")
     if parameter.name not in hints:
@@ -154,14 +187,14 @@ def _check_parameter(parameter: Parameter, hints: dict[str, Any], where: str) ->
 
 def _attribute(cls: type, name: str, annotation: Any) -> Shape:
     where = f"{cls.__qualname__}.{name}"
-    if name.startswith("__"):
-        raise MisuseError(f"{where}: Python mangles names that start with __: rename it")
     _check_type(annotation, where, strict=False)
     first = _initial_value_factory(cls, name, annotation, where)
     return _shape(name, annotation, since=since_in(annotation), first=first)
 
 
-def _effect_attribute(cls: type, name: str, annotation: Any) -> EffectAttribute:
+def _effect_attribute(
+    cls: type, name: str, annotation: Any, jobs_of: Callable[[str, Any, str], Shape]
+) -> EffectAttribute:
     where = f"{cls.__qualname__}.{name}"
     if hasattr(cls, name) and not isinstance(getattr(cls, name), EffectAttribute):
         raise MisuseError(f"{where}: remove the value or the method of this name")
@@ -171,8 +204,7 @@ def _effect_attribute(cls: type, name: str, annotation: Any) -> EffectAttribute:
     if not get_args(plain):
         raise MisuseError(f"{where}: name the type of its jobs, as in `{name}: Outbox[str]`")
     (job_type,) = get_args(plain)
-    _check_type(job_type, where, strict=False)
-    jobs = Shape(name=name, codec=VersionedCodec(job_type))
+    jobs = jobs_of(name, job_type, where)
     return EffectAttribute(name, since_in(annotation), jobs, handle_class=origin_of(plain))
 
 
@@ -378,10 +410,15 @@ def _children(found: Any) -> Iterator[inspect.Type]:
 
 
 def types_in(found: inspect.Type) -> Iterator[inspect.Type]:
-    """Yield this type, and all types that are nested in it."""
-    yield found
-    for child in _children(found):
-        yield from types_in(child)
+    """Yield this type, and all types that are nested in it. A record may contain itself."""
+    return _types_below(found, enclosing=())
+
+
+def _types_below(found: inspect.Type, enclosing: tuple[int, ...]) -> Iterator[inspect.Type]:
+    if id(found) not in enclosing:
+        yield found
+        for child in _children(found):
+            yield from _types_below(child, (*enclosing, id(found)))
 
 
 def holds_opaque(annotation: Any) -> bool:

@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from paxos.errors import MisuseError
 from paxos.state_machine._errors import TooEarlyError
+from paxos.state_machine._typed.running import RUNNING, Running
 from paxos.state_machine._typed.shapes import Shape
 from paxos.state_machine._typed.undo import Changes, Journal
 
@@ -167,10 +168,20 @@ class EffectHandle:
         self._machine = machine
         self._name = attribute.name
         self._since = attribute.since
-        self._effects = effects_of(machine)
+        self._running: Running | None = vars(machine).get(RUNNING)
+
+    @property
+    def _effects(self) -> Effects:
+        return effects_of(self._machine)
+
+    def _record(self, effect: Effect) -> None:
+        target = self._effects if self._running is None else self._running
+        target.record(effect)
 
     def _is_dropped(self) -> bool:
         """Whether this use comes before the attribute's version. A plain instance raises."""
+        if self._running is not None:
+            return False
         journal = self._effects.journal
         if journal.version >= self._since:
             return False
@@ -190,7 +201,7 @@ class EffectHandle:
             )
 
     def _check_in_test(self, method: str) -> None:
-        if self._effects.host is not None:
+        if self._running is not None or self._effects.host is not None:
             raise MisuseError(
                 f"{self._name}.{method}() is only for unit tests on a plain instance: keep what "
                 "your commands and queries need in an attribute"

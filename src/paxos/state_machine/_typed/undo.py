@@ -11,9 +11,8 @@ The library's own most frequent commands need neither undo nor checks: see `vali
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from functools import wraps
 from math import inf
 from operator import is_
 from traceback import clear_frames
@@ -61,6 +60,9 @@ class Journal:
 
         self.version = NEWEST
         """The active version, while a command runs."""
+
+        self.runs_once = False
+        """Whether a direct call is running that follows the rules of a command on the leader."""
 
         self.is_bypassed = False
         """Whether a command is running whose changes are neither logged nor checked."""
@@ -471,6 +473,10 @@ class Changes:
             if state[name] is not settled.get(name, MISSING):
                 state[name] = shape.adopt(state[name], journal)
 
+    def allow(self, names: Iterable[str]) -> None:
+        """Let the instance have these attributes, which are not state."""
+        self._names.update(names)
+
     def accept(self, state: State) -> None:
         """Accept the state without checks, as when it comes from a snapshot."""
         self._settled = state.copy()
@@ -499,17 +505,3 @@ def _cannot_undo(error: BaseException) -> MachineError:
     if isinstance(error, MachineError):
         return MachineError(str(error))
     return MachineError(f"a command cannot be undone: {error!r}")
-
-
-def checking_state(init: Callable[..., None]) -> Callable[..., None]:
-    """Wrap an `__init__` so that it rejects an initial state that cannot be encoded."""
-
-    @wraps(init)
-    def checked_init(machine: object, /, *args: Any, **kwargs: Any) -> None:
-        init(machine, *args, **kwargs)
-        if type(machine).__init__ is checked_init:  # otherwise a subclass has more to do
-            changes: Changes = vars(machine)[Changes.KEY]
-            changes.accept({})  # treat every attribute as unchecked
-            changes.settle(vars(machine))
-
-    return checked_init

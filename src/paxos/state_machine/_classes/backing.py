@@ -1,0 +1,23 @@
+"""What holds the state of a class once its log carries effects, and no longer calls."""
+
+from collections.abc import Iterator
+from typing import Final, Protocol
+
+BACKING: Final = "(backing)"
+"""The key of a `Backing` in the `vars` of a machine."""
+
+
+class Backing(Protocol):
+    """Replaces the methods of `TypedStateMachine` that have these names."""
+
+    def apply(self, payload: bytes, /) -> bytes:
+        """Handle an encoded call of a command."""
+        ...
+
+    def query(self, payload: bytes, /) -> bytes:
+        """Run an encoded call of a query, and return its encoded result."""
+        ...
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Yield the state at the time of this call."""
+        ...

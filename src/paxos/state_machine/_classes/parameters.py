@@ -1,0 +1,161 @@
+"""The arguments and the result of a method, for calls whose arguments travel by name.
+
+Such a call is `{method: {parameter: value}}`, and has only the arguments that the caller gave.
+"""
+
+from collections.abc import Callable, Iterator
+from copy import deepcopy
+from functools import partial
+from inspect import Parameter, signature
+from types import NoneType
+from typing import Any, Final
+
+import msgspec
+from msgspec import Raw, Struct
+from msgspec.structs import asdict
+
+from paxos.codec._decoders import msgpack_decoder
+from paxos.errors import MisuseError
+from paxos.state_machine._classes.codecs import (
+    INVALID,
+    Codec,
+    check_type,
+    decoder_for,
+    field_hints,
+    parts_of,
+)
+from paxos.state_machine._encoding.encoded import map_of
+from paxos.state_machine._encoding.schemas import check_parameter, hints_of
+from paxos.state_machine._errors import shown
+from paxos.state_machine._typed.versions import since_in
+from paxos.state_machine._values.models import encode_any
+
+NAMED: Final = b"\x81"
+"""The first byte of a call by name: a map with one entry. A call by position is an array."""
+
+split_map: Final = msgpack_decoder(dict[str, Raw]).decode
+
+_SCALARS: Final = (NoneType, bool, int, float, str, bytes)
+
+
+class Parameters:
+    """Encodes and decodes the arguments and the result of one method."""
+
+    def __init__(self, function: Callable[..., object]) -> None:
+        """Read the annotations. Raises `MisuseError` for a type that cannot be encoded."""
+        where = function.__qualname__
+        hints = hints_of(function, where)
+        parameters = list(signature(function).parameters.values())[1:]  # skip `self`
+        for parameter in parameters:
+            check_parameter(parameter, hints, where)
+            check_type(hints[parameter.name], f"{where}, parameter {parameter.name}")
+        if "return" not in hints:
+            raise MisuseError(f"{where}: annotate its return type, even if it is None")
+        check_type(hints["return"], f"{where}, return type", may_be_any=True)
+        self._name = function.__name__
+        self.head = NAMED + encode_any(self._name)
+        self.names = [parameter.name for parameter in parameters]
+        self._positional = [it.name for it in parameters if it.kind is not Parameter.KEYWORD_ONLY]
+        fields = [_field_of(parameter, hints[parameter.name]) for parameter in parameters]
+        self.struct: type[Struct] = msgspec.defstruct(
+            self._name, fields, kw_only=True, forbid_unknown_fields=True
+        )
+        self._decode = decoder_for(self.struct).decode
+        codecs = {name: Codec[Any](hints[name]) for name in self.names}
+        self._special = {name: codec for name, codec in codecs.items() if not codec.is_plain}
+        self.result = Codec[Any](hints["return"])
+        self._scalar_result = hints["return"] if hints["return"] in _SCALARS else None
+        self.newest = max(map(since_in, parts_of(self.struct)))
+        """The newest version that a `Since` in the parameters names."""
+
+    def encode(self, args: tuple[object, ...], kwargs: dict[str, object]) -> bytes:
+        """Return the payload of a call. Raises one of `INVALID` for wrong arguments."""
+        given = dict(zip(self._positional, args, strict=False))
+        if len(given) < len(args):
+            raise TypeError("Extra positional arguments provided")
+        if kwargs:
+            given = self._with_keywords(given, kwargs)
+        try:
+            return self.head + self._encode_checked(given)
+        except INVALID:  # perhaps for a view of the state, whose copy is a real container
+            return self.head + self._encode_checked(deepcopy(given))
+
+    def _with_keywords(self, given: dict[str, object], kwargs: dict[str, Any]) -> dict[str, object]:
+        """Add keyword arguments in the order of the parameters, so that equal calls are equal."""
+        for name in kwargs:
+            if name in given:
+                raise TypeError(f"Argument '{name}' given by name and position")
+            if name not in self.names:
+                raise TypeError(f"Unexpected keyword argument '{name}'")
+        return given | {name: kwargs[name] for name in self.names if name in kwargs}
+
+    def _encode_checked(self, given: dict[str, object]) -> bytes:
+        if not self._special:
+            data = encode_any(given)
+            self._decode(data)
+            return data
+        data = map_of((encode_any(name), self._encode_one(name, it)) for name, it in given.items())
+        self.decode(data)
+        return data
+
+    def _encode_one(self, name: str, value: object) -> bytes:
+        codec = self._special.get(name)
+        if codec is None:
+            return encode_any(value)
+        return codec.checked(value) if codec.has_models else codec.encode(value)
+
+    def decode(self, data: bytes | Raw) -> Struct:
+        """Decode a map of arguments. Raises one of `INVALID` if it has anything unknown."""
+        arguments: Struct = self._decode(data)
+        if self._special:
+            for name, value in split_map(data).items():
+                codec = self._special.get(name)
+                if codec is not None and codec.has_records:
+                    codec.check_fields(bytes(value), getattr(arguments, name))
+        return arguments
+
+    def version_needed_by(self, arguments: Struct) -> int:
+        """Return the newest `Since` of a parameter or field that differs from its default."""
+        return max(_versions_used_by(arguments), default=1)
+
+    def encode_result(self, value: object) -> bytes:
+        """Encode a result. Raises `MisuseError` if it does not have the declared type."""
+        try:
+            if type(value) is self._scalar_result:
+                return encode_any(value)
+            return self.result.checked(value)
+        except INVALID as error:
+            raise MisuseError(
+                f"{self._name} returned {shown(value)}, which does not fit its return type "
+                f"({error}): correct the value or the annotation"
+            ) from error
+
+
+def _field_of(parameter: Parameter, annotation: Any) -> tuple[Any, ...]:
+    if parameter.default is Parameter.empty:
+        return parameter.name, annotation
+    if type(parameter.default) in _SCALARS:
+        return parameter.name, annotation, parameter.default
+    own_copy = partial(deepcopy, parameter.default)  # calls must not share a mutable default
+    return parameter.name, annotation, msgspec.field(default_factory=own_copy)
+
+
+def _versions_used_by(value: Any) -> Iterator[int]:
+    values = [value]
+    for each in values:  # grows during the loop
+        kind: type = type(each)
+        if issubclass(kind, Struct):
+            values += asdict(each).values()
+            for field in msgspec.structs.fields(kind):
+                if since_in(field.type) > 1 and getattr(each, field.name) != _default_of(field):
+                    yield since_in(field.type)
+        elif issubclass(kind, dict):
+            values += [*each.keys(), *each.values()]
+        elif hints := field_hints(kind):
+            values += [getattr(each, name, None) for name in hints]
+        elif hasattr(kind, "__len__") and not issubclass(kind, str | bytes | bytearray):
+            values += each
+
+
+def _default_of(field: msgspec.structs.FieldInfo) -> object:
+    return field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
