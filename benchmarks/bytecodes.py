@@ -38,6 +38,7 @@ PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 TOLERANCE = 1.003
 """Patch releases of Python differ slightly."""
 
+UNIX_TIME = 1.8e9
 NODES = "ABC"
 VALUE = "v" * 100
 ROUND_SECONDS = 0.00093
@@ -170,6 +171,7 @@ async def running_cluster() -> AsyncGenerator[dict[str, Callable[[str], Awaitabl
                 with_objects(Rows),
                 worker=DiskOnTheLoop,
                 jitter=Random(node).random,
+                clock=lambda: UNIX_TIME + asyncio.get_running_loop().time(),
             )
             await stack.enter_async_context(serving)
         await asyncio.sleep(2)

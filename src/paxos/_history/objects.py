@@ -257,3 +257,10 @@ class OldVersions(_Current):
     def _record_leader_time(self, unix_time: int) -> None:
         if self.active_version >= 7:
             super()._record_leader_time(unix_time)
+
+    # Before version 9, an item without retry options always returned to the front at once.
+
+    def _count_failure(self, taken: Taken, name: str) -> int:
+        if self.active_version < 9:
+            return 0
+        return super()._count_failure(taken, name)

@@ -150,6 +150,9 @@ class AsyncLocalCluster(ObjectCluster):
         self._network = network or VirtualNetwork(loop).attach()
         self._network.rng = self._rng("network")
         self._unix_offset = time.time() - loop.time()
+        self._clock_offset = round(self._unix_offset)
+        """That of the nodes' wall clocks. `advance` leaves it alone, or it would be downtime."""
+
         try:
             if self._listens:
                 await self._open_ports()
@@ -264,6 +267,7 @@ class AsyncLocalCluster(ObjectCluster):
         self._deployed[node] = machine
         server: Any = cluster.server
         self._replica_check.follow(node, server.replica)
+        server._clocks.own = lambda: self.now + self._clock_offset
         server._service._preface.unix_time = lambda: self.now + self._unix_offset
 
     async def stop(self, *nodes: str) -> None:
@@ -354,20 +358,24 @@ class AsyncLocalCluster(ObjectCluster):
                     remaining_ms = 0
             else:  # fire the timers that are due by `jump_end`, one bucket of timers at a time
                 jump_end = jump_end or objects.now
-                if not _has_timer_due(objects, jump_end):
+                until_bucket_ms = _until_due_bucket(objects, jump_end)
+                if until_bucket_ms is None:
                     return objects
-                until_bucket_ms = objects.schedule[0] - objects.now
                 await self._tick(objects, uncounted_ms, until_bucket_ms, known_timers)
 
     async def _tick(
         self, objects: Objects, uncounted_ms: int, step_ms: int, known_timers: int
     ) -> bool:
         """Renew all leases, and advance the clock. Return False if the leader ticked first."""
-        elapsed_ms = max(0, uncounted_ms) + max(1, step_ms)
-        tick = Objects.elapse.call(objects.now, elapsed_ms, known_timers)
+        step_ms = max(1, step_ms)
+        elapsed_ms = max(0, uncounted_ms) + step_ms
+        clock = int((self.now + self._clock_offset) * 1000)
+        tick = Objects.elapse_at.call(
+            objects.now, elapsed_ms, known_timers, [], (clock, clock), unseen=step_ms
+        )
         renewals = [self.change(Objects.renew.call(lease, 0, [])) for lease in objects.leases]
         await asyncio.gather(*renewals)
-        step = max(1, step_ms) / 1000
+        step = step_ms / 1000
         self._unix_offset += step
         has_advanced = await self.change(tick)
         if not has_advanced:
@@ -537,18 +545,19 @@ def _until_next_call(objects: Objects) -> float:
     """Return the milliseconds of log time until one of the user's timers needs a tick."""
     if any(timer in objects.calls for timer in objects.starting):
         return 0
-    for fires_at in objects.schedule:
+    for fires_at in sorted(objects.schedule, key=objects.due_in):
         if any(timer in objects.calls for timer in objects.buckets[fires_at]):
-            return max(0, fires_at - objects.now)
+            return max(0, objects.due_in(fires_at))
     return NEVER
 
 
-def _has_timer_due(objects: Objects, time: int) -> bool:
-    """Whether the earliest bucket has a timer that is due by this time of the log."""
-    if not objects.schedule:
-        return False
-    earliest_bucket = objects.buckets[objects.schedule[0]]
-    return any(objects.deadlines[timer] <= time for timer in earliest_bucket)
+def _until_due_bucket(objects: Objects, time: int) -> int | None:
+    """Return the milliseconds to a bucket that has a timer due by this log time, if one has."""
+    for bucket in sorted(objects.first_buckets(), key=objects.due_in):
+        deadline = min(objects.deadlines[timer] for timer in objects.buckets[bucket])
+        if objects.now + objects.due_in(deadline) <= time:
+            return objects.due_in(bucket)
+    return None
 
 
 class LocalCluster(blocking.ObjectCluster):

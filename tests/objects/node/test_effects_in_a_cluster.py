@@ -55,15 +55,14 @@ def test_an_idle_cluster_stays_idle_and_the_next_command_sees_a_fresh_time(clust
     assert (later - start).total_seconds() == pytest.approx(26, abs=0.1)
 
 
-def test_downtime_does_not_count_and_a_replay_queues_no_job_again(cluster):
+def test_downtime_counts_and_a_replay_queues_no_job_again(cluster):
     cluster.call(Rentals.overdue.call("blue"))
     start = cluster.call(Rentals.rent.call("red", 5))
     cluster.crash(*"ABC")
     cluster.sleep(20)
     cluster.start(*"ABC")
-    assert cluster.queue[str]("mail").size() == 1
-    cluster.sleep(6)
-    assert delays(cluster, start)[1] >= 25
+    cluster.sleep(3)
+    assert 20 <= delays(cluster, start)[1] < 23
     assert cluster.queue[str]("mail").size() == 2
 
 

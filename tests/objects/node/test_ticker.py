@@ -183,7 +183,7 @@ def running_node() -> tuple[Any, list[Any]]:
     machine.active_version = version_of(Objects.version, 1)
     world = SimpleNamespace(is_closed=False, feed_soon=lambda called: calls.append(called.call))
     replica = SimpleNamespace(machine=machine)
-    node = Mock(replica=replica, world=world, leads=True)
+    node = Mock(replica=replica, world=world, leads=True, _majority_clock=None)
     start_clock(node)
     return node, calls
 

@@ -1,7 +1,8 @@
 """The commands that a leader puts before each batch.
 
-They activate the current version of the shared objects, and record the time for `Timers`, an
-`Outbox` or a database. So every command sees a fresh time, but an idle cluster writes nothing.
+They activate the current version of the shared objects, and record the time: the members' for TTLs
+and delays, and the leader's for `Timers`, an `Outbox` or a database. So every command sees a fresh
+time, but an idle cluster writes nothing.
 """
 
 from __future__ import annotations
@@ -9,10 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
+from paxos._engine.leadership.wall_clocks import MAX_RECORD_AGE, MajorityClock
 from paxos._engine.pacing.budget import stopped_clock
+from paxos.messages import MAX_NUMBER
 from paxos.state_machine._calls.composite import Composite, own_machine
 from paxos.state_machine._calls.sessions import ActivateVersion, ClientRequest, encode_request
-from paxos.state_machine._typed.versions import parts_of, version_of
+from paxos.state_machine._typed.versions import OBJECTS_MARK, parts_of, version_of
 
 if TYPE_CHECKING:  # clients must not load the replica
     from paxos.state_machine._replica.replica import Replica
@@ -79,7 +82,10 @@ def may_have_unseen_objects(replica: Replica[Any]) -> bool:
 class Preface:
     """Decides on these commands. No client waits for them, and it is safe to lose any."""
 
-    def __init__(self, unix_time: Callable[[], float] = stopped_clock) -> None:
+    def __init__(
+        self, unix_time: Callable[[], float] = stopped_clock, clocks: MajorityClock | None = None
+    ) -> None:
+        self._clocks = clocks
         self.unix_time = unix_time
         """The node's wall clock. It may jump in either direction."""
 
@@ -90,9 +96,19 @@ class Preface:
 
         `may_activate` says whether all nodes know a version.
         """
-        requests = activation(replica, may_activate)
         machine: object = replica.machine
-        if not isinstance(machine, Composite) or not machine.required_version:
+        if not isinstance(machine, Composite):
+            return []
+        objects = machine.objects
+        requests: list[bytes] = []
+        if objects.active_version < objects.version:
+            requests = activation(replica, may_activate)
+        elif self._clocks is not None:
+            mark = self._clocks.mark()
+            # A record counts once it is applied, because one that is in flight may be lost.
+            if not 0 <= mark - objects.clock_mark < MAX_RECORD_AGE:
+                requests = _record_clocks(objects, int(mark), self._clocks)
+        if not machine.required_version:
             return requests
         if not machine.has_objects and not requests:  # nothing could record the time
             return []
@@ -103,3 +119,11 @@ class Preface:
         if command is not None:
             requests.append(encode_request(ClientRequest(None, 0, 0, command)))
         return requests
+
+
+def _record_clocks(objects: Any, mark: int, clocks: MajorityClock) -> list[bytes]:
+    reading = clocks.read()
+    if reading is None and objects.clock_reading is None:
+        return []
+    call = type(objects).record_clocks.call(mark % MAX_NUMBER, reading)
+    return [encode_request(ClientRequest(None, 0, 0, OBJECTS_MARK + call.payload))]

@@ -4,8 +4,8 @@ Each node reports its wall clock after its handshake, and then regularly. A repo
 monotonic clock, so it stays useful while its sender is down.
 """
 
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Callable, Collection, Iterable
+from typing import Final, TypeAlias
 
 from paxos._engine.pacing.budget import Clock
 from paxos._wire.peers import ClockReport
@@ -17,6 +17,14 @@ MAX_SKEW: Final = 10.0
 MAX_PEERS: Final = 4 * MAX_MEMBERS
 
 LATEST_TIME: Final = 1e12
+
+MAX_RECORD_AGE: Final = 250
+"""Milliseconds for which a leader's batches rely on the clocks that it has recorded."""
+
+Reading: TypeAlias = tuple[int, int]
+"""The latest Unix time that a majority's clocks have reached, and the earliest that a majority's
+have not passed, in milliseconds. If only a minority is wrong, the true time is between the two.
+"""
 
 
 class WallClocks:
@@ -40,10 +48,13 @@ class WallClocks:
         if len(self._offsets) > MAX_PEERS:
             del self._offsets[next(iter(self._offsets))]
 
+    def times_of(self, peers: Iterable[str], now: float) -> list[float]:
+        """Return the clocks of those peers that have reported them."""
+        return [now + self._offsets[peer] for peer in peers if peer in self._offsets]
+
     def majority_time(self, members: Iterable[str], recorded: float, now: float) -> float:
         """Return the median of the known clocks. `recorded` is the time in the log."""
-        peers = [now + self._offsets[peer] for peer in members if peer in self._offsets]
-        times = sorted([self.own(), *peers])
+        times = sorted([self.own(), *self.times_of(members, now)])
         # In a tie, prefer the earlier time, which does no lasting harm, unless the log refutes it.
         earlier = times[(len(times) - 1) // 2]
         later = times[len(times) // 2]
@@ -54,3 +65,51 @@ class WallClocks:
         own = self.own()
         majority = self.majority_time(members, recorded, now)
         return majority if own > majority + self.max_skew else own
+
+
+class MajorityClock:
+    """The members' clocks, by which TTLs, delays and timers count downtime."""
+
+    def __init__(
+        self,
+        clocks: WallClocks,
+        node_id: str,
+        members: Callable[[], Collection[str]],
+        monotonic: Clock,
+    ) -> None:
+        self._clocks = clocks
+        self._node_id = node_id
+        self._members = members
+        self._monotonic = monotonic
+
+    def mark(self) -> float:
+        """Return the mean of this node's two clocks, which moves even if one stands still."""
+        return (self._clocks.own() + self._monotonic()) * 500  # in milliseconds
+
+    def read(self) -> Reading | None:
+        """Return the majority's time, or None if too few clocks are known."""
+        majority = len(self._members()) // 2 + 1
+        times = self._known_times()
+        if len(times) < majority:
+            return None
+        reached = times[-majority]
+        limit = times[majority - 1]
+        own = self._clocks.own()
+        if limit < own < limit + self._clocks.max_skew:  # delayed reports seem to be behind
+            limit = own
+        return int(reached * 1000), int(limit * 1000)
+
+    def estimate(self) -> Reading | None:
+        """Like `read`, but fall back on the few clocks that are known. Only for queries."""
+        reading = self.read()
+        if reading is None and (times := self._known_times()):
+            return int(times[0] * 1000), int(times[-1] * 1000)
+        return reading
+
+    def _known_times(self) -> list[float]:
+        members = self._members()
+        times = self._clocks.times_of(members, self._monotonic())
+        own = self._clocks.own()
+        if self._node_id in members and 0 < own < LATEST_TIME:
+            times.append(own)
+        return sorted(times)

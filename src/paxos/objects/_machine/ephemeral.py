@@ -85,6 +85,7 @@ class EphemeralStore(KeyStore):
         """
         if lease not in self.leases:
             return None
+        self._remove_if_overdue(name, key)
         stored = self._lookup(name, kind) or Stored(kind)
         is_own = self._last_owner(stored, name, key) in {lease, *earlier}
         is_missing = key not in stored.entries or stored.leased.get(key) in self.ended

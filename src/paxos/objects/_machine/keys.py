@@ -47,6 +47,8 @@ class KeyStore(ObjectState):
 
         Success clears its TTL, even if the value stays the same.
         """
+        if self.timers_of:
+            self._remove_if_overdue(name, key)
         is_equal = self.get(name, kind, key) == old
         if is_equal and new != old:
             self._set(self._get_or_create(name, kind), name, key, new)
@@ -68,13 +70,18 @@ class KeyStore(ObjectState):
         value = self.get(name, kind, key)
         if value is not None:
             self._set(self.objects[name], name, key, None)
+        elif self.epochs:  # it must not return if the clocks are corrected
+            self._remove_if_overdue(name, key)
+            self._forget_hidden(name, key)
         return value
 
     @command
     def delete(self, name: str, kind: str) -> bool:
         """Delete an object and its contents. Return whether it existed."""
+        self._remove_if_overdue(name, ONLY)
         found = self._lookup(name, kind)
         if found is None:
+            self._forget_hidden(name, ONLY)
             return False
         self._delete(found, name)
         return True
@@ -88,6 +95,8 @@ class KeyStore(ObjectState):
     @command
     def add(self, name: str, kind: str, amount: int) -> int:
         """Add to a counter, and return its new value."""
+        if self.timers_of:
+            self._remove_if_overdue(name, ONLY)
         found = self._lookup(name, kind)
         total = amount
         if found is not None:
@@ -131,6 +140,8 @@ class KeyStore(ObjectState):
     @command(since=4)
     def put_keeping(self, name: str, kind: str, key: bytes, value: bytes, ttl: int) -> bool:
         """Like `put_for`, but keep the key's TTL and lease. `ttl` applies if it has no TTL."""
+        if self.timers_of:
+            self._remove_if_overdue(name, key)
         stored = self._get_or_create(name, kind)
         is_new = key not in stored.entries
         if is_new:
@@ -175,6 +186,7 @@ class KeyStore(ObjectState):
     @command(since=4)
     def set_ttl(self, name: str, kind: str, key: bytes, ttl: int) -> bool:
         """Replace a key's TTL or lease. 0 makes it permanent. Return whether the key exists."""
+        self._remove_if_overdue(name, key)
         stored = self._lookup(name, kind)
         if stored is None or key not in stored.entries:
             return False
@@ -193,7 +205,9 @@ class KeyStore(ObjectState):
     def get(self, name: str, kind: str, key: bytes) -> bytes | None:
         """Return the value of a key."""
         found = self._lookup(name, kind)
-        return None if found is None else found.entries.get(key)
+        if found is None or (self.timers_of and self._is_overdue(name, key)):
+            return None
+        return found.entries.get(key)
 
     @validates_first()
     @query
@@ -201,7 +215,11 @@ class KeyStore(ObjectState):
         """Return the values of the first of these keys, as many as fit into one page."""
         found = self._lookup(name, kind)
         entries: dict[bytes, bytes] = {} if found is None else found.entries
-        values = map(entries.get, keys[: self.page_items])
+        keys = keys[: self.page_items]
+        if self.timers_of:
+            present = [(key, entries[key]) for key in keys if key in entries]
+            entries = dict(self._without_overdue(name, present))
+        values = map(entries.get, keys)
         return self._page((size_of("", None, value), value) for value in values)
 
     @validates_first()
@@ -209,7 +227,11 @@ class KeyStore(ObjectState):
     def size(self, name: str, kind: str) -> int:
         """Return the number of keys or items."""
         found = self._lookup(name, kind)
-        return 0 if found is None else len(found.entries)
+        if found is None:
+            return 0
+        if self.timers_of and not kind.startswith("queue"):
+            return len(found.entries) - self._overdue_by_object()[name]
+        return len(found.entries)
 
     @query
     def time_left(self, name: str, kind: str, key: bytes) -> int | None:
@@ -222,7 +244,7 @@ class KeyStore(ObjectState):
         stored = self._lookup(name, kind) or Stored(kind)
         lifetimes: list[int | None] = []
         for key in keys[: self.page_items]:
-            is_transient = key in stored.leased or key not in stored.entries
+            is_transient = key in stored.leased or self.get(name, kind, key) is None
             lifetimes.append(TRANSIENT if is_transient else self._time_left((KEY, name, key)))
         return lifetimes
 

@@ -13,18 +13,19 @@ from paxos.objects._machine.calls import CallStore
 from paxos.objects._machine.ephemeral import EphemeralStore
 from paxos.objects._machine.history import HistoryStore
 from paxos.objects._machine.locks import QUEUE
+from paxos.objects._machine.overdue import OverdueStore
 from paxos.objects._machine.queues import line_of
 from paxos.objects._machine.records import Stored, Taken
 from paxos.objects._machine.state import (
     Timer,
 )
 from paxos.objects._machine.suspects import SuspectStore
-from paxos.objects._machine.timers import LEASE, TimerStore, timer_of
+from paxos.objects._machine.timers import LEASE, timer_of
 
 _TOKEN: Final = attrgetter("token")
 
 
-class Lifecycle(HistoryStore, TimerStore, EphemeralStore, SuspectStore, CallStore):
+class Lifecycle(HistoryStore, OverdueStore, EphemeralStore, SuspectStore, CallStore):
     """The procedures that involve several subjects."""
 
     def _fire(self, timers: list[Timer]) -> None:
@@ -111,7 +112,7 @@ class Lifecycle(HistoryStore, TimerStore, EphemeralStore, SuspectStore, CallStor
         # An item that was not attempted returns to the front. Going backward keeps their order.
         for taken in sorted(items, key=_TOKEN, reverse=True):
             if taken.retry is None:
-                self._put_back(taken)
+                self._return_unfinished(taken)
         for lock in affected_locks:
             self._pass_on(lock)
         # An attempted item is retried after its backoff, or dead-lettered.

@@ -12,6 +12,7 @@ from msgspec.msgpack import decode
 from paxos._engine.calls.long_poll import Topic, Topics
 from paxos._history.objects import OldVersions
 from paxos.objects._machine.failed_calls import FailedCallStore
+from paxos.objects._machine.integrations import IntegrationStore
 from paxos.objects._machine.lifecycle import Lifecycle
 from paxos.objects._machine.queue_admin import QueueAdminStore
 from paxos.objects._machine.records import Taken
@@ -19,7 +20,15 @@ from paxos.objects._machine.state import SAFE_DEFAULTS
 from paxos.objects._machine.transactions import TransactionStore
 
 
-class Objects(OldVersions, Lifecycle, FailedCallStore, QueueAdminStore, TransactionStore, Topics):
+class Objects(
+    OldVersions,
+    Lifecycle,
+    FailedCallStore,
+    QueueAdminStore,
+    IntegrationStore,
+    TransactionStore,
+    Topics,
+):
     """Dicts, counters, sets, queues and locks, by name.
 
     A command with `since` needs that version. The leader activates the current one.

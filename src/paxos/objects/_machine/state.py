@@ -1,7 +1,8 @@
 """The replicated state of all objects, and what its subjects share."""
 
 from abc import abstractmethod
-from collections.abc import Callable, Iterable, Sized
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sized
 from hashlib import blake2b
 from itertools import chain, islice
 from operator import attrgetter
@@ -19,7 +20,9 @@ from typing import (
 from msgspec import Struct
 
 from paxos._engine.calls.long_poll import Touched
+from paxos._engine.leadership.wall_clocks import Reading
 from paxos.objects._machine.change_index import ChangeIndex
+from paxos.objects._machine.epochs import Epoch, HiddenKey
 from paxos.objects._machine.local_clock import LocalClock
 from paxos.objects._machine.records import LockLease, QueuedClaim, RawChange, Retry, Stored, Taken
 from paxos.objects._machine.sizes import Sizes
@@ -84,6 +87,9 @@ class QueueMarks(Struct, forbid_unknown_fields=True):
 
     delayed: dict[int, int] = {}
     """The tokens by the number of the delayed item."""
+
+    failures: Annotated[dict[int, int], Since(SAFE_DEFAULTS)] = {}
+    """How often each waiting or taken item has failed, by the token of its latest delivery."""
 
 
 class ObjectState(TypedStateMachine):
@@ -161,10 +167,10 @@ class ObjectState(TypedStateMachine):
     """The number and the delay of each timer whose countdown has not started, oldest first."""
 
     deadlines: Annotated[dict[Timer, int], Since(BOUNDED)]
-    """The deadline of each running timer, in log time."""
+    """The deadline of each running timer, in the time of its lane."""
 
     buckets: Annotated[dict[int, dict[Timer, None]], Since(BOUNDED)]
-    """The timers in `deadlines`, by the log time at which they fire."""
+    """The timers in `deadlines`, by the time at which they fire."""
 
     schedule: Annotated[list[int], Since(BOUNDED)]
     """The keys of `buckets`, in order."""
@@ -246,6 +252,21 @@ class ObjectState(TypedStateMachine):
     failed_bytes: Annotated[int, Since(KEEPS_FAILED_TIMERS)] = 0
     """The size of their keys and commands."""
 
+    # Downtime.
+
+    epochs: Annotated[dict[int, Epoch], Since(SAFE_DEFAULTS)]
+    """The clocks of all timers but leases, by lane, oldest first."""
+
+    current_lane: Annotated[int, Since(SAFE_DEFAULTS)] = 0
+    """The lane in which timers start."""
+
+    clock_reading: Annotated[Reading | None, Since(SAFE_DEFAULTS)] = None
+    clock_mark: Annotated[int, Since(SAFE_DEFAULTS)] = 0
+    """The arguments of the latest `record_clocks`."""
+
+    held_timers: Annotated[dict[int, dict[Timer, HiddenKey | None]], Since(SAFE_DEFAULTS)]
+    """The timers that are due only by an unconfirmed gap, by lane."""
+
     def __new__(cls) -> Self:
         """Add the state that is local to this node."""
         store = super().__new__(cls)
@@ -317,8 +338,40 @@ class ObjectState(TypedStateMachine):
     def _set_timer(self, timer: Timer, delay: int) -> None: ...
     @abstractmethod
     def _cancel_timer(self, timer: Timer) -> None: ...
+
+    # downtime.py
+    @abstractmethod
+    def _update_epochs(self, timers_set: int) -> None: ...
+    @abstractmethod
+    def _time_waited(self, number: int, waits: list[Wait], passed: int) -> int: ...
+    @abstractmethod
+    def _start_time(self, timer: Timer) -> int: ...
+    @abstractmethod
+    def _due_timers(self) -> Iterator[Timer]: ...
+
+    # gaps.py
+    @abstractmethod
+    def _hold_or_release_timers(self) -> None: ...
+    @abstractmethod
+    def _is_held(self, timer: Timer) -> bool: ...
+    @abstractmethod
+    def _drop_held(self, timer: Timer) -> None: ...
+
+    # overdue.py
     @abstractmethod
     def _time_left(self, timer: Timer) -> int | None: ...
+    @abstractmethod
+    def _is_overdue(self, name: str, key: bytes) -> bool: ...
+    @abstractmethod
+    def _remove_if_overdue(self, name: str, key: bytes) -> None: ...
+    @abstractmethod
+    def _forget_hidden(self, name: str, key: bytes) -> None: ...
+    @abstractmethod
+    def _overdue_by_object(self) -> Counter[str]: ...
+    @abstractmethod
+    def _without_overdue(
+        self, name: str, entries: list[tuple[bytes, bytes]]
+    ) -> list[tuple[bytes, bytes]]: ...
 
     # ephemeral.py
     @abstractmethod

@@ -7,10 +7,10 @@ time counts.
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
+from paxos.objects._machine.epochs import MAX_LOG_TIME
 from paxos.objects._machine.state import (
     LARGEST,
     ObjectState,
@@ -53,11 +53,13 @@ class TimerStore(ObjectState):
         if not self._may_advance(seen, passed):
             return False
         self.now = seen + passed
+        self._update_epochs(timers_set)
         self.last_tick = seen, passed, timers_set
         self.last_waits = ()
         self._free_timers()
         for timer, (_, delay) in self._next_to_start(timers_set):
             self._start_countdown(timer, delay)
+        self._hold_or_release_timers()
         due = list(islice(self._due_timers(), self.max_removed))
         for timer in due:
             self._cancel_timer(timer)
@@ -75,14 +77,14 @@ class TimerStore(ObjectState):
             return False
         for timer, (number, delay) in self._next_to_start(timers_set):
             if timer[0] != LEASE:
-                waited = min(waited_for(number, waits), passed)
+                waited = self._time_waited(number, waits, passed)
                 self.starting[timer] = number, delay - waited
         self.elapse(seen, passed, timers_set)
         self.last_waits = tuple(waits)
         return True
 
     def _may_advance(self, seen: int, passed: int) -> bool:
-        if seen + passed > LARGEST:
+        if seen + passed > (MAX_LOG_TIME if self.epochs else LARGEST):
             return False  # nothing else checks that the deadlines fit into a snapshot
         return seen == self.now and passed > 0
 
@@ -96,8 +98,12 @@ class TimerStore(ObjectState):
         return entries
 
     def _start_countdown(self, timer: Timer, delay: int) -> None:
+        deadline = self._start_time(timer) + delay
         del self.starting[timer]
-        self.deadlines[timer] = self.now + delay
+        self._index_timer(timer, deadline)
+
+    def _index_timer(self, timer: Timer, deadline: int) -> None:
+        self.deadlines[timer] = deadline
         fires_at = self._bucket_of(timer)
         if fires_at not in self.buckets:
             insort(self.schedule, fires_at)
@@ -108,12 +114,6 @@ class TimerStore(ObjectState):
         """Round a deadline up to its bucket, by at least 1 ms to absorb the ticker's rounding."""
         deadline = self.deadlines[timer]
         return deadline - deadline % RESOLUTION + RESOLUTION
-
-    def _due_timers(self) -> Iterator[Timer]:
-        for fires_at in self.schedule:
-            if fires_at > self.now:
-                return
-            yield from self.buckets[fires_at]
 
     def _set_timer(self, timer: Timer, delay: int) -> None:
         """Set or reset a timer to fire after at least `delay` milliseconds."""
@@ -143,6 +143,9 @@ class TimerStore(ObjectState):
                 del self.timers_of[name]
 
     def _stop_countdown(self, timer: Timer) -> None:
+        if self.held_timers and self._is_held(timer):
+            self._drop_held(timer)
+            return
         fires_at = self._bucket_of(timer)
         del self.deadlines[timer]
         bucket = self.buckets[fires_at]
@@ -169,16 +172,6 @@ class TimerStore(ObjectState):
         if len(batch) < limit:
             del self.deleted[name]
         return len(batch)
-
-    def _time_left(self, timer: Timer) -> int | None:
-        """Estimate the milliseconds left on a timer. Not deterministic, so only for queries."""
-        if timer in self.deadlines:
-            return max(0, self.deadlines[timer] - self.now - self.local_clock.since_tick())
-        if timer not in self.starting:
-            return None
-        number, delay = self.starting[timer]
-        waited = self.local_clock.since_set(number)
-        return max(0, delay - waited // RESOLUTION * RESOLUTION)  # a new timer has its full delay
 
 
 def timer_of(lease: int) -> Timer:

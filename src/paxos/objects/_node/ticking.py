@@ -1,7 +1,8 @@
 """The log's clock: the leader measures elapsed time, and records it with ticks: `elapse` commands.
 
 The leader ticks only while a timer is set, and rarely while the next deadline is far away. It also
-ticks at each deadline. Without a leader, log time stops.
+ticks at each deadline. Without a leader, log time stops. Each tick also has the members' wall
+clocks, by which all timers but leases make up for that.
 """
 
 from __future__ import annotations
@@ -14,12 +15,14 @@ from math import floor
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from paxos._engine.events import Called
+from paxos._engine.leadership.wall_clocks import MAX_RECORD_AGE, MajorityClock, Reading
 from paxos._wire.rpc import LogReply, Submit
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
+from paxos.objects._machine.epochs import TOLERANCE
 from paxos.objects._machine.local_clock import LocalClock
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.state import Wait
+from paxos.objects._machine.state import SAFE_DEFAULTS, Wait
 from paxos.objects._machine.timers import LEASE, LONGEST_TICK, RESOLUTION, waited_for
 from paxos.state_machine._calls.composite import Composite
 from paxos.state_machine._calls.sessions import ClientRequest, encode_request
@@ -33,7 +36,7 @@ TICK: Final = 0.5
 """Seconds between two ticks while a timer is about to start or to fire."""
 
 RARE_TICK: Final = 10.0
-"""Seconds between two ticks while the next deadline is far away. A restart can lose this much."""
+"""Seconds between two ticks while the next deadline is far away. A lease can gain this much."""
 
 BUSY_TICK: Final = 0.002
 """Seconds between two ticks while there is a backlog of timers or expired keys.
@@ -67,7 +70,8 @@ class _Sample(NamedTuple):
 class Ticker:
     """Measures, by one node's clock, how long ago the log time last advanced."""
 
-    def __init__(self) -> None:
+    def __init__(self, clocks: MajorityClock | None = None) -> None:
+        self._clocks = clocks
         self._seen = -1
         self._since = 0
         """The time of this node, in milliseconds, that corresponds to the log time `_seen`."""
@@ -130,7 +134,8 @@ class Ticker:
         """Return a tick to submit, or None if it is too early."""
         elapsed_ms = self.elapsed(objects, now)
         at_deadline = elapsed_ms > 0 and self._since + elapsed_ms >= self._next_deadline(objects)
-        if elapsed_ms < interval(objects) * 1000 and not at_deadline:
+        is_urgent = at_deadline or (elapsed_ms > 0 and self._is_out_of_step(objects, now))
+        if elapsed_ms < interval(objects) * 1000 and not is_urgent:
             return None
         # A leader that was paused must not expire the leases that nobody could renew meanwhile.
         max_advance_ms = int((_lull(objects) - TICK) * 1000) + LONGEST_TICK
@@ -140,15 +145,37 @@ class Ticker:
         waits = self.waits(now)
         # If this tick is applied, `elapsed` counts from when it was measured, which is now.
         self._sent = {(tick, tuple(waits)): self._since + elapsed_ms}
+        reading = self._read_clocks(objects)
+        if objects.epochs or reading is not None:
+            return Objects.elapse_at.call(*tick, waits, reading)
         if waits:
             return Objects.elapse_after.call(*tick, waits)
         return Objects.elapse.call(*tick)
+
+    def _read_clocks(self, objects: Objects) -> Reading | None:
+        if self._clocks is None or objects.active_version < SAFE_DEFAULTS:
+            return None
+        return self._clocks.read()
+
+    def _is_out_of_step(self, objects: Objects, now: float) -> bool:
+        """Whether timers have missed time, or the clocks were corrected, since the last tick."""
+        if not objects.timers_of and not objects.calls:
+            return False
+        reading = self._read_clocks(objects)
+        if reading is None:
+            return False
+        elapsed_ms = self.elapsed(objects, now)
+        for epoch in objects.epochs.values():
+            change = epoch.missed(reading) - epoch.gap
+            if not epoch.latest or not -TOLERANCE <= change <= elapsed_ms + TOLERANCE:
+                return True
+        return not objects.epochs
 
     def _next_deadline(self, objects: Objects) -> float:
         """Return when the next timer has to fire, in milliseconds on this node's clock."""
         deadlines = [sample.due_at for sample in self._samples]
         if objects.schedule:
-            deadlines.append(self._since + objects.schedule[0] - objects.now)
+            deadlines.append(self._since + until_due(objects))
         return min(deadlines, default=NEVER)
 
     def _sample(self, objects: Objects, clock: int) -> None:
@@ -178,18 +205,23 @@ class Ticker:
 
 def interval(objects: Objects) -> float:
     """Return the seconds between two ticks."""
-    is_due = bool(objects.schedule) and objects.schedule[0] <= objects.now
-    has_backlog = objects.ended or objects.ending or objects.deleted
+    is_due = until_due(objects) <= 0
+    has_backlog = objects.ended or objects.ending or objects.deleted or objects.is_releasing()
     if is_due or has_backlog or len(objects.starting) > objects.max_removed:
         return BUSY_TICK
     if objects.starting or (objects.leases and objects.last_tick is None):
         return TICK
-    return _lull(objects) if objects.schedule else NEVER
+    return _lull(objects) if objects.deadlines else NEVER
+
+
+def until_due(objects: Objects) -> float:
+    """Return the milliseconds from the last tick to the earliest bucket."""
+    return min(map(objects.due_in, objects.first_buckets()), default=NEVER)
 
 
 def _lull(objects: Objects) -> float:
     """Return the tick interval for running timers: a tenth of the time to the next deadline."""
-    left = (objects.schedule[0] - objects.now) / 1000 if objects.schedule else 0.0
+    left = until_due(objects) / 1000 if objects.deadlines else 0.0
     return min(max(TICK, left / 10), RARE_TICK)
 
 
@@ -222,7 +254,8 @@ class _Clock(LocalClock):
 
     def __init__(self, server: LogServer) -> None:
         self._server = server
-        self._ticker = Ticker()
+        self._clocks = server._majority_clock  # pyright: ignore[reportPrivateUsage] - an attribute would be public
+        self._ticker = Ticker(self._clocks)
         self._loop = asyncio.get_running_loop()
         self._next_sample: asyncio.TimerHandle | None = None
         self._sampled_at = -NEVER
@@ -242,6 +275,14 @@ class _Clock(LocalClock):
         if self._next_sample is None:
             delay = max(0.0, self._sampled_at + SAMPLE_INTERVAL - self._loop.time())
             self._next_sample = self._loop.call_later(delay, self._sample)
+
+    def reading(self) -> Reading | None:
+        reading = self._clocks.estimate()
+        if reading is None:
+            return None
+        # Stay behind what commands see, so that none finds a key that a query has missed.
+        reached, limit = reading
+        return reached - MAX_RECORD_AGE, limit
 
     def since_tick(self) -> int:
         return max(0, self._ticker.elapsed(self._objects, self._loop.time()))

@@ -11,7 +11,7 @@ from paxos.runtime._monitors.class_report import (
     describe_inactive,
 )
 from paxos.runtime._monitors.clock_exchange import ClockExchange, timed_machine
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.composite import Composite, own_machine
 from paxos.state_machine._calls.journals import incidents_of
 from paxos.state_machine._disk.migrations import scripted_storage_of
 
@@ -21,7 +21,7 @@ CHECK_INTERVAL: Final = 1.0
 
 
 class ClassMonitor:
-    """Runs only for a class that has several versions, or that needs the time."""
+    """Runs only for a class that has several versions, or that runs with shared objects."""
 
     def __init__(
         self, world: AsyncioWorld[Any, Any], service: LogService[Any], clocks: ClockExchange
@@ -31,7 +31,7 @@ class ClassMonitor:
         self._clocks = clocks
         self._warned_version = 1
         self._was_frozen = False
-        needs_time = timed_machine(service) is not None
+        needs_time = isinstance(service.replica.machine, Composite)
         if needs_time or own_machine(service.replica.machine).version > 1:
             self._world.background.call_later(CHECK_INTERVAL, self._check)
 

@@ -49,8 +49,8 @@ class ClockExchange:
         return recorded - majority if has_clock and is_ahead else 0.0
 
     def tick(self) -> None:
-        """Report and check this node's clock, if its machine needs the time."""
-        if timed_machine(self._service) is not None:
+        """Report and check this node's clock, if it has shared objects."""
+        if isinstance(self._service.replica.machine, Composite):
             self._report_clock()
             self._check_own_clock()
 

@@ -32,7 +32,7 @@ from paxos._engine.cluster.identity import cluster_id_of, new_origin
 from paxos._engine.cluster.rollback_detection import PeerDisks
 from paxos._engine.divergence.findings import Findings
 from paxos._engine.events import Called, HostFailed, LinkEvent, StepDown
-from paxos._engine.leadership.wall_clocks import MAX_SKEW, WallClocks
+from paxos._engine.leadership.wall_clocks import MAX_SKEW, MajorityClock, WallClocks
 from paxos._engine.log_service import LogService, controls_of
 from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT, LARGEST_COMMAND_BYTES
 from paxos._engine.pacing.timeouts import stretched
@@ -141,7 +141,7 @@ async def serve_log(
         jitter: Returns a random number from 0 to 1, for retry delays and read numbers.
         disk: The disk that holds the directory. By default, the local file system.
         worker: The class that runs blocking work.
-        clock: Returns the Unix time, for `Timers.now` and a new cluster's first fencing token.
+        clock: Returns the Unix time, for downtime, `Timers.now` and the first fencing token.
         network: Your own network, to use instead of TCP. Its name must be the node's ID.
 
     Raises:
@@ -218,9 +218,15 @@ class LogServer(Embedding[M_co]):
         self._has_finished = False
         owner = self._store.owner
         self.identity = Identity(owner.cluster, owner.node_id, owner.incarnation)
+        self._clocks = WallClocks(clock, stretched(MAX_SKEW, cluster.timing))
+        self._majority_clock = MajorityClock(
+            self._clocks,
+            owner.node_id,
+            lambda: self.node.log.voters,
+            asyncio.get_running_loop().time,
+        )
         self._service = self._new_service(found, disk, jitter(), clock())
         self._memory = MemoryMonitor(self._service, found.memory)
-        self._clocks = WallClocks(clock, stretched(MAX_SKEW, cluster.timing))
         self._unpinned = WeakSet[Connection]()
         self._known_to_clients = self._members()
         """The members as of the start, or of the last change that was broadcast to clients."""

@@ -38,11 +38,11 @@ def calls_in(entry: Entry[bytes]) -> dict[int, bytes]:
 
 
 def names_in(entry: Entry[bytes]) -> dict[int, str]:
-    """Return the names of an entry's calls by index, without the leader's `record_time`."""
+    """Return the names of an entry's calls by index, without the leader's records of the time."""
     names: dict[int, str] = {}
     for index, call in calls_in(entry).items():
         name = name_of_call(call)
-        if name != "record_time" or not call.startswith(OBJECTS_MARK):
+        if name not in {"record_time", "record_clocks"} or not call.startswith(OBJECTS_MARK):
             names[index] = name
     return names
 
