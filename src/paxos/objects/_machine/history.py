@@ -173,6 +173,13 @@ class HistoryStore(ObjectState):
 
     # Helpers.
 
+    def _topic_of_watch(self, name: str, _kind: str, _number: int, _prefix: bytes = b"") -> str:
+        """Return the topic that a change touches if it concerns this watcher."""
+        return name
+
+    def _touch_prefixes(self) -> None:
+        """Touch the topics of the watched prefixes that the latest changes match."""
+
     def _changes_of(self, watched: Watched) -> list[RawChange] | None:
         """Return the result of `since` for this object, or None if its type has changed."""
         found = self.objects.get(watched.name)

@@ -38,7 +38,7 @@ _SUPPORTED: Final = _OF_A_KEY | _OF_A_COUNTER | _OF_A_QUEUE
 
 
 class TransactionBuffer:
-    """One attempt at a transaction. Before running a call, `load` the key that `missing` names."""
+    """One attempt at a transaction. Before running a call, load what `next_read` asks for."""
 
     def __init__(self) -> None:
         self.writes: list[bytes] = []
@@ -57,6 +57,29 @@ class TransactionBuffer:
         if key is None or is_blind or (name, key) in self._known:
             return None
         return name, kind, key
+
+    def next_read(self, call: Call[Any]) -> Call[list[bytes | None]] | None:
+        """Return the query for the keys that must be fetched before this call, or None."""
+        if call.name == Objects.get_many.name:
+            _, name, kind, wanted = decode(call.payload)
+            keys = [key for key in wanted if (name, key) not in self._known]
+            return Objects.get_many.call(name, kind, keys) if keys else None
+        place = self.missing(call)
+        if place is None:
+            return None
+        name, kind, key = place
+        return Objects.get_many.call(name, kind, [key])
+
+    def load_page(self, query: Call[Any], values: list[bytes | None]) -> None:
+        """Record the result of a query from `next_read`, which may cover only its first keys."""
+        _, name, kind, keys = decode(query.payload)
+        for key, value in zip(keys, values, strict=False):
+            self.load(name, kind, key, value)
+
+    def exempt(self, call: Call[Any]) -> None:
+        """Do not count the read that this call needs, because the caller has not asked for it."""
+        if self.missing(call) is not None:
+            self._operations -= 1
 
     def load(self, name: str, kind: str, key: bytes, value: bytes | None) -> None:
         """Record the value of a key, unless a concurrent call has read or written it meanwhile."""

@@ -11,6 +11,7 @@ from typing import Any, cast
 from msgspec import UNSET, inspect
 
 from paxos.codec._decoders import type_info
+from paxos.objects._values.layouts import LayoutBuilder, stored_fields
 from paxos.state_machine._encoding import encoded
 from paxos.state_machine._encoding.encoded import Record, Slot
 from paxos.state_machine._typed.cached import cached_property
@@ -129,12 +130,14 @@ def _parse_record(node: ValueNode, record: Record) -> None:
     tag = encoded.tag_slot(record)
     if tag is not None and tag in slots:
         node.children[tag] = ValueNode(slots.pop(tag))
-    for slot, declared in encoded.fields_by_slot(record).items():
+    for slot, declared in stored_fields(record).items():
         field_value = values.get(declared.name, UNSET)
         if slot in slots:
             node.children[slot] = parse(declared.type, slots.pop(slot), field_value)
         elif field_value is not UNSET:  # a default, which was omitted or is newer than the data
             data = _encode_field(node.value, declared.name, field_value)
+            if encoded.is_map(data) or encoded.is_array(data):
+                data = LayoutBuilder().of_type(declared.type).renamed(data, is_stored=False)
             node.children[slot] = parse(declared.type, data)
             node.omitted.append(slot)
     node.unknown = slots

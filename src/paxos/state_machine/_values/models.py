@@ -7,6 +7,8 @@ import re
 import sys
 from collections import deque
 from contextlib import suppress
+from dataclasses import fields as dataclass_fields
+from dataclasses import is_dataclass
 from functools import lru_cache, partial
 from typing import Any, Final
 
@@ -261,13 +263,17 @@ def as_record(declared: inspect.Type, value: Any) -> tuple[inspect.Type, Any]:
     """
     inspected: object = value  # narrowing `value` itself would give its items an unknown type
     model_class = _model_in(declared)
-    if declared is _BY_VALUE:
+    if isinstance(declared, inspect.CustomType) and model_class is None:  # such as `_BY_VALUE`
         if isinstance(inspected, dict):
             return inspect.DictType(inspect.AnyType(), _BY_VALUE), value
-        if isinstance(inspected, list | tuple):
+        if isinstance(inspected, list | tuple | deque):
             return inspect.ListType(_BY_VALUE), value
         if is_model_class(type(inspected)):
             model_class = type(inspected)
+        elif is_dataclass(inspected) and not isinstance(inspected, type):
+            names = [field.name for field in dataclass_fields(inspected)]
+            by_value = tuple(inspect.Field(name, name, _BY_VALUE) for name in names)
+            return inspect.DataclassType(type(inspected), by_value), value
     if model_class is None:
         return declared, value
     record = _record_type(model_class)

@@ -85,7 +85,9 @@ class Coder(Generic[T]):
         self._verbatim_type = annotation if annotation in (str, bytes, int) else None
         """The declared type, if all its values are read back exactly as they were written."""
 
-        self.is_optional = self.kind == "None" or self.kind.endswith(" | None")
+        self.is_optional = _allows_none(info)
+        """Whether the type names None as a value."""
+
         self.info = info
         self.has_models = any(map(is_model_type, self._types))
         self._records = [inner for inner in self._types if isinstance(inner, Record)]
@@ -195,7 +197,7 @@ class Coder(Generic[T]):
             hash(key)
         except TypeError as error:
             raise MisuseError(
-                f"{key!r:.100} cannot be a dict key or a set item: {error}. Make its class "
+                f"a {type(key).__name__} cannot be a dict key or a set item: {error}. Make its class "
                 "frozen, or declare a tuple"
             ) from error
         return key
@@ -289,6 +291,11 @@ def _encode(value: object) -> bytes:
         return encode_any(_in_order(value))
 
 
+def encode_in_order(value: object) -> bytes:
+    """Encode a value as a coder does, but without any check."""
+    return _encode(value)
+
+
 def _unchanged(value: object) -> object:
     return value
 
@@ -332,6 +339,16 @@ def _types_in(info: inspect.Type) -> list[inspect.Type]:
         elif isinstance(part, tuple):
             parts.extend(cast("tuple[object, ...]", part))
     return [part for part in parts if isinstance(part, inspect.Type)]
+
+
+def _allows_none(info: inspect.Type) -> bool:
+    if isinstance(info, inspect.Metadata):
+        return _allows_none(info.type)
+    if isinstance(info, inspect.UnionType):
+        return any(map(_allows_none, info.types))
+    if isinstance(info, inspect.LiteralType):
+        return None in cast("tuple[object, ...]", info.values)
+    return isinstance(info, inspect.NoneType)
 
 
 def _compares_everything(info: inspect.Type) -> bool:

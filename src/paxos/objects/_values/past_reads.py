@@ -1,0 +1,118 @@
+"""What a client remembers of its reads, so that a later write loses nothing that it did not know.
+
+Only keys whose values have records are remembered, and only by their hashes. Beyond the limits,
+more keys count as read than were: keeping a field is safer than dropping it.
+"""
+
+from collections import OrderedDict
+from typing import Any, Final, NamedTuple
+
+from paxos.objects._machine.state import digest_of
+from paxos.objects._values.stored_coder import StoredCoder
+from paxos.objects._values.value_tree import ValueNode, parse
+
+MAX_KEYS: Final = 20_000
+"""After this many keys, the oldest is forgotten, and all keys of its dict count as read."""
+
+MAX_OBJECTS: Final = 10_000
+"""After this many such dicts, all keys count as read."""
+
+MAX_TREE_BYTES: Final = 1 << 19
+"""The encoded size of the values with unknown fields whose Python objects are recognized."""
+
+TREE_BYTES: Final = 256
+"""What each of them counts in addition."""
+
+KEY_CHECK_SECONDS: Final = 1.0
+"""For how long writes rely on the finding that an object's keys have the fields of their class."""
+
+NO_DIGEST: Final = b""
+
+
+class PastRead(NamedTuple):
+    """What is known about the value that a key had."""
+
+    digest: bytes = NO_DIGEST
+    """The hash of a value that had no unknown fields."""
+
+    tree: ValueNode | None = None
+    """The value with the Python objects that the caller got, if it had unknown fields."""
+
+
+class PastReads:
+    """The reads of one client. Mirrors call `note_key` from any thread."""
+
+    def __init__(self) -> None:
+        self._digests: OrderedDict[int, tuple[int, bytes | None]] = OrderedDict()
+        """The dict and the digest of each key, oldest first. None means a failed read."""
+
+        self._whole_objects = set[int]()
+        self._trees: OrderedDict[int, ValueNode] = OrderedDict()
+        self._tree_bytes = 0
+        self._key_checks: dict[str, tuple[frozenset[Any], float]] = {}
+
+    def note_key(self, name: str, key: bytes, coder: StoredCoder[Any]) -> None:
+        """Record that the caller has seen the value of a key."""
+        if coder.classes:
+            self._note(name, key, coder, NO_DIGEST)
+
+    def note_value(
+        self, name: str, key: bytes, coder: StoredCoder[Any], data: bytes, value: object
+    ) -> None:
+        """Record that the caller has `value`, which is stored as `data`."""
+        is_same = not coder.has_models and coder.is_encoding_of(data, value)
+        has_unknown = not is_same and coder.has_unknown_fields(data)
+        place = self._note(name, key, coder, NO_DIGEST if has_unknown else digest_of(data))
+        self._drop_tree(place)
+        if has_unknown:
+            self._trees[place] = parse(coder.info, data, value)  # before the caller changes it
+            self._tree_bytes += TREE_BYTES + len(data)
+            while self._tree_bytes > MAX_TREE_BYTES:
+                self._drop_tree(next(iter(self._trees)))
+
+    def note_failure(self, name: str, key: bytes, coder: StoredCoder[Any]) -> None:
+        """Record that a value could not be decoded, so that a write can replace it."""
+        self._note(name, key, coder, None)
+
+    def find(self, name: str, key: bytes, coder: StoredCoder[Any]) -> PastRead | None:
+        """Return the last read of a key with the same classes, or None if a write is blind."""
+        owner = hash((name, coder.classes))
+        place = hash((owner, key))
+        found = self._digests.get(place)
+        if found is None:
+            is_read = owner in self._whole_objects or len(self._whole_objects) >= MAX_OBJECTS
+            return PastRead() if is_read else None
+        _, digest = found
+        return None if digest is None else PastRead(digest, self._trees.get(place))
+
+    def _note(self, name: str, key: bytes, coder: StoredCoder[Any], digest: bytes | None) -> int:
+        owner = hash((name, coder.classes))
+        place = hash((owner, key))
+        self._digests[place] = owner, digest
+        if len(self._digests) > MAX_KEYS:
+            _, (oldest_owner, _) = self._digests.popitem(last=False)
+            if len(self._whole_objects) < MAX_OBJECTS:
+                self._whole_objects.add(oldest_owner)
+        return place
+
+    def _drop_tree(self, place: int) -> None:
+        tree = self._trees.pop(place, None)
+        if tree is not None:
+            self._tree_bytes -= TREE_BYTES + len(tree.data)
+
+    # The fields of stored keys.
+
+    def note_keys_fit(self, name: str, coder: StoredCoder[Any], now: float) -> None:
+        """Record that an object has keys, and that they have the fields of this coder's classes."""
+        if len(self._key_checks) >= MAX_OBJECTS:
+            self._key_checks.clear()
+        self._key_checks[name] = coder.classes, now + KEY_CHECK_SECONDS
+
+    def forget_keys_fit(self, name: str) -> None:
+        """Make the next write check an object's keys again."""
+        self._key_checks.pop(name, None)
+
+    def do_keys_fit(self, name: str, coder: StoredCoder[Any], now: float) -> bool:
+        """Whether `note_keys_fit` still holds."""
+        classes, until = self._key_checks.get(name, (None, now))
+        return classes == coder.classes and now < until
