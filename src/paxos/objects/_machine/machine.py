@@ -14,6 +14,7 @@ from paxos._history.objects import OldVersions
 from paxos.objects._machine.failed_calls import FailedCallStore
 from paxos.objects._machine.integrations import IntegrationStore
 from paxos.objects._machine.lifecycle import Lifecycle
+from paxos.objects._machine.many_keys import ManyKeys
 from paxos.objects._machine.queue_admin import QueueAdminStore
 from paxos.objects._machine.records import Taken
 from paxos.objects._machine.state import SAFE_DEFAULTS
@@ -27,6 +28,7 @@ class Objects(
     QueueAdminStore,
     IntegrationStore,
     TransactionStore,
+    ManyKeys,
     Topics,
 ):
     """Dicts, counters, sets, queues and locks, by name.
@@ -46,7 +48,9 @@ class Objects(
             return call[1:]
         if call[0] == "get_many":
             return [call[1]]
-        if call[0] in {"news", "ready_queues", "changed_locks"}:
+        if call[0] == "news":
+            return [self._topic_of_watch(*watched) for watched in call[1]]
+        if call[0] in {"ready_queues", "changed_locks"}:
             return [watched[0] for watched in call[1]]
         return None
 
@@ -57,6 +61,7 @@ class Objects(
 
     def take_touched(self) -> list[Topic] | None:
         """Return the leases and names that commands have changed since the previous call."""
+        self._touch_prefixes()
         return self._touched.take()
 
     def restore(self, chunks: Iterable[bytes]) -> None:
