@@ -26,6 +26,7 @@ from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import MARK, EmptyMachine
 from paxos.runtime import Address, Cluster
 from paxos.state_machine._classes.application import Call
+from paxos.state_machine._fenced_calls import Fences, fence_call
 from paxos.state_machine._typed.versions import version_of
 from runtime.event_loop import other_tasks
 from runtime.log_loopback import Ledger
@@ -160,7 +161,11 @@ class DirectClient:
         """Accept any event loop."""
 
     async def submit(
-        self, command: bytes, timeout: float, priority: Priority = Priority.NORMAL
+        self,
+        command: bytes,
+        timeout: float,
+        priority: Priority = Priority.NORMAL,
+        _on_late: object = None,
     ) -> bytes:
         request = Request(name_in(command), timeout, priority=priority)
         return await self._request(request, lambda: self.log.apply(command))
@@ -171,8 +176,9 @@ class DirectClient:
         request = Request(name_in(query), timeout, stale)
         return await self._request(request, lambda: self.log.machine.query(query))
 
-    async def call(self, call: Call[Any], *, timeout: float = DEFAULT_TIMEOUT) -> Any:
-        return call.decode(await self.submit(call.payload, timeout))
+    async def call_apart(self, call: Call[Any], timeout: float, fences: Fences | None) -> Any:
+        command = fence_call(fences, call.payload) if fences else call.payload
+        return call.decode(await self.submit(command, timeout))
 
     async def ask(self, call: Call[Any], **options: Any) -> Any:
         return call.decode(await self.query(call.payload, **options))

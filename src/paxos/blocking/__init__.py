@@ -7,7 +7,7 @@ This is the API of `paxos.objects` without `await`, and it raises the same error
         stock.set("bolt", 3)
 
 Any number of threads or greenlets can share a cluster. An event loop on a background thread runs
-their calls. A forked child reconnects on its first call, as a client with its own session.
+their calls. A child process reconnects on its first call, as a client with its own session.
 """
 
 # Methods have only a summary line here. `Blocking` adds the rest from `paxos.objects`.
@@ -77,7 +77,7 @@ from paxos.objects._errors import (
 )
 from paxos.objects._leases import locks, named_locks
 from paxos.objects._leases.handles import OnLost
-from paxos.objects._leases.lock_handle import HeldLock
+from paxos.objects._leases.lock_handle import HeldLock, Holding
 from paxos.objects._machine.records import Claim, LockInfo, ObjectInfo, QueueStats
 from paxos.objects._mirror.mapping import Mirror
 from paxos.objects._node.combined import EmptyMachine
@@ -177,9 +177,9 @@ class ObjectClient(Blocking[client.ObjectClient]):
 
     asynchronous = client.ObjectClient
 
-    def call(self, call: Call[R], *, timeout: float | None = None) -> R:
+    def call(self, call: Call[R], *, timeout: float | None = None, holding: Holding = None) -> R:
         """Run a command of your own state machine, and return its result."""
-        return self._wait(self._inner.call(call, timeout=timeout))
+        return self._wait(self._inner.call(call, timeout=timeout, holding=holding))
 
     def ask(self, call: Call[R], *, stale: bool = False, timeout: float | None = None) -> R:
         """Run a query of your own state machine, and return its result."""
@@ -216,7 +216,7 @@ class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectClus
         function: Callable[[Transaction], R],
         *,
         timeout: Timeout = None,
-        holding: HeldLock | None = None,
+        holding: Holding = None,
     ) -> R:
         """Run a function as a serializable transaction, and return its result."""
         attempt = self._wait(Attempt.first(self._inner, function, timeout, holding))
@@ -246,8 +246,7 @@ class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectClus
         self, name: str, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
     ) -> ThreadBlock[HeldLock]:
         """Return a context manager that acquires a lock and holds it for the block."""
-        callback = self._in_own_thread(on_lost)
-        return self._block(self._inner.lock(name, note=note, timeout=timeout, on_lost=callback))
+        return self._block("lock", name, note=note, timeout=timeout, on_lost=on_lost)
 
     def acquire(
         self, name: str, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
@@ -290,9 +289,8 @@ class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectClus
         on_lost: OnLost = None,
     ) -> ThreadBlock[HeldLock]:
         """Return a context manager that holds one of `limit` permits for the block."""
-        callback = self._in_own_thread(on_lost)
         return self._block(
-            self._inner.semaphore(name, limit=limit, note=note, timeout=timeout, on_lost=callback)
+            "semaphore", name, limit=limit, note=note, timeout=timeout, on_lost=on_lost
         )
 
     def rwlock(self, name: str) -> ReadWriteLock:
@@ -333,15 +331,13 @@ class ReadWriteLock(Named[named_locks.ReadWriteLock]):
         self, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
     ) -> ThreadBlock[HeldLock]:
         """Return a context manager that holds the lock for the block, along with other readers."""
-        callback = self._in_own_thread(on_lost)
-        return self._block(self._inner.read(note=note, timeout=timeout, on_lost=callback))
+        return self._block("read", note=note, timeout=timeout, on_lost=on_lost)
 
     def write(
         self, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
     ) -> ThreadBlock[HeldLock]:
         """Return a context manager that holds the lock exclusively for the block."""
-        callback = self._in_own_thread(on_lost)
-        return self._block(self._inner.write(note=note, timeout=timeout, on_lost=callback))
+        return self._block("write", note=note, timeout=timeout, on_lost=on_lost)
 
 
 class Election(Named[named_locks.Election]):
@@ -353,8 +349,7 @@ class Election(Named[named_locks.Election]):
         self, note: str | None = None, *, timeout: Timeout = None, on_lost: OnLost = None
     ) -> ThreadBlock[HeldLock]:
         """Return a context manager that waits for the leadership and holds it for the block."""
-        callback = self._in_own_thread(on_lost)
-        return self._block(self._inner.lead(note, timeout=timeout, on_lost=callback))
+        return self._block("lead", note, timeout=timeout, on_lost=on_lost)
 
     def leader(self) -> str | None:
         """Return the note of the current leader, or None if there is no leader."""

@@ -5,18 +5,22 @@ from __future__ import annotations
 import sys
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable
 from contextlib import AbstractAsyncContextManager
-from contextvars import Context
 from functools import partial
 from inspect import iscoroutinefunction, isfunction
 from types import TracebackType
 from typing import Any, Generic, Never, Self, TypeVar
 
+from paxos.blocking._children import Recipe, receive, recipe_of
 from paxos.blocking._loop_thread import CLOSED, ClosedError, LoopThread
 from paxos.blocking._portal import KeepAlive, Portal, ThreadBlock
 from paxos.blocking._watches import Watch
 from paxos.errors import MisuseError
+from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.cluster import Maker, ObjectCluster
+from paxos.objects._client.fences import context_with_fences
+from paxos.objects._client.names import Named
 from paxos.objects._leases.handles import OnLost
+from paxos.objects._leases.lock_handle import HeldLock
 from paxos.objects._leases.locks import check_on_lost
 
 T = TypeVar("T")
@@ -71,11 +75,42 @@ class Blocking(Generic[A]):
     def __repr__(self) -> str:
         return repr(self._inner)
 
+    def __copy__(self) -> Self:
+        duplicate = object.__new__(type(self))
+        vars(duplicate).update(vars(self))
+        return duplicate
+
+    def __reduce__(self) -> tuple[Callable[..., Self], tuple[object, ...]]:
+        """Let a child process of `multiprocessing` refer to the same object."""
+        inner: Any = self._inner
+        if not isinstance(getattr(inner, "_cluster", None), ObjectClient):
+            raise MisuseError(
+                "a transaction, and its objects, cannot be passed to a child process: pass those "
+                "of the cluster"
+            )
+        arguments = [inner.name] if isinstance(inner, Named) else []
+        options = dict(vars(inner).get("_options", {}))
+        inner_class = vars(inner).get("__orig_class__", inner.__class__)
+        return type(self)._received, (recipe_of(self._portal), inner_class, arguments, options)
+
+    @classmethod
+    def _received(
+        cls, recipe: Recipe, make: Callable[..., A], arguments: list[str], options: dict[str, Any]
+    ) -> Self:
+        portal = receive(recipe).portal
+        return cls.around(make(portal.cluster, *arguments, **options), portal)
+
     def _wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return self._portal.run(coroutine)
 
-    def _block(self, inner: AbstractAsyncContextManager[T]) -> ThreadBlock[T]:
-        return ThreadBlock(self._portal, inner)
+    def _block(
+        self, method: str, *args: object, on_lost: OnLost, **options: object
+    ) -> ThreadBlock[HeldLock]:
+        """Call an asynchronous method that returns the context manager of a lock, and wrap that."""
+        callback = self._in_own_thread(on_lost)
+        inner = getattr(self._inner, method)(*args, on_lost=callback, **options)
+        remake = partial(getattr(self, method), *args, on_lost=on_lost, **options)
+        return ThreadBlock(self._portal, inner, remake=remake)
 
     def _in_own_thread(self, on_lost: OnLost) -> OnLost:
         """Return a callback that runs `on_lost` in a new thread, where it can use the cluster."""
@@ -144,6 +179,17 @@ class Connected(Blocking[ObjectCluster]):
         wrapper._is_owner = True
         return wrapper
 
+    def __reduce__(self) -> tuple[Callable[..., Self], tuple[object, ...]]:
+        """Let a child process of `multiprocessing` connect to the same cluster."""
+        return type(self)._reconnected, (recipe_of(self._portal),)
+
+    @classmethod
+    def _reconnected(cls, recipe: Recipe) -> Self:
+        portal = receive(recipe).portal
+        wrapper = cls.around(portal.cluster, portal)
+        wrapper._is_owner = True
+        return wrapper
+
     def _open(
         self, inner: AbstractAsyncContextManager[ObjectCluster], host: LoopThread | Portal
     ) -> Self:
@@ -164,9 +210,10 @@ class Connected(Blocking[ObjectCluster]):
     def run_on_loop(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the cluster's own event loop, and return its result.
 
-        It must not block, because that loop also renews locks. It gets no context variables.
+        It must not block, because that loop also renews locks. It gets no context variables, but
+        the locks of the enclosing blocks fence its writes.
         """
-        return Context().run(self._wait, coroutine)
+        return context_with_fences().run(self._wait, coroutine)
 
     async def await_on_loop(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Like `run_on_loop`, for a task of another event loop."""

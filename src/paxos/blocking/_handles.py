@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, Generic, Never, TypeAlias, TypeVar
 
 from paxos.blocking._loop_thread import ClosedError
 from paxos.blocking._portal import Portal
@@ -127,6 +127,9 @@ class ReceivedJob(Generic[V_co]):
     def __repr__(self) -> str:
         return repr(self._inner)
 
+    def __reduce__(self) -> Never:
+        self._inner.__reduce__()
+
     @property
     def is_lost(self) -> bool:
         """Whether the job was lost, or the cluster was closed, while you held it.
@@ -157,9 +160,11 @@ class ReceivedJob(Generic[V_co]):
         elif self._settler.try_run(self._inner.ack):
             self._settler.is_done = True
         elif self._settler.is_inherited:
-            raise LockLostError(f"{self!r} belongs to the process from which this one was forked")
+            raise LockLostError("this job belongs to the process from which this one was forked")
         else:
-            raise LockLostError(f"the cluster was closed, so {self!r} may be delivered again")
+            raise LockLostError(
+                f"the cluster was closed, so this job of {self.queue!r} may be delivered again"
+            )
 
     def release(self, *, delay: float | timedelta | None = None) -> None:
         """Return the job to the front of its queue, without counting the attempt.

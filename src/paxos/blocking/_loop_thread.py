@@ -9,13 +9,13 @@ import os
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from contextvars import Context
 from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
 from paxos._forks import delaying_forks
 from paxos.blocking._green import NativeThread, Wakeup
 from paxos.errors import MisuseError
+from paxos.objects._client.fences import context_with_fences
 from paxos.runtime._process.forks import private_loops
 
 T = TypeVar("T")
@@ -134,7 +134,7 @@ class LoopThread:
         return self._outcome(call)
 
     async def run_async(self, coroutine: Coroutine[Any, Any, T], gate: Gate) -> T:
-        """Like `run`, for a task of another event loop. Context variables are not copied."""
+        """Like `run`, for a task of another event loop. Only its fences are copied."""
         callers_loop = asyncio.get_running_loop()
         ended = asyncio.Event()
 
@@ -145,7 +145,7 @@ class LoopThread:
         call = ThreadCall(coroutine, gate)
         call.wake = wake
         try:
-            Context().run(self._submit, call)
+            context_with_fences().run(self._submit, call)
             await ended.wait()
         except BaseException:
             self._post(call.cancel)

@@ -22,20 +22,22 @@ import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
 from contextvars import Context
+from dataclasses import dataclass
 from functools import wraps
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Never, ParamSpec, TypeVar
 
 from paxos.blocking._forks import reconnected
-from paxos.blocking._loop_thread import ClosedError, LoopThread
+from paxos.blocking._loop_thread import CLOSED, ClosedError, LoopThread
 from paxos.blocking._task_block import TaskBlock
 from paxos.errors import MisuseError
 from paxos.objects._client.cluster import ObjectCluster
-from paxos.objects._client.contexts import OpenBlocks
+from paxos.objects._client.entries import Entry, OpenEntries, PairedExit, new_entry
+from paxos.objects._client.fences import Fence, Scope, current_scopes
 from paxos.objects._client.signals import CALLERS_ERROR, recording_stop_signals
 from paxos.objects._leases.holds import CALLING_THREAD
-from paxos.objects._leases.lock_handle import LockLostError
+from paxos.objects._leases.lock_handle import HeldLock, LockLostError
 from paxos.runtime._process.forks import UWSGI_HOOKS, expects_unsafe_forks
 
 P = ParamSpec("P")
@@ -69,6 +71,9 @@ class Portal:
         self.root = TaskBlock(inner)
         """The outermost block, which keeps the cluster open."""
 
+        self.client_id = os.urandom(16).hex()
+        """Lets a child process recognize a client that it has received before."""
+
         self.is_closing = False
         self._owns_thread = isinstance(host, LoopThread)
         self._thread: LoopThread = host if isinstance(host, LoopThread) else host._thread
@@ -97,6 +102,24 @@ class Portal:
         portal._is_deferred = True
         return portal
 
+    def __reduce__(self) -> Never:
+        raise MisuseError(
+            "a watch, a mirror or a lock in use cannot be passed to a child process: pass the "
+            "cluster or one of its objects"
+        )
+
+    @property
+    def cluster(self) -> ObjectCluster:
+        """The asynchronous client. Raises `ClosedError` if opening it has failed."""
+        if self._cluster is None:
+            raise ClosedError(CLOSED)
+        return self._cluster
+
+    @property
+    def is_test_cluster(self) -> bool:
+        """Whether the cluster exists only on this portal's thread."""
+        return type(self._thread) is not LoopThread
+
     def open(self) -> ObjectCluster:
         """Open the cluster. If this raises, call `abort`."""
         atexit.register(self._exit)
@@ -110,6 +133,7 @@ class Portal:
         """Return the result of a coroutine. Raises `ClosedError` once the cluster is closing."""
         try:
             thread = self._thread_for(coroutine)
+            current_scopes()  # the call gets a copy of this context, which could not drop any
             cluster = self._cluster
             if cluster is None or not cluster._awaits_leader:  # pyright: ignore[reportPrivateUsage] - not for applications
                 return thread.run(coroutine, self)
@@ -142,7 +166,7 @@ class Portal:
         cluster = self._cluster
         if self.is_closing or cluster is None:
             return
-        if type(old_thread) is not LoopThread:  # a test cluster exists only in the parent
+        if self.is_test_cluster:  # it exists only in the parent
             return
         if not self._is_deferred and not old_thread.is_forked:
             return
@@ -249,9 +273,8 @@ class Portal:
         cluster = self._cluster
         if self.is_closing or cluster is None:
             return
-        is_test_cluster = type(self._thread) is not LoopThread
         has_node = cluster.server is not None or cluster._shared_node is not None  # pyright: ignore[reportPrivateUsage] - not for applications
-        if not is_test_cluster and not has_node:  # a node still serves others
+        if not self.is_test_cluster and not has_node:  # a node still serves others
             self.soon(self._close_when_unused(cluster))
 
     async def _close_when_unused(self, cluster: ObjectCluster) -> None:
@@ -259,7 +282,7 @@ class Portal:
         while True:
             # Wait first, because finalizers may still make calls.
             await asyncio.sleep(IDLE_CHECK_INTERVAL)
-            if cluster.locks.lease.is_idle and not self._thread.calls_of(self):
+            if cluster.locks.is_idle and not self._thread.calls_of(self):
                 break
         if self._keep_alive() is None:
             self._thread.native.spawn_cleanup(self.abort)
@@ -344,25 +367,53 @@ class Portal:
         atexit.unregister(self._exit)
 
 
+@dataclass(eq=False, slots=True)
+class _OpenBlock:
+    """What one entry of a `ThreadBlock` has to end."""
+
+    task: TaskBlock[Any]
+    thread: int
+    scope: Scope | None = None
+
+
 class ThreadBlock(AbstractContextManager[T], Generic[T]):
     """The context manager that `lock`, `lead` and `take` return.
 
     It is reusable, and several threads can enter it concurrently. A thread cannot be cancelled when
-    its lock or item is lost. Instead, `check` raises `LockLostError`, and so does the exit of the
-    block.
+    its lock or item is lost. Instead, `check` raises `LockLostError`, and so do the exit of the
+    block and, for a lock, the writes in it.
 
     For a lock, it is also a decorator that holds the lock during each call of a function.
     """
 
     def __init__(
-        self, thread: Portal, inner: AbstractAsyncContextManager[T], *, is_job: bool = False
+        self,
+        thread: Portal,
+        inner: AbstractAsyncContextManager[T],
+        *,
+        is_job: bool = False,
+        remake: Callable[[], ThreadBlock[T]] | None = None,
     ) -> None:
-        """Wrap an asynchronous context manager. Only the library calls this."""
+        """Wrap an asynchronous context manager. Only the library calls this.
+
+        `remake` returns an equal one, and can be passed to a child process.
+        """
+        self._remake = remake
         self._portal = thread
         self._keep_alive = thread.keep_alive()
         self._inner = inner
         self._is_job = is_job
-        self._entered = OpenBlocks[TaskBlock[T]]()
+        self._is_exclusive: bool = getattr(inner, "is_exclusive", False)
+        self._entered = OpenEntries[_OpenBlock](getattr(inner, "usage", "..."))
+
+    def __reduce__(self) -> tuple[Callable[[], ThreadBlock[T]], tuple[()]]:
+        if self._remake is None:
+            raise MisuseError("`take` cannot be passed to a child process: pass its queue")
+        if self._entered.all():
+            raise MisuseError(
+                "a held lock cannot be passed to a child process: pass it outside of its block"
+            )
+        return self._remake, ()
 
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
         """Return a function that runs `function` inside this block."""
@@ -382,39 +433,65 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
         return locked
 
     def __enter__(self) -> T:
-        block = TaskBlock(self._inner)
+        entry: Entry[_OpenBlock] = new_entry(self)
+        block = _OpenBlock(TaskBlock(self._inner), threading.get_ident())
         try:
-            value = self._portal.enter(block)
-            self._entered.add(threading.get_ident(), block)
+            if not self._is_exclusive:
+                self._entered.add(entry)
+            value: T = self._portal.enter(block.task)
+            if self._is_exclusive:
+                self._entered.add(entry)
+            fence = value._fence if isinstance(value, HeldLock) else None  # pyright: ignore[reportPrivateUsage] - not for applications
+            if isinstance(fence, Fence):
+                block.scope = Scope(fence)
+                block.scope.enter()
+            entry.block = block
             return value
         except BaseException:
-            self._discard(block)
+            self._discard(entry, block)
             raise
 
-    def __exit__(
+    def _leave(
         self,
-        kind: type[BaseException] | None,
+        entry: Entry[_OpenBlock],
+        _kind: type[BaseException] | None,
         error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> bool | None:  # with plain `bool`, type checkers assume that it swallows exceptions
-        block = None
+        _traceback: TracebackType | None,
+    ) -> bool | None:
         try:
-            block = self._entered.innermost(threading.get_ident())
-            self._entered.remove(block)
-            return self._portal.leave(block, error)
+            entry = self._entered.left_by(entry)
+            if entry.block is None:
+                raise MisuseError("this block was not entered: use a `with` statement")
+            self._entered.remove(entry)
+            return self._portal.leave(entry.block.task, error)
         finally:
-            if block is None:  # an interrupt came first
-                block = self._entered.innermost(threading.get_ident())
-            self._discard(block)
+            entry = self._entered.left_by(entry)  # an interrupt may have come first
+            if entry.block is not None:
+                self._discard(entry, entry.block)
             self._portal.end_thread_at_exit()
 
-    def _discard(self, block: TaskBlock[T]) -> None:
-        self._entered.remove(block)
-        self._portal.discard(block)
+    if TYPE_CHECKING:
+        # With plain `bool`, type checkers assume that it swallows exceptions.
+        def __exit__(
+            self,
+            kind: type[BaseException] | None,
+            error: BaseException | None,
+            traceback: TracebackType | None,
+        ) -> bool | None: ...
+
+    else:
+        __exit__ = PairedExit(_leave)
+
+    def _discard(self, entry: Entry[_OpenBlock], block: _OpenBlock) -> None:
+        self._entered.remove(entry)
+        self._portal.discard(block.task)
+        if block.scope is not None:
+            block.scope.leave()
 
     def check(self) -> None:
         """Raise `LockLostError` if this thread's block has lost its lock or item."""
-        blocks = self._entered.of(threading.get_ident())
+        entered = [entry.block for entry in self._entered.all() if entry.block is not None]
+        blocks = [block.task for block in entered if block.thread == threading.get_ident()]
         if blocks and blocks[-1].is_inherited:  # thread IDs can be reused after a fork
             raise LockLostError("a forked child does not inherit locks or queue items")
         for block in blocks:

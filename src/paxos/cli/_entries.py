@@ -12,6 +12,7 @@ from paxos.codec._decision import UNREADABLE
 from paxos.log.entries import Change, Commands, Entry
 from paxos.runtime._data_dir.inspect import LogInspection
 from paxos.state_machine._calls.sessions import ClientRequest, Request, decode_requests
+from paxos.state_machine._fenced_calls import without_fences
 from paxos.state_machine._fingerprints.logged_calls import typed_name_of
 from paxos.state_machine._typed.versions import OBJECTS_MARK
 
@@ -50,7 +51,7 @@ def _commands_in(entry: Entry[bytes]) -> list[dict[str, Any]]:
 
 def _described_request(request: Request | str) -> dict[str, Any]:
     if isinstance(request, ClientRequest):
-        return _described(request.command)
+        return _described(without_fences(request.command))
     kind = "invalid" if isinstance(request, str) else request.__struct_config__.tag
     return {"name": f"paxos.{kind}", "arguments": []}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import timedelta
 from itertools import count
 from typing import Any
@@ -14,16 +14,17 @@ import pytest
 
 from objects.local import in_virtual_time
 from paxos import MisuseError
-from paxos.objects._client.contexts import OpenBlocks, ReusableContext, block, timed
+from paxos.objects._client.contexts import ReusableContext, block, timed
+from paxos.objects._client.entries import OpenEntries
 
 
 class Resource:
     """Numbers its blocks, and records the exception that ends each."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_exclusive: bool = False) -> None:
         self.exits: list[tuple[int, BaseException | None]] = []
         self._numbers = count(1)
-        self.context = ReusableContext(self._use, "resource")
+        self.context = ReusableContext(self._use, "resource", is_exclusive=is_exclusive)
 
     @asynccontextmanager
     async def _use(self) -> AsyncGenerator[int]:
@@ -36,15 +37,36 @@ class Resource:
         self.exits.append((number, None))
 
 
-def test_an_owner_leaves_its_newest_block_and_any_other_task_the_oldest() -> None:
-    blocks = OpenBlocks[str]()
-    for owner, name in [("a", "a1"), ("b", "b1"), ("b", "b2"), ("b", "b3"), ("a", "a2")]:
-        blocks.add(owner, name)
-    assert blocks.of("a") == ["a1", "a2"]
-    assert [blocks.innermost(owner) for owner in "abc"] == ["a2", "b3", "a1"]
-    blocks.remove("a1")
-    blocks.remove("a1")
-    assert blocks.innermost("c") == "b1"
+@in_virtual_time
+async def test_one_task_can_leave_its_blocks_in_any_order() -> None:
+    resource = Resource()
+    stacks = [AsyncExitStack() for _ in range(3)]
+    for stack in stacks:
+        await stack.enter_async_context(resource.context)
+    for index in 1, 0, 2:
+        await stacks[index].aclose()
+    assert resource.exits == [(2, None), (1, None), (3, None)]
+
+
+@in_virtual_time
+async def test_a_block_that_was_entered_directly_must_be_left_before_the_next_entry() -> None:
+    resource = Resource()
+    await resource.context.__aenter__()
+    with pytest.raises(MisuseError, match="get a new one for each `resource`"):
+        await resource.context.__aenter__()
+    await asyncio.create_task(resource.context.__aexit__(None, None, None))
+    async with resource.context:
+        pass
+    assert resource.exits == [(1, None), (2, None)]
+
+
+@in_virtual_time
+async def test_a_direct_exit_ends_the_direct_entry_and_not_that_of_a_statement() -> None:
+    resource = Resource()
+    async with resource.context:
+        await resource.context.__aenter__()
+        await resource.context.__aexit__(None, None, None)
+        assert resource.exits == [(2, None)]
 
 
 @in_virtual_time
@@ -77,21 +99,21 @@ async def test_the_inner_manager_gets_the_exception_and_may_suppress_it() -> Non
 
 
 @pytest.mark.parametrize("interrupt", [KeyboardInterrupt(), SystemExit()], ids=repr)
-@pytest.mark.parametrize("step", ["add", "innermost", "remove"])
+@pytest.mark.parametrize("step", ["add", "left_by", "remove"])
 @in_virtual_time
 async def test_an_interrupt_while_entering_or_leaving_ends_only_that_block(
     step: str, interrupt: BaseException, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    resource = Resource()
-    original = getattr(OpenBlocks, step)
+    resource = Resource(is_exclusive=True)  # its entries are added once they have a block
+    original = getattr(OpenEntries, step)
 
     def interrupted(*arguments: Any) -> None:
-        monkeypatch.setattr(OpenBlocks, step, original)
+        monkeypatch.setattr(OpenEntries, step, original)
         original(*arguments)
         raise interrupt
 
     async def use() -> None:
-        monkeypatch.setattr(OpenBlocks, step, interrupted)
+        monkeypatch.setattr(OpenEntries, step, interrupted)
         with pytest.raises(type(interrupt)):
             async with resource.context:
                 pass
@@ -117,9 +139,9 @@ async def test_the_inner_manager_gets_an_interrupt_as_it_would_from_its_block(
         ) -> None:
             received.append((kind, traceback is error.__traceback__))
 
-    monkeypatch.setattr(OpenBlocks, "add", lambda *_: sys.exit())
+    monkeypatch.setattr(OpenEntries, "add", lambda *_: sys.exit())
     with pytest.raises(SystemExit):
-        await ReusableContext(Manager, "manager").__aenter__()
+        await ReusableContext(Manager, "manager", is_exclusive=True).__aenter__()
     assert received == [(SystemExit, True)]
 
 

@@ -183,7 +183,7 @@ async def visit(cluster, value, *, uses_objects, has_objects):
             async with program.lock("invoices") as held:
                 token = held.fencing_token
         return Seen(
-            program.client.cluster_id, program.client._caller._session.id.place, token, before
+            program.client.cluster_id, program.client._caller._main.session.id.place, token, before
         )
 
 

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from paxos._engine.calls.poll_timeouts import PollTimeoutOffers
 from paxos._engine.client.dialer import Dialer
 from paxos._engine.client.liveness import Liveness
-from paxos._engine.client.operations import Lane, PendingOperation, Priority, Problem
+from paxos._engine.client.operations import Lane, PendingOperation, Priority, Problem, SessionSlot
 from paxos._engine.cluster.identity import ClusterPin
 from paxos._wire.reports import NodeInfo
 from paxos._wire.rpc import (
@@ -84,6 +84,7 @@ BYPASS_DELAY = 0.25
 _ANSWERED = Verdict.ANSWERED
 _EXPIRED = Verdict.SESSION_EXPIRED
 _NORMAL = Priority.NORMAL
+_SLOW = Priority.SLOW
 
 _PROBLEMS = {Declined: Problem.REFUSED, Denied: Problem.DENIED, ClusterFull: Problem.FULL}
 
@@ -105,7 +106,7 @@ class CallerReady(NamedTuple):
 
 
 class Caller:
-    """A sans-I/O client with one session. Not thread-safe.
+    """A sans-I/O client with one session, and another for slow commands. Not thread-safe.
 
     Args:
         targets: The addresses of all known nodes, by node ID.
@@ -146,18 +147,12 @@ class Caller:
         self._offers = PollTimeoutOffers()
         self._numbers = numbers_from(1)
         self._positions = numbers_from(1)
-        self._session: SessionClient | None = None
-        self._given_up_below = 0
-        """Commands that have ended, but may still be applied, have lower sequence numbers."""
-
-        self._opening: PendingOperation | None = None
-        """The operation that opens a session. All retries use the same random number."""
-
-        self._opening_at = -NEVER
-        self._evictions = 0
-        """How many short sessions in a row were evicted."""
+        self._main = SessionSlot()
+        self._slow = SessionSlot()
+        """A slow command would keep the window of the main session from moving."""
 
         self._commands = Lane()
+        self._slow_commands = Lane()
         self._queries = Lane()
         self._stale_queries = Lane()
         self._renewals = Lane(is_limited=False)
@@ -173,6 +168,7 @@ class Caller:
             self._others,
             self._admin_changes,
             self._commands,
+            self._slow_commands,
             self._queries,
             self._stale_queries,
         )
@@ -209,9 +205,9 @@ class Caller:
         return sorted({detail for detail in details if detail})
 
     @property
-    def _has_session(self) -> bool:
-        """Whether commands can be sent without opening a session first."""
-        return self._session is not None
+    def _open_sessions(self) -> int:
+        """How many sessions are open."""
+        return (self._main.session is not None) + (self._slow.session is not None)
 
     @property
     def deadline(self) -> float:
@@ -243,12 +239,13 @@ class Caller:
         self._forget(operation)
 
     def close(self) -> LogCall | None:
-        """Return a request that closes the session, or None without a session or connection.
+        """Return a request that closes one session, or None without a session or connection.
 
         If the request is lost, the session is evicted once it is the least recently used. Sessions
         that are never closed would evict those of idle clients.
         """
-        session, self._session = self._session, None
+        slot = self._slow if self._main.session is None else self._main
+        session, slot.session = slot.session, None
         if session is None or not self._dialer.is_connected:
             return None
         return Submit(next(self._numbers), encode_request(CloseSession(session.id)))
@@ -273,8 +270,8 @@ class Caller:
         self._dialer.leave()
         self._abandoned = reason
         self._dialer.pause()
-        self._session = None
-        self._opening = None
+        self._main = SessionSlot()
+        self._slow = SessionSlot()
         for operation in [*self._pending]:
             self._declined(operation, reason, Problem.OTHER_CLUSTER)
 
@@ -403,7 +400,7 @@ class Caller:
         """Grant a late renewal its one copy, if it may be stuck behind a command."""
         if renewal.has_copy or renewal not in self._pending:
             return False
-        if not (self._commands.in_flight or self._commands.retries):
+        if not any(it.in_flight or it.retries for it in (self._commands, self._slow_commands)):
             return False
         _mark_copied(renewal)
         return True
@@ -426,7 +423,12 @@ class Caller:
             return self._queries if isinstance(call, AskAppliedBelow) else self._others
         if operation.priority is _NORMAL:
             return self._commands
+        if operation.priority is _SLOW:
+            return self._slow_commands
         return self._releases if operation.priority is Priority.RELEASE else self._renewals
+
+    def _slot_for(self, operation: PendingOperation) -> SessionSlot:
+        return self._slow if operation.priority is _SLOW else self._main
 
     def _reply_owed_from(self, now: float) -> float:
         """Return when silence starts to count: now, unless the node may delay every call."""
@@ -483,8 +485,9 @@ class Caller:
         if operation.session is not None:
             operation.session.give_up(operation.sequence)
             may_be_applied = operation.reply is None and operation.problem is Problem.UNKNOWN
-            if may_be_applied and operation.session is self._session:
-                self._given_up_below = max(self._given_up_below, operation.sequence + 1)
+            slot = self._slot_for(operation)
+            if may_be_applied and operation.session is slot.session:
+                slot.given_up_below = max(slot.given_up_below, operation.sequence + 1)
 
     # Sending.
 
@@ -493,6 +496,7 @@ class Caller:
         """When to ask for the status: for the member list, or to probe a slow leader."""
         if (
             self._commands.in_flight
+            or self._slow_commands.in_flight
             or self._renewals.in_flight
             or self._releases.in_flight
             or self._admin_changes.in_flight
@@ -504,8 +508,8 @@ class Caller:
         """Return the calls to send now."""
         if not self._dialer.is_connected:
             return []
-        if self._session is None:
-            self._open_session(now)
+        if self._main.session is None or self._slow.session is None:
+            self._open_needed_sessions(now)
         calls: list[LogCall] = []
         self._retry_at = NEVER
         if not (self._pending or self._in_flight) and now < self._refresh_members_at:
@@ -567,10 +571,11 @@ class Caller:
         """Give a command its sequence number. Return False if it must wait for one."""
         if operation.command is None or operation.session is not None:
             return True  # it needs no number, or has one already
-        session = self._session
+        slot = self._slow if lane is self._slow_commands else self._main
+        session = slot.session
         if session is None:
             return False
-        if lane is self._releases and session.acknowledged_below < self._given_up_below:
+        if lane is self._releases and session.acknowledged_below < slot.given_up_below:
             # A command that was given up must not be applied after the release. So wait until the
             # release can acknowledge that command's number, which rules it out.
             return False
@@ -591,7 +596,7 @@ class Caller:
         self._in_flight[call.number] = operation, lane
         if isinstance(call, Submit):
             time_left = NEVER if operation.is_unclear else max(0.0, operation.deadline - now)
-            is_urgent = operation.priority is not _NORMAL
+            is_urgent = operation.priority is not _NORMAL and operation.priority is not _SLOW
             return Submit(call.number, call.request, time_left, is_urgent)
         if isinstance(call, Poll):
             poll_timeout = self._offers.take(call, operation.timeout)
@@ -665,8 +670,8 @@ class Caller:
     def _answered(self, operation: PendingOperation, reply: LogReply) -> None:
         if isinstance(reply, Unchanged) and reply.offer and isinstance(operation.call, Poll):
             self._offers.add(operation.call, reply.offer)
-        if operation is self._opening:
-            self._opened(operation, reply)
+        if slot := self._slot_opened_by(operation):
+            self._opened(slot, operation, reply)
             return
         session = operation.session
         if (
@@ -689,10 +694,11 @@ class Caller:
         else:
             operation.refused(reason, problem)
         self._end(operation)
-        if operation is self._opening:  # also fail the commands that wait for this session
-            self._opening = None
+        if slot := self._slot_opened_by(operation):  # also fail the commands that wait for it
+            slot.opening = None
             for other in [*self._pending]:
-                if other.command is not None and other.session is None:
+                is_waiting = other.command is not None and other.session is None
+                if is_waiting and self._slot_for(other) is slot:
                     self._declined(other, reason, problem)
 
     def _send_later(self, operation: PendingOperation, now: float) -> None:
@@ -739,7 +745,7 @@ class Caller:
 
     def _explain_wait(self, operation: PendingOperation) -> None:
         """Record why an operation is not in flight, although no node has refused it."""
-        opening = self._opening
+        opening = self._slot_for(operation).opening
         if operation.command is not None and opening is not None and opening.reason:
             operation.refused(opening.reason, opening.problem)
         elif self._dialer.is_connected and self._is_served and opening is None:
@@ -747,30 +753,45 @@ class Caller:
         elif not operation.reason:
             operation.refused(self._last_failure)
 
-    # The session.
+    # The sessions.
 
-    def _open_session(self, now: float) -> None:
-        """Open a session if a command needs one."""
-        lanes = self._commands, self._releases, self._renewals
-        if self._opening is None and any(lane.unsent or lane.retries for lane in lanes):
-            request = encode_request(OpenSession(self._rng.randrange(MAX_NUMBER)))
-            self._opening = PendingOperation(Submit(0, request), changes=False)
-            self.begin(self._opening)
-            if now >= self._opening_at + SHORT_SESSION:
-                self._evictions = 0
-            self._opening_at = now
-            if self._evictions:
-                self._opening.refused("the cluster has too many clients", Problem.OVERLOADED)
-                self._opening_at += self._backoff(self._evictions)
-                self._others.remove(self._opening)
-                self._retry(self._opening, self._opening_at)
+    def _open_needed_sessions(self, now: float) -> None:
+        if self._main.session is None:
+            for lane in self._commands, self._releases, self._renewals:
+                if lane.unsent or lane.retries:
+                    self._open_session(self._main, now)
+        lane = self._slow_commands
+        if (lane.unsent or lane.retries) and self._slow.session is None:
+            self._open_session(self._slow, now)
 
-    def _opened(self, opening: PendingOperation, reply: LogReply) -> None:
+    def _open_session(self, slot: SessionSlot, now: float) -> None:
+        """Open a session, unless that is in progress."""
+        if slot.opening is not None:
+            return
+        request = encode_request(OpenSession(self._rng.randrange(MAX_NUMBER)))
+        opening = PendingOperation(Submit(0, request), changes=False)
+        slot.opening = opening
+        self.begin(opening)
+        if now >= slot.opening_at + SHORT_SESSION:
+            slot.evictions = 0
+        slot.opening_at = now
+        if slot.evictions:
+            opening.refused("the cluster has too many clients", Problem.OVERLOADED)
+            slot.opening_at += self._backoff(slot.evictions)
+            self._others.remove(opening)
+            self._retry(opening, slot.opening_at)
+
+    def _slot_opened_by(self, operation: PendingOperation) -> SessionSlot | None:
+        if operation is self._main.opening:
+            return self._main
+        return self._slow if operation is self._slow.opening else None
+
+    def _opened(self, slot: SessionSlot, opening: PendingOperation, reply: LogReply) -> None:
         self._forget(opening)
-        self._opening = None
+        slot.opening = None
         if isinstance(reply, Answered) and reply.outcome.session is not None:
-            self._session = SessionClient(reply.outcome.session, window=self._max_in_flight)
-            self._given_up_below = 0
+            slot.session = SessionClient(reply.outcome.session, window=self._max_in_flight)
+            slot.given_up_below = 0
 
     def _lower_max_in_flight(self, refused: LogCall) -> None:
         """Allow fewer requests in flight, after a command was refused as too far ahead.
@@ -785,14 +806,16 @@ class Caller:
             return
         distance = max(1, request.sequence - request.acknowledged_below)
         self._max_in_flight = min(self._max_in_flight, distance)
-        if self._session is not None:
-            self._session.window = self._max_in_flight
+        for slot in self._main, self._slow:
+            if slot.session is not None:
+                slot.session.window = self._max_in_flight
 
     def _expired(self, operation: PendingOperation, session: SessionClient) -> None:
         """Repeat a command in a new session, unless it may have been applied in the old one."""
-        if self._session is session:  # another operation may have noticed this before
-            self._session = None
-            self._evictions += 1
+        slot = self._slot_for(operation)
+        if slot.session is session:  # another operation may have noticed this before
+            slot.session = None
+            slot.evictions += 1
         if operation.is_unclear:
             reason = "its session expired before a reply arrived: check whether it was applied"
             operation.refused(reason, Problem.UNKNOWN)

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import enum
 from collections import OrderedDict
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, TypeAlias
 
 from paxos._engine.pacing.delay_window import REQUEST_COST, DelayWindow
 from paxos._wire.rpc import Ask, LogCall, LogReply, Poll
@@ -30,6 +31,9 @@ LATENCY_MARGIN: Final = 2.0
 MIN_REFUSAL_MARGIN: Final = 0.1
 MAX_REFUSAL_MARGIN: Final = 5.0
 """The range, in seconds, of the margin that grows while a leader refuses late requests."""
+
+OnLate: TypeAlias = Callable[[], object] | None
+"""Called instead of giving up a command that may have been applied, which then has no deadline."""
 
 
 class Problem(enum.Enum):
@@ -62,6 +66,9 @@ class Priority(enum.Enum):
 
     NORMAL = "normal"
     """It waits for its turn."""
+
+    SLOW = "slow"
+    """It may run for seconds. So it uses a second session, and no other kind waits for it."""
 
     RELEASE = "release"
     """It waits until its own client's earlier commands are answered, and then overtakes all."""
@@ -136,6 +143,8 @@ class PendingOperation:
     has_copy: bool = field(default=False, kw_only=True)
     """Whether a renewal was also sent on another connection."""
 
+    on_late: OnLate = field(default=None, kw_only=True)
+
     @property
     def size(self) -> int:
         """The bytes of its command or query."""
@@ -161,6 +170,22 @@ class PendingOperation:
         """Whether it has a lower sequence number in the same session."""
         is_same_session = self.session is not None and self.session is other.session
         return is_same_session and self.sequence < other.sequence
+
+
+@dataclass(eq=False, slots=True)
+class SessionSlot:
+    """One of a client's sessions. It is opened when a command needs it, and after an eviction."""
+
+    session: SessionClient | None = None
+    given_up_below: int = 0
+    """Commands that have ended, but may still be applied, have lower sequence numbers."""
+
+    opening: PendingOperation | None = None
+    """The operation that opens the session. All retries use the same random number."""
+
+    opening_at: float = -NEVER
+    evictions: int = 0
+    """How many short sessions in a row were evicted."""
 
 
 @dataclass(eq=False, slots=True)

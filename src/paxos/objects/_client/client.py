@@ -10,12 +10,12 @@ from copy import copy
 from datetime import timedelta
 from functools import partial
 from inspect import iscoroutinefunction
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, Never, Self, TypeVar, cast
 
 from msgspec.msgpack import encode
 
 from paxos import runtime
-from paxos._engine.client.operations import Priority
+from paxos._engine.client.operations import OnLate, Priority
 from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT, LARGEST_COMMAND_BYTES
 from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
@@ -27,12 +27,12 @@ from paxos.objects._client.deadlines import (
     shared_timeout,
     time_for_request,
 )
-from paxos.objects._client.names import stored_text
+from paxos.objects._client.fences import SCOPES, Guard, fences_of, send_fenced
 from paxos.objects._client.reserve import is_essential, submit_to_reserve
 from paxos.objects._client.signals import recording_stop_signals
 from paxos.objects._leases.ephemeral_keys import Overwrite, Place
 from paxos.objects._leases.lease_client import priority_of
-from paxos.objects._leases.lock_handle import HeldLock
+from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._leases.locks import LEASE_DURATION, Locks
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import RawChange, Watched
@@ -123,7 +123,20 @@ class ObjectClient:
         self.poller = ChangePoller(self._changes_of)
         self.waits = Waits(self, ChangePoller(self._changes_of))
 
-    async def call(self, call: Call[R], *, timeout: float | None = None) -> R:
+    def __copy__(self) -> Self:
+        duplicate = object.__new__(type(self))
+        vars(duplicate).update(vars(self))
+        return duplicate
+
+    def __reduce__(self) -> Never:
+        raise MisuseError(
+            "an asyncio client, and its objects, cannot be passed to a child process: connect "
+            "there, or use `paxos.blocking`"
+        )
+
+    async def call(
+        self, call: Call[R], *, timeout: float | None = None, holding: Holding = None
+    ) -> R:
         """Run a command of your own state machine, and return its result.
 
         The command is applied at most once, even if the client has to resend it.
@@ -132,9 +145,12 @@ class ObjectClient:
             call: The command and its arguments, such as `Inventory.reserve.call("bolt", 2)`.
             timeout: How many seconds to wait. The default is 10, counted only once there is a
                 first leader (see `join`). 0 means one try.
+            holding: Fence the command with this lock instead of those of the enclosing blocks, or
+                with False, not at all.
 
         Raises:
             CommandError: The state machine rejected the command.
+            LockLostError: An enclosing block has lost its lock. The command had no effect.
             UnknownCommandError: The nodes do not know the command, or it is not active yet.
             UnreachableError: The call timed out and had no effect.
             UnknownOutcomeError: The call timed out and may have taken effect.
@@ -144,21 +160,30 @@ class ObjectClient:
                 await self.call_timeout()
             timeout = DEFAULT_TIMEOUT
         timeout = timeout or ONE_TRY_TIMEOUT
+        if holding is None and SCOPES.get():
+            return await send_fenced(self.locks, partial(self._call, call, timeout))
+        return await self._call(call, timeout, holding)
+
+    async def _call(self, call: Call[R], timeout: float, guard: Guard) -> R:
+        fences = None if guard is None else fences_of(guard)
         deadline = deadline_after(timeout)
         try:
-            return await self.client.call(call, timeout=timeout)
+            return await self.client.call_apart(call, timeout, fences)
         except UnknownCommandError as unknown:
             # If the log has no state machine yet, ours may have just been added to the nodes.
             # Activate its first version, and try again.
             node_info = await self.client.node_info(timeout=time_for_request(deadline))
-            if node_info.machine != EmptyMachine.machine_name:
+            if node_info.machine == EmptyMachine.machine_name:
+                try:
+                    await self.client.activate_version(1, timeout=time_for_request(deadline))
+                except RefusedError as refused:
+                    unknown.add_note(f"The state machine cannot be activated yet: {refused}")
+                    raise unknown from None
+            elif not fences:
                 raise
-            try:
-                await self.client.activate_version(1, timeout=time_for_request(deadline))
-            except RefusedError as refused:
-                unknown.add_note(f"The state machine cannot be activated yet: {refused}")
-                raise unknown from None
-        return await self.client.call(call, timeout=time_for_request(deadline))
+        if fences:  # after an upgrade, the log may not know fences yet
+            await self._add_objects(deadline)
+        return await self.client.call_apart(call, time_for_request(deadline), fences)
 
     async def ask(self, call: Call[R], *, stale: bool = False, timeout: float | None = None) -> R:
         """Run a query of your own state machine, and return its result.
@@ -261,18 +286,25 @@ class ObjectClient:
     async def change(
         self,
         call: Call[R],
-        holding: HeldLock | None = None,
+        holding: Guard = None,
         *,
         sized_as: Call[Any] | None = None,
         timeout: float | None = None,
+        on_late: OnLate = None,
     ) -> R:
         """Run a command of `Objects`.
 
-        The size limit is checked against `sized_as`, if given.
+        The size limit is checked against `sized_as`, if given. For `on_late`, see `submit`.
 
         :meta private:
         """
-        guarded = _guarded(call, holding)
+        if holding is not None:
+            guarded = _guarded(call, holding)
+        elif SCOPES.get():
+            send = partial(self.change, call, sized_as=sized_as, timeout=timeout, on_late=on_late)
+            return await send_fenced(self.locks, send)
+        else:
+            guarded = call
         if sized_as is None or sized_as is call:
             self.check_size(guarded)
         else:
@@ -283,12 +315,12 @@ class ObjectClient:
             timeout = await self.call_timeout()
         deadline = deadline_after(timeout)
         try:
-            answer = await self._submit(payload, timeout, priority, is_essential(call))
+            answer = await self._submit(payload, timeout, priority, is_essential(call), on_late)
         except UnknownCommandError:  # the log has no objects yet
             await self._add_objects(deadline)
             timeout = time_for_request(deadline)
-            answer = await self._submit(payload, timeout, priority, is_essential(call))
-        if holding is not None:
+            answer = await self._submit(payload, timeout, priority, is_essential(call), on_late)
+        if guarded is not call:
             answer = guarded.decode(answer)  # the guard returns the encoded result of `call`
         return call.decode(answer)
 
@@ -298,10 +330,11 @@ class ObjectClient:
         timeout: float,
         priority: Priority = Priority.NORMAL,
         may_use_reserve: bool = False,
+        on_late: OnLate = None,
     ) -> bytes:
         deadline = now() + timeout if may_use_reserve else NEVER  # only its retry needs one
         try:
-            return await self.client.submit(command, timeout, priority)
+            return await self.client.submit(command, timeout, priority, on_late)
         except ClusterFullError:
             if not (self._uses_reserve or may_use_reserve):
                 raise
@@ -312,7 +345,7 @@ class ObjectClient:
     async def overwrite(
         self,
         call: Call[R],
-        holding: HeldLock | None,
+        holding: Holding,
         places: Iterable[Place],
         removes: bool,
         sized_as: Call[Any] | None = None,
@@ -339,7 +372,7 @@ class ObjectClient:
             deadline = deadline_after(timeout)
             await lease.wait_for_turn(overwrite, timeout)
             try:
-                result = await self._send_overwrite(overwrite, call, holding, sized_as, deadline)
+                result = await self._send_overwrite(overwrite, call, sized_as, deadline, holding)
             except asyncio.CancelledError, UnknownOutcomeError, RequestError:
                 may_have_removed = removes
                 raise
@@ -356,11 +389,14 @@ class ObjectClient:
         self,
         overwrite: Overwrite,
         call: Call[R],
-        holding: HeldLock | None,
         sized_as: Call[Any] | None,
         deadline: float,
+        holding: Guard,
     ) -> R:
         """Send a write whose turn it is. If a key that it keeps has lapsed, restore that first."""
+        if holding is None and SCOPES.get():
+            send = partial(self._send_overwrite, overwrite, call, sized_as, deadline)
+            return await send_fenced(self.locks, send)
         lease = self.locks.lease
         guarded = _guarded(call, holding)
 
@@ -373,7 +409,7 @@ class ObjectClient:
             leased = self.marked(Objects.while_leased.call(overwrite.leases, guarded.payload))
             answer = leased.decode(await self._submit(leased.payload, time_left()))
             if isinstance(answer, bytes):
-                return call.decode(answer if holding is None else guarded.decode(answer))
+                return call.decode(answer if guarded is call else guarded.decode(answer))
             lease.retry_overwrite(overwrite, ended_lease=answer)
             await lease.wait_for_turn(overwrite, time_left())
         return await self.change(call, holding, sized_as=sized_as, timeout=time_left())
@@ -570,15 +606,12 @@ def _warn_of_no_leader(node_id: str, server: runtime.LogServer | None) -> None:
     )
 
 
-def _guarded(call: Call[Any], holding: HeldLock | None) -> Call[Any]:
-    """Wrap a command so that it applies only while the lock is held, if one is given."""
-    if holding is None:
+def _guarded(call: Call[Any], holding: Guard) -> Call[Any]:
+    """Wrap a command so that it applies only while its locks are held, if it has any."""
+    fences = fences_of(holding)
+    if not fences:
         return call
-    try:
-        lock = stored_text("the name of a lock", holding.lock)
-        return Objects.guarded.call(lock, holding.fencing_token, call.payload)
-    except AttributeError:
-        raise MisuseError(
-            "`holding` must be the handle from `async with cluster.lock(name) as held`, got "
-            f"{holding!r:.100}"
-        ) from None
+    if len(fences) > 1:
+        return Objects.fenced.call(fences, call.payload)
+    lock, token = fences[0]
+    return Objects.guarded.call(lock, token, call.payload)

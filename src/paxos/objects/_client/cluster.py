@@ -27,7 +27,7 @@ from paxos.objects._containers.counters import Counter
 from paxos.objects._containers.dicts import Dict
 from paxos.objects._containers.sets import Set
 from paxos.objects._leases.handles import AcquiredLock, OnLost, ReceivedJob
-from paxos.objects._leases.lock_handle import HeldLock
+from paxos.objects._leases.lock_handle import HeldLock, Holding
 from paxos.objects._leases.locks import LEASE_DURATION
 from paxos.objects._leases.named_locks import Election, ReadWriteLock
 from paxos.objects._machine.machine import Objects
@@ -200,7 +200,7 @@ class ObjectCluster(ObjectClient):
         function: Callable[[Transaction], Awaitable[V]],
         *,
         timeout: Timeout = None,
-        holding: HeldLock | None = None,
+        holding: Holding = None,
     ) -> V:
         """Run a function as a serializable transaction, and return its result.
 
@@ -212,7 +212,8 @@ class ObjectCluster(ObjectClient):
             function: Takes a `Transaction`, and reads and writes its objects.
             timeout: How many seconds to keep retrying. The default is the cluster's timeout. With
                 0, the function runs once. A call to the cluster may overrun this by one second.
-            holding: Commit only if this lock is still held.
+            holding: Fence the commit with this lock instead of those of the enclosing blocks, or
+                with False, not at all.
 
         Raises:
             TimeoutError: There were conflicts until the timeout. Nothing was written.
@@ -243,7 +244,8 @@ class ObjectCluster(ObjectClient):
         Waiters get the lock in the order of their requests. The lock is not reentrant. A client
         that cannot reach a quorum for its `session_ttl` loses its locks. In asyncio, the block is
         then cancelled. A thread cannot be cancelled, so pass `on_lost` or call `HeldLock.check`
-        regularly.
+        regularly. Either way, this client's writes raise `LockLostError` from then on, in the block
+        and in the tasks that inherit its context.
 
         Args:
             name: The name of the lock.
@@ -270,7 +272,8 @@ class ObjectCluster(ObjectClient):
         """Acquire a lock, and hold it until you call `release` on the result.
 
         The arguments and errors are the same as for `lock`. But no task is cancelled if the lock is
-        lost or the cluster is closed, so pass `on_lost`, or use `holding` or `check`.
+        lost or the cluster is closed, and no write is fenced. So pass `on_lost`, or use `holding`
+        or `check`.
         """
         return await self.locks.acquire(name, note, timeout, on_lost)
 
@@ -401,7 +404,7 @@ class ObjectCluster(ObjectClient):
         """Take a lock away from its holder, or send a waiter to the back of the queue.
 
         The holder notices within seven seconds, and keeps running until then. Meanwhile, only
-        `holding` and fencing tokens stop its writes.
+        fencing stops its writes.
 
         Args:
             claim: An item of the list that `contenders` returned, or a claim from `list_locks`.
@@ -415,7 +418,7 @@ class ObjectCluster(ObjectClient):
             raise MisuseError(
                 f"`force_release` takes a claim that `contenders` has returned, not {claim!r:.100}"
             ) from None
-        return await self.change(call)
+        return await self.change(call, holding=False)
 
     async def not_ready_reason(self) -> str:
         """Return why the node of `join` is not ready, or an empty string if it is.

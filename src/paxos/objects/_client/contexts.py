@@ -5,8 +5,7 @@ Forgetting `async with` raises an error that shows the correct usage.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncContextDecorator,
@@ -16,85 +15,90 @@ from contextlib import (
 )
 from functools import partial, wraps
 from types import TracebackType
-from typing import TYPE_CHECKING, Generic, Never, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Never, ParamSpec, TypeVar
 
 from paxos.errors import MisuseError
 from paxos.objects._client.deadlines import HasClient, waiting_for_change
+from paxos.objects._client.entries import Entry, OpenEntries, PairedExit, new_entry
 from paxos.state_machine._values.serializers import Timeout, check_seconds
 
 P = ParamSpec("P")
 T = TypeVar("T")
-B = TypeVar("B")
-
-
-class OpenBlocks(Generic[B]):
-    """The blocks that have been entered and not yet left, with their tasks or threads."""
-
-    def __init__(self) -> None:
-        """Start with no open block."""
-        self._blocks: dict[B, object] = {}
-
-    def add(self, owner: object, block: B) -> None:
-        """Record that this task or thread has entered a block."""
-        self._blocks[block] = owner
-
-    def of(self, owner: object) -> list[B]:
-        """Return the open blocks of this task or thread."""
-        return [block for block, entered_by in self._blocks.copy().items() if entered_by == owner]
-
-    def innermost(self, owner: object) -> B:
-        """Return the block that this task or thread entered last.
-
-        If it has entered none, it is leaving for another task or thread: return the oldest block.
-        After a lock is lost, two blocks may be open, and the newer one may still hold the lock.
-        """
-        own_blocks = self.of(owner)
-        if own_blocks:
-            return own_blocks[-1]
-        return list(self._blocks)[0]  # noqa: RUF015 - another thread may change the dict
-
-    def remove(self, block: B) -> None:
-        """Forget a block. This is idempotent."""
-        self._blocks.pop(block, None)
 
 
 class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
     """Creates a new context manager on each entry, so several tasks can use it concurrently."""
 
-    def __init__(self, make: Callable[[], AbstractAsyncContextManager[T]], usage: str) -> None:
-        """Create each context manager with `make`. Errors show `async with {usage}:`."""
+    def __init__(
+        self,
+        make: Callable[[], AbstractAsyncContextManager[T]],
+        usage: str,
+        *,
+        is_exclusive: bool = False,
+    ) -> None:
+        """Create each context manager with `make`. Errors show `async with {usage}:`.
+
+        If it `is_exclusive`, an entry waits for the earlier one, so it is rarely a second one.
+        """
         self._make = make
         self.usage = usage
-        self._entered = OpenBlocks[AsyncExitStack]()
+        self.is_exclusive = is_exclusive
+        self._entered = OpenEntries[AsyncExitStack](usage)
 
-    async def __aenter__(self) -> T:
+    def __reduce__(self) -> Never:
+        raise MisuseError(f"`{self.usage}` cannot be passed to a child process: call it there")
+
+    def __aenter__(self) -> Coroutine[Any, Any, T]:  # pyright: ignore[reportIncompatibleMethodOverride] - it returns a coroutine too
+        return self._enter(new_entry(self))
+
+    async def _enter(self, entry: Entry[AsyncExitStack]) -> T:
         block = AsyncExitStack()  # exiting it twice is harmless
         try:
+            if not self.is_exclusive:
+                self._entered.add(entry)
             value = await block.enter_async_context(self._make())
-            self._entered.add(asyncio.current_task(), block)
+            if self.is_exclusive:
+                self._entered.add(entry)
+            entry.block = block
             return value
-        except (KeyboardInterrupt, SystemExit) as interrupt:
-            await self._abort(block, interrupt)
+        except BaseException as error:
+            self._entered.remove(entry)
+            if not isinstance(error, GeneratorExit):
+                await block.__aexit__(type(error), error, error.__traceback__)
             raise
 
-    async def __aexit__(
+    async def _leave(
         self,
+        entry: Entry[AsyncExitStack],
         kind: type[BaseException] | None,
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool | None:
-        block = None
         try:
-            block = self._entered.innermost(asyncio.current_task())
-            self._entered.remove(block)
-            return await block.__aexit__(kind, error, traceback)
+            entry = self._entered.left_by(entry)
+            return await self._end(entry, kind, error, traceback)
         except (KeyboardInterrupt, SystemExit) as interrupt:
-            await self._abort(block or self._entered.innermost(asyncio.current_task()), interrupt)
+            entry = self._entered.left_by(entry)
+            await self._end(entry, type(interrupt), interrupt, interrupt.__traceback__)
             raise
 
-    async def _abort(self, block: AsyncExitStack, interrupt: BaseException) -> None:
-        self._entered.remove(block)
-        await block.__aexit__(type(interrupt), interrupt, interrupt.__traceback__)
+    async def _end(self, entry: Entry[AsyncExitStack], *details: Any) -> bool | None:
+        self._entered.remove(entry)
+        if entry.block is None:
+            raise MisuseError(f"this block was not entered: write `async with {self.usage}:`")
+        return await entry.block.__aexit__(*details)
+
+    if TYPE_CHECKING:
+
+        async def __aexit__(
+            self,
+            kind: type[BaseException] | None,
+            error: BaseException | None,
+            traceback: TracebackType | None,
+        ) -> bool | None: ...
+
+    else:
+        __aexit__ = PairedExit(_leave)
 
     if not TYPE_CHECKING:  # a type checker reports these mistakes itself
 

@@ -101,15 +101,17 @@ def callers_error() -> BaseException | None:
     return CALLERS_ERROR.get() or sys.exception()
 
 
-def observe_shutdown() -> Callable[[BaseException], bool]:
+def observe_shutdown(*, may_wrap_handlers: bool = True) -> Callable[[BaseException], bool]:
     """Return a function that tells whether SIGTERM or SIGINT may have caused an exception.
 
     If the signal arrives after this call, any exception counts, because cleanup code or a
     terminated subprocess may raise anything. After an earlier signal, only a cancellation counts.
+    Without `may_wrap_handlers`, a handler of the application is noticed only if it raises.
     """
     signal_numbers = signal.SIGINT, signal.SIGTERM
     # Look up the handlers now, because a handler may uninstall itself when it runs.
-    handlers = [_observe(number) for number in signal_numbers]
+    handler_of = _observe if may_wrap_handlers else signal.getsignal
+    handlers = [handler_of(number) for number in signal_numbers]
 
     def has_signal_arrived() -> bool:
         return any(_was_called(handler) for handler in handlers)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Generic, TypeAlias, TypeVar
+from typing import Generic, Never, TypeAlias, TypeVar
 
 from paxos.errors import MisuseError
 from paxos.objects._leases.holds import Hold, Holds
@@ -74,6 +74,11 @@ class ReceivedJob(Generic[V_co]):
     def __repr__(self) -> str:
         return f"<ReceivedJob {self.item!r:.100} of {self.queue!r}>"
 
+    def __reduce__(self) -> Never:
+        raise MisuseError(
+            "a job cannot be passed to a child process: pass its `item`, and acknowledge it here"
+        )
+
     @property
     def is_lost(self) -> bool:
         """Whether the job was lost, or the cluster was closed, while you held it.
@@ -105,7 +110,9 @@ class ReceivedJob(Generic[V_co]):
 
     def _check_not_returned(self) -> None:
         if self._hold.is_returned:
-            raise MisuseError(f"{self!r} cannot be acknowledged: it was returned to its queue")
+            raise MisuseError(
+                f"this job cannot be acknowledged: it was returned to the queue {self.queue!r}"
+            )
 
     async def release(self, *, delay: float | timedelta | None = None) -> None:
         """Return the job to the front of its queue, without counting the attempt.

@@ -160,6 +160,7 @@ class LeaseClient:
         else:
             request = self._add_request(queue, partial(Objects.take_job.call, queue, kind, retry))
         request.is_item = True
+        request.is_refundable = True  # unless its job starts and fails
         return request
 
     def take_many(self, batch: BatchRequest) -> None:

@@ -14,6 +14,7 @@ from paxos.heartbeat import NEVER
 from paxos.objects._client.deadlines import OneTry, deadline_after, give_up_time, moving_timeout
 from paxos.objects._leases.ephemeral_keys import KeyWrite, Overwrite, Place
 from paxos.objects._leases.lease_client import LeaseClient, priority_of
+from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import LARGEST
@@ -66,7 +67,7 @@ class CallSender(Protocol):
         """Return the timeout for a call, once there is a first leader."""
         ...
 
-    async def change(self, call: Call[R], *, timeout: float | None = None) -> R:
+    async def change(self, call: Call[R], holding: Holding, *, timeout: float | None = None) -> R:
         """Run a command."""
         ...
 
@@ -348,15 +349,15 @@ class LeaseDriver:
             return await self._poll(call)
         if call.name == Objects.identify.name:
             timeout = answer_timeout(cluster.client, IDENTIFY_TIMEOUT)
-            return await cluster.change(call, timeout=timeout)
+            return await cluster.change(call, holding=False, timeout=timeout)
         if call.name in CHECKED_EARLIER:
             return call.decode(await cluster.client.submit(MARK + call.payload, cluster.timeout))
         if order.deadline is None:
-            return await cluster.change(call)
+            return await cluster.change(call, holding=False)
         if isinstance(order.deadline, OneTry):
-            return await cluster.change(call, timeout=ONE_TRY_TIMEOUT)
+            return await cluster.change(call, holding=False, timeout=ONE_TRY_TIMEOUT)
         time_left = order.deadline - asyncio.get_running_loop().time()
-        return await cluster.change(call, timeout=max(0.0, time_left))
+        return await cluster.change(call, holding=False, timeout=max(0.0, time_left))
 
     async def _poll(self, call: Call[Any]) -> Any:
         """Return the result of the holder's query when it changes, or when the poll expires."""

@@ -59,7 +59,7 @@ class LockRequest:
     """When the caller stops waiting."""
 
     is_refundable: bool = False
-    """Whether releasing the item refunds its attempt."""
+    """Whether releasing the item refunds its attempt, and does not count as a failure."""
 
     return_delay: int = 0
     """The milliseconds until the released item is ready again. A delay also refunds its attempt."""

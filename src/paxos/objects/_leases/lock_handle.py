@@ -3,9 +3,9 @@
 import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Literal, TypeAlias
+from typing import Literal, Never, Self, TypeAlias
 
-from paxos.errors import FaultError
+from paxos.errors import FaultError, MisuseError
 
 
 class LockLostError(FaultError):
@@ -20,7 +20,7 @@ class UnavailableError(FaultError, TimeoutError):
 class HeldLock:
     """A held lock, as the block of a lock, a semaphore or an election receives it.
 
-    Pass it as `holding` to make a write conditional on the lock.
+    The writes in that block are conditional on the lock. Elsewhere, pass it as `holding`.
 
     Attributes:
         lock: The name of the lock.
@@ -36,6 +36,20 @@ class HeldLock:
     _is_lost: Callable[[], bool] = field(default=lambda: False, repr=False, compare=False)
     _what: str = field(default="the lock", repr=False, compare=False)
     _process: int = field(default_factory=os.getpid, repr=False, compare=False)
+    _fence: object = field(default=None, repr=False, compare=False, kw_only=True)
+    """The `Fence` of its block, for the thread that has entered that."""
+
+    def __reduce__(self) -> Never:
+        raise MisuseError(
+            f"a held lock cannot be passed to a child process: acquire {self.lock!r} there, or "
+            "pass its `fencing_token`"
+        )
+
+    def __copy__(self) -> Self:
+        return self
+
+    def __deepcopy__(self, _: object) -> Self:
+        return self
 
     @property
     def is_lost(self) -> bool:

@@ -27,6 +27,7 @@ from paxos.objects._client.deadlines import (
     time_until,
     wait_of,
 )
+from paxos.objects._client.fences import Fence, Scope
 from paxos.objects._client.names import lock_name, stored_text
 from paxos.objects._client.signals import is_crash, observe_shutdown
 from paxos.objects._leases.ephemeral_keys import KeyWrite
@@ -110,16 +111,26 @@ class Locks(Holds):
         def hold() -> AbstractAsyncContextManager[HeldLock]:
             return self._owner.locks.hold(lock, note, timeout, on_lost, terms)
 
-        return ReusableContext(hold, f"{usage} as held")
+        return ReusableContext(hold, f"{usage} as held", is_exclusive=terms.limit == 1)
 
     @asynccontextmanager
     async def hold(
         self, lock: str, note: str | None, timeout: Timeout, on_lost: OnLost, terms: Terms = PLAIN
     ) -> AsyncGenerator[HeldLock]:
-        """Acquire a lock, and hold it for the block."""
+        """Acquire a lock, and hold it for the block, whose writes it fences."""
         hold = await self._acquire_lock(lock, note, timeout, on_lost, terms)
-        async with self._block(hold):
-            yield hold.held
+        fence = Fence(self, hold.request.lock, hold.held)
+        scope = Scope(fence)
+        try:
+            async with self._block(hold):
+                try:
+                    scope.enter()
+                    yield replace(hold.held, _fence=fence)
+                finally:
+                    fence.begin_leaving()
+        finally:
+            fence.end(was_lost=hold.was_lost or hold.request.is_lost)
+            scope.leave()
 
     async def acquire(
         self, lock: str, note: str | None, timeout: Timeout, on_lost: OnLost
@@ -168,8 +179,8 @@ class Locks(Holds):
         """Wait for an item, and acknowledge it if the block exits normally."""
         self._check_usable()
         deadline = deadline_after(timeout)
-        # A shutdown refunds the attempt of a block that it interrupts, if attempts are counted.
-        is_shutdown = None if source.retry is None else observe_shutdown()
+        # A block that a shutdown interrupts has not failed.
+        is_shutdown = observe_shutdown(may_wrap_handlers=source.retry is not None)
         taken = await self._take_if_ready(source, timeout)
         if taken is None:
             hold = await self._claim_item(source, time_until(deadline), ITEM)
@@ -182,8 +193,7 @@ class Locks(Holds):
             try:
                 yield taken
             except BaseException as error:
-                if is_shutdown is not None:
-                    hold.request.is_refundable = self._is_closing or is_shutdown(error)
+                hold.request.is_refundable = self._is_closing or is_shutdown(error)
                 raise
             hold.request.is_refundable = False  # the job has run, even if it was lost meanwhile
             await self.acknowledge(hold)
@@ -238,7 +248,6 @@ class Locks(Holds):
 
     async def _fetch_item(self, hold: Hold, retry: Retry | None, deadline: float) -> TakenItem:
         """Read the item that a claim has taken, and count the attempt if there is a `retry`."""
-        hold.request.is_refundable = retry is not None  # unless the job starts and fails
         lease = hold.request.lease
         number = hold.request.number
         read = partial(self._cluster.read, Objects.delivery.call(lease, number))
@@ -263,7 +272,7 @@ class Locks(Holds):
 
     async def _begin_attempt(self, lease: int, number: int, retry: Retry) -> int | None:
         call = Objects.attempt.call(lease, number, retry)
-        return await retrying(partial(self._cluster.change, call, timeout=NEVER))
+        return await retrying(partial(self._cluster.change, call, holding=False, timeout=NEVER))
 
     async def take_batch(
         self, batch: BatchRequest, timeout: float | None, description: str, category: str = JOB
@@ -329,6 +338,11 @@ class Locks(Holds):
         """Record the exception, if any, during which the cluster is closed. Threads may do this."""
         if self._crash is None and is_crash(error):
             self._crash = error
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether closing would take nothing away: no lock, job, key, or item to put back."""
+        return self.lease.is_idle and not self._background_tasks
 
     @property
     def is_closing(self) -> bool:

@@ -70,7 +70,7 @@ class QueueAdminStore(QueueStore):
             item = queue.entries.get(key)
         if item is None or checksum_of(item) != checksum:
             return False
-        self._unmark(name, position, is_delayed=is_delayed)
+        self._forget_failures(name, self._unmark(name, position, is_delayed=is_delayed))
         if is_delayed:
             del queue.delayed[key]
             self.sizes.replace(name, key, item, None)

@@ -33,6 +33,11 @@ DELAYED: Final = "delayed"
 MAX_BACKOFF: Final = 86_400_000
 """The delay between attempts stops doubling at one day."""
 
+FREE_FAILURES: Final = 2
+FIRST_DEFAULT_BACKOFF: Final = 1000
+MAX_DEFAULT_BACKOFF: Final = 60_000
+"""Without retry options, how often an item may fail without a delay, and the range of the delay."""
+
 MAX_BATCH: Final = 100
 """The maximum number of items that one `take_many` takes or skips."""
 
@@ -176,8 +181,10 @@ class QueueStore(KeyStore, LockStore):
     @command(since=2)
     def finish(self, lease: int, number: int) -> bool:
         """Acknowledge a taken item. Return False if the claim no longer has it."""
-        if self._pop_taken(lease, number) is None:
+        taken = self._pop_taken(lease, number)
+        if taken is None:
             return False
+        self._forget_failures(taken.queue, taken.token)
         self._drop({lease: [number]})
         return True
 
@@ -185,6 +192,9 @@ class QueueStore(KeyStore, LockStore):
     def refund(self, lease: int, number: int) -> bool:
         """Return a taken item to the front of its queue, without counting the attempt."""
         self._refund_attempt(lease, number)
+        taken = self._pop_taken(lease, number)
+        if taken is not None:  # `release` would count a failure
+            self._put_back(taken)
         return self.release(lease, number)
 
     @command(since=4)
@@ -265,7 +275,10 @@ class QueueStore(KeyStore, LockStore):
         """Move the first item of a queue to a claim."""
         taken = self._next_delivery(name)
         self.token = taken.token
+        failures = self._failures_of_first(name)
         self._pop(self.objects[name], name)
+        if failures:
+            self.marks[name].failures[taken.token] = failures
         self.leases[lease].taken[number] = taken
         self.sizes.take(taken)
         self._takers.add(name, lease)
@@ -289,7 +302,7 @@ class QueueStore(KeyStore, LockStore):
 
     def _pop(self, queue: Stored, name: str) -> tuple[bytes, int]:
         """Remove the first item, and return it with its attempt count."""
-        self._unmark(name, queue.first)
+        self._forget_failures(name, self._unmark(name, queue.first))
         place = item_key(queue.first)
         item = queue.entries[place]
         self._set(queue, name, place, None)
@@ -320,11 +333,32 @@ class QueueStore(KeyStore, LockStore):
 
     def _return_unfinished(self, taken: Taken) -> None:
         """Return an item whose claim has ended without an acknowledgment or retry options."""
-        self._put_back(taken)
+        if taken.queue not in self.objects:
+            return
+        delay = default_backoff(self._count_failure(taken, taken.queue))
+        if delay:
+            self._append_again(taken, taken.queue, delay)
+        else:
+            self._put_back(taken)
 
     def _count_failure(self, taken: Taken, name: str) -> int:
         """Record that a delivery has failed, and return how many have in all."""
-        return 0
+        if name not in self.marks:
+            self.marks[name] = QueueMarks()
+        failures = self.marks[name].failures
+        failures[taken.token] = failures.get(taken.token, 0) + 1
+        return failures[taken.token]
+
+    def _failures_of_first(self, name: str) -> int:
+        marks = self.marks.get(name)
+        if marks is None or not marks.failures:
+            return 0
+        return marks.failures.get(marks.ready.get(self.objects[name].first, 0), 0)
+
+    def _forget_failures(self, name: str | None, token: int | None) -> None:
+        """Drop the count of an item that leaves its queue, or gets a new token."""
+        if token is not None and name in self.marks and token in self.marks[name].failures:
+            del self.marks[name].failures[token]
 
     def _next_attempt(self, taken: Taken) -> int:
         return min(taken.attempts + 1, LARGEST)  # nothing else checks that it fits into a snapshot
@@ -348,8 +382,12 @@ class QueueStore(KeyStore, LockStore):
         if is_spent(taken, retry) and retry.dead_letters is not None:
             dead_letters = self.objects.get(retry.dead_letters)
             if dead_letters is None or dead_letters.kind == queue.kind:
+                self._forget_failures(name, taken.token)
                 self.append(retry.dead_letters, queue.kind, taken.item)
                 return
+        if retry == default_retry(name):
+            self._append_again(taken, name, default_backoff(self._count_failure(taken, name)))
+            return
         backoff = min(retry.delay << self._doublings(taken), MAX_BACKOFF)
         self._append_again(taken, name, max(retry.delay, backoff))
 
@@ -465,6 +503,19 @@ def line_of(queue: str) -> str:
 def item_key(number: int) -> bytes:
     """Return the key of a queue's item."""
     return number.to_bytes(8, "big")
+
+
+def default_retry(queue: str) -> Retry:
+    """Return what counts attempts without options. No options can name the queue itself."""
+    return Retry(dead_letters=queue)
+
+
+def default_backoff(failures: int) -> int:
+    """Return how long an item waits after this many failures, without retry options."""
+    if failures <= FREE_FAILURES:
+        return 0
+    doublings = min(failures - FREE_FAILURES - 1, MAX_DEFAULT_BACKOFF.bit_length())
+    return min(FIRST_DEFAULT_BACKOFF << doublings, MAX_DEFAULT_BACKOFF)
 
 
 def is_spent(taken: Taken, retry: Retry) -> bool:

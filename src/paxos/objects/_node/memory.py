@@ -25,7 +25,7 @@ APPENDS: Final = frozenset({"append", "append_later", "append_attempted"})
 PUTS: Final = frozenset({"put", "put_for", "put_keeping", "put_under"})
 SWAPS: Final = frozenset({"replace", "swap", "swap_for", "swap_keeping", "swap_under"})
 UPDATES: Final = frozenset({"add", "add_for", "increment", "set_ttl"})
-GUARDS: Final = frozenset({"guarded", "while_leased"})
+GUARDS: Final = frozenset({"guarded", "fenced", "while_leased"})
 TRANSACTIONS: Final = frozenset({"transact", "transact_4"})
 
 MAX_NESTING: Final = 4

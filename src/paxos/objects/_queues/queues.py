@@ -14,8 +14,9 @@ from paxos.objects._client.deadlines import one_deadline
 from paxos.objects._client.names import stored_text
 from paxos.objects._containers.base import SharedObject, paced
 from paxos.objects._leases.handles import ReceivedJob
-from paxos.objects._leases.lock_handle import HeldLock
+from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.queues import default_retry
 from paxos.objects._machine.records import QueueStats, Retry
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._queues.delivery import Consumer, Receiver
@@ -67,6 +68,9 @@ class Queue(SharedObject, Generic[V]):
                 `max_attempts`.
         """
         super().__init__(cluster, name)
+        self._options = QueueOptions(
+            max_attempts=max_attempts, retry_delay=retry_delay, dead_letters=dead_letters
+        )
         if max_attempts is not None or dead_letters is not None:
             if dead_letters is not None:
                 dead_letters = stored_text("`dead_letters`", dead_letters)
@@ -81,7 +85,7 @@ class Queue(SharedObject, Generic[V]):
             self._retry = Retry(delay, max_attempts, dead_letters)
 
     async def put(
-        self, item: V, *, delay: float | timedelta | None = None, holding: HeldLock | None = None
+        self, item: V, *, delay: float | timedelta | None = None, holding: Holding = None
     ) -> None:
         """Append an item.
 
@@ -90,7 +94,8 @@ class Queue(SharedObject, Generic[V]):
         Args:
             item: The item to append.
             delay: Append it only after at least this many seconds.
-            holding: Write only if this lock is still held.
+            holding: Fence the write with this lock instead of those of the enclosing blocks, or
+                with False, not at all.
 
         Raises:
             MisuseError: The item is too large, or would not be read back intact.
@@ -110,15 +115,17 @@ class Queue(SharedObject, Generic[V]):
         await self._cluster.change(command, holding, sized_as=append_now)
 
     @one_deadline
-    async def pop(self, *, holding: HeldLock | None = None) -> V | None:
+    async def pop(self, *, holding: Holding = None) -> V | None:
         """Remove and return the first item, or return None if the queue is empty.
 
         Delivery is at most once: the item is lost if this process crashes before it has handled it.
-        Use `take` to avoid that. Polling an empty queue writes nothing to the log. If this call is
-        cancelled, an item that it has removed is appended again.
+        Use `take` to avoid that. Polling an empty queue writes nothing to the log. If this call
+        raises or is cancelled, the client appends an item that it has removed again, as soon as it
+        learns of it.
 
         Args:
-            holding: Write only if this lock is still held.
+            holding: Fence the write with this lock instead of those of the enclosing blocks, or
+                with False, not at all.
 
         Raises:
             DecodeError: This client cannot decode the item. It is moved to the end of the queue.
@@ -129,9 +136,10 @@ class Queue(SharedObject, Generic[V]):
         """Return a context manager that waits for the first item and holds it for the block.
 
         Only a normal exit of the block acknowledges the item. After an exception, a cancellation or
-        a crash, the item returns to the front of the queue. Delivery is at least once, so make the
-        work idempotent. An item can be lost to another worker in the same way as a lock: see
-        `ObjectCluster.lock`.
+        a crash, the item returns to the front of the queue. From its third failure on, it goes to
+        the end instead, after a delay that doubles from a second to a minute. Delivery is at least
+        once, so make the work idempotent. An item can be lost to another worker in the same way as
+        a lock: see `ObjectCluster.lock`.
 
         An item that this client cannot decode is logged and moved to the end of the queue.
 
@@ -159,9 +167,10 @@ class Queue(SharedObject, Generic[V]):
         """Hold an item for a block that gets `(item, attempt)`. The first attempt is 1.
 
         This behaves as `take` does with retry options, even if there are none: attempts are
-        counted, and a failed item goes to the end of the queue, not to the front.
+        counted, and a failed item goes to the end of the queue, not to the front. Without
+        options, it has the same delay as in `take` from its third failure on.
         """
-        take = partial(self._attempt, timeout, self._retry or Retry())
+        take = partial(self._attempt, timeout, self._retry or default_retry(self._name))
         return ReusableContext(take, "queue.take_with_attempt(...) as (item, attempt)")
 
     @asynccontextmanager
@@ -241,12 +250,13 @@ class Queue(SharedObject, Generic[V]):
                 report(error, on_error)
         return jobs
 
-    async def cancel(self, job: JobInfo[V] | str, *, holding: HeldLock | None = None) -> bool:
+    async def cancel(self, job: JobInfo[V] | str, *, holding: Holding = None) -> bool:
         """Remove a ready or delayed job.
 
         Args:
             job: A job that `jobs` has returned, or its `id`.
-            holding: Write only if this lock is still held.
+            holding: Fence the write with this lock instead of those of the enclosing blocks, or
+                with False, not at all.
 
         Returns:
             Whether it was removed. False if it is in progress, or its state has changed since it

@@ -10,7 +10,7 @@ from paxos.errors import MisuseError
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.deadlines import NO_WAIT, OneTry, deadline_after
 from paxos.objects._leases.ephemeral_keys import Place
-from paxos.objects._leases.lock_handle import HeldLock
+from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._machine.machine import Objects
 from paxos.objects._transactions.buffer import UNSUPPORTED, TransactionBuffer
 from paxos.objects._values.unknown_fields import UnknownFields
@@ -37,7 +37,7 @@ class Attempt:
     def __init__(
         self,
         cluster: ObjectClient,
-        holding: HeldLock | None,
+        holding: Holding,
         deadline: float,
         backoff: float,
         original: ObjectClient | None = None,
@@ -62,7 +62,7 @@ class Attempt:
 
     @classmethod
     async def first(
-        cls, cluster: ObjectClient, function: object, timeout: Timeout, holding: HeldLock | None
+        cls, cluster: ObjectClient, function: object, timeout: Timeout, holding: Holding
     ) -> Attempt:
         """Check the arguments of `transact`, and start its timeout."""
         if not callable(function):
@@ -95,7 +95,7 @@ class Attempt:
                 "this process was forked inside the function of a transaction, whose writes only "
                 "the parent may commit: fork before or after `transact`"
             )
-        if error is None and (draft.writes or self._holding is not None):
+        if error is None and (draft.writes or self._holding):
             kept = {place for place, is_kept in self._written.items() if is_kept}
             is_valid = await cluster.overwrite(
                 draft.commit(), self._holding, self._written, removes=True, kept=kept
@@ -134,7 +134,7 @@ class Attempt:
 
     # The methods of `ObjectClient` that objects use.
 
-    async def change(self, call: Call[R], holding: HeldLock | None = None, **_: object) -> R:
+    async def change(self, call: Call[R], holding: Holding = None, **_: object) -> R:
         """Run a call in the draft.
 
         Only the first read needs a quorum. It brings the connected node up to date for the others,
@@ -166,7 +166,7 @@ class Attempt:
     async def overwrite(
         self,
         call: Call[R],
-        holding: HeldLock | None,
+        holding: Holding,
         places: Sequence[Place],
         *,
         kept: Sequence[Place] = (),

@@ -13,7 +13,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from time import monotonic
 from types import TracebackType
-from typing import Self, cast
+from typing import Never, Self, cast
 from weakref import WeakValueDictionary
 
 from paxos._engine.client.answer_times import AnswerTimes
@@ -221,6 +221,9 @@ class ClientDriver:
         self._bypasses: set[asyncio.Task[None]] = set()
         """The tasks that send copies of blocked renewals."""
 
+    def __reduce__(self) -> Never:
+        raise MisuseError("a `LogClient` cannot be passed to a child process: open one there")
+
     @property
     def cluster_id(self) -> str:
         """The ID of the first cluster that this client reached, or an empty string before that."""
@@ -256,9 +259,9 @@ class ClientDriver:
         caller = self._caller
         self._caller = None
         if caller is not None:
-            close_session = caller.close()  # a last request, whose reply is not awaited
-            if close_session is not None and self._connection is not None:
-                self._connection.send([close_session])
+            closings = list(iter(caller.close, None))  # their replies are not awaited
+            if closings and self._connection is not None:
+                self._connection.send(closings)
         if self._timer is not None:
             self._timer.cancel()
         self._call_timers.close()
@@ -359,6 +362,13 @@ class ClientDriver:
             if operation.deadline > loop.time() + TIMER_RESOLUTION:
                 self._call_timers.start(operation, operation.deadline)
                 return
+        may_be_applied = operation.is_out or operation.is_unclear
+        if operation.on_late is not None and may_be_applied and not operation.has_ended:
+            operation.deadline = NEVER
+            operation.timeout = NEVER
+            self._idle_since.pop(operation, None)
+            operation.on_late()
+            return
         self._wake(operation)
 
     def _check_sender(self, reply: rpc.LogReply) -> None:
@@ -385,7 +395,7 @@ class ClientDriver:
             if not self._will_perform:
                 self._perform_soon(is_alone=len(self._answers) == 1)
             return
-        had_session = self._caller._has_session
+        sessions_before = self._caller._open_sessions
         target = self._caller.target
         self._caller.heard(reply, now)
         if reply.number <= 0:  # true of the first reply on each connection
@@ -393,7 +403,7 @@ class ClientDriver:
             self._update_timeouts(self._caller)
         elif isinstance(reply, rpc.NotLeader) and reply.address:
             self._times.redirected()
-        elif not had_session and self._caller._has_session:
+        elif self._caller._open_sessions > sessions_before:
             self._times.session_opened(now)
             self._update_timeouts(self._caller)
         if reply.number < 0:  # the node reports that a request is arriving slowly

@@ -25,7 +25,7 @@ from functools import partial
 from typing import TypeVar
 
 from paxos._engine.calls.long_poll import when_changed
-from paxos._engine.client.operations import PendingOperation, Priority
+from paxos._engine.client.operations import OnLate, PendingOperation, Priority
 from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT
 from paxos._engine.pacing.timeouts import NetworkTimeout
 from paxos._wire import rpc
@@ -49,6 +49,7 @@ from paxos.state_machine._calls.activation import note_needed_version
 from paxos.state_machine._calls.sessions import Verdict
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._errors import CommandError
+from paxos.state_machine._fenced_calls import Fences, fence_call
 
 POLL_TIMEOUT = NetworkTimeout(DEFAULT_TIMEOUT)
 """The timeout of one long poll."""
@@ -60,6 +61,7 @@ _UNSENT = rpc.Submit(UNNUMBERED, b"")
 
 # A global takes one lookup less than an enum member.
 _NORMAL = Priority.NORMAL
+_SLOW = Priority.SLOW
 _ANSWERED = Verdict.ANSWERED
 
 log = logging.getLogger("paxos.runtime")
@@ -93,6 +95,22 @@ class LogClient(ClientDriver):
         _check_call("command", call)
         try:
             result = await self.command(call.payload, timeout=timeout)
+        except CommandError as error:
+            note_needed_version(error, call)
+            raise
+        return call.decode(result)
+
+    async def call_apart(self, call: Call[R], timeout: float, fences: Fences | None) -> R:
+        """Like `call`, but in a session of its own, and only while these locks are held.
+
+        :meta private:
+        """
+        _check_call("command", call)
+        command = fence_call(fences, call.payload) if fences else call.payload
+        self._cluster.require_value(command)
+        operation = PendingOperation(_UNSENT, command, priority=_SLOW)
+        try:
+            result = _result(await self._execute(operation, timeout))
         except CommandError as error:
             note_needed_version(error, call)
             raise
@@ -136,13 +154,19 @@ class LogClient(ClientDriver):
         return await self.submit(command, allowing_one_try(timeout), priority)
 
     async def submit(
-        self, command: bytes, timeout: float, priority: Priority = Priority.NORMAL
+        self,
+        command: bytes,
+        timeout: float,
+        priority: Priority = Priority.NORMAL,
+        on_late: OnLate = None,
     ) -> bytes:
         """Like `command`, but leave the size check to the node, which allows a few more bytes.
 
+        With `on_late`, a command that may have been applied outlasts its timeout, until its reply.
+
         :meta private:
         """
-        operation = PendingOperation(_UNSENT, command, priority=priority)
+        operation = PendingOperation(_UNSENT, command, priority=priority, on_late=on_late)
         execute = self._renew if priority is Priority.RENEWAL else self._execute
         reply = await execute(operation, timeout)
         return _result(reply)

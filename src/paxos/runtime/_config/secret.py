@@ -2,6 +2,7 @@
 
 import os
 import ssl
+from collections.abc import Callable
 from functools import lru_cache
 from pathlib import Path
 from typing import Final
@@ -29,6 +30,13 @@ NO_SECRET: Final = (
 
 class SecretContext(ssl.SSLContext):
     """A context whose certificates are derived from the cluster's secret."""
+
+    remake: Callable[[], tuple[Callable[..., SecretContext], tuple[object, ...]]]
+    """A closure, so that no dump of attributes shows the secret."""
+
+    def __reduce__(self) -> tuple[Callable[..., SecretContext], tuple[object, ...]]:
+        """Pass the secret on to a child process."""
+        return self.remake()
 
 
 def read_secrets(file: Path | None) -> tuple[str, ...]:
@@ -100,6 +108,7 @@ def _context(protocol: int, secrets: tuple[str, ...], name: str) -> SecretContex
     context.verify_mode = ssl.CERT_REQUIRED
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     load_into(context, secrets, name)
+    context.remake = lambda: (_context, (int(protocol), secrets, name))
     return context
 
 

@@ -268,7 +268,14 @@ class TLSFiles:
 
 
 class TokenContext(ssl.SSLContext):
-    """The context of a client with a token. Its secret is kept only inside OpenSSL."""
+    """The context of a client with a token."""
+
+    remake: Callable[[], tuple[Callable[..., object], tuple[object, ...]]]
+    """A closure, so that no dump of attributes shows the token."""
+
+    def __reduce__(self) -> tuple[Callable[..., object], tuple[object, ...]]:
+        """Pass the token on to a child process."""
+        return self.remake()
 
 
 def trust_tokens(tls: TLS, authority: Path) -> None:
@@ -298,6 +305,10 @@ class _ReloadingContext(ssl.SSLContext):
         self._last_error = ""
         _check_not_pipe(files.key)
         self.refresh()
+
+    def __reduce__(self) -> tuple[Callable[..., ssl.SSLContext], tuple[object, ...]]:
+        """Let the client in a child process read the same files."""
+        return _client_context, (self.files, allows_plaintext(self))
 
     def refresh(self) -> None:
         """Reload the files if they have changed. Raises `MisuseError` for an unusable file."""
@@ -342,6 +353,13 @@ class _ReloadingContext(ssl.SSLContext):
                 log.warning("keeping the previous certificates: %s", error)
         self._latest.sslobject_class = self.sslobject_class
         return self._latest.wrap_bio(incoming, outgoing, server_side, server_hostname, session)
+
+
+def _client_context(files: TLSFiles, has_fallback: bool) -> ssl.SSLContext:
+    context = _ReloadingContext(ssl.PROTOCOL_TLS_CLIENT, files)
+    if has_fallback:
+        allow_plaintext(context)
+    return context
 
 
 def read_token_authority(path: Path) -> bytes:

@@ -114,6 +114,7 @@ def _context_for(encoded: str) -> TokenContext | None:
         return None
     except OSError as error:
         raise MisuseError(f"cannot load a token through /dev/fd: {error.strerror}") from None
+    context.remake = lambda: (_context_for, (encoded,))
     return context
 
 

@@ -16,8 +16,8 @@ from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._disk.storage import STORAGE_DIR, Place
 from paxos.state_machine._errors import CommandError, MalformedCommandError, UnknownCommandError
+from paxos.state_machine._fenced_calls import is_for_objects, without_fences
 from paxos.state_machine._replica.replica import Make, adapted
-from paxos.state_machine._typed.versions import OBJECTS_MARK
 from paxos.store._log_store import LogStore
 
 M = TypeVar("M", bound=StateMachine)
@@ -57,10 +57,10 @@ def _has_foreign_command(entries: Iterable[Entry[bytes]]) -> bool:
     machine = KeyValues()
     for entry in entries:
         for command in _client_commands(entry):
-            if command.startswith(OBJECTS_MARK):
+            if is_for_objects(command):
                 continue
             try:
-                machine.apply(command)
+                machine.apply(without_fences(command))
             except UnknownCommandError, MalformedCommandError:
                 return True
             except CommandError:  # such as removing a missing key

@@ -21,9 +21,9 @@ from paxos._forks import close_descriptor, open_descriptor
 from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder
 from paxos.state_machine._errors import CommandError
+from paxos.state_machine._fenced_calls import is_for_objects
 from paxos.state_machine._replica.replica import Replica, executor_of
 from paxos.state_machine._replica.tracing import RunningCall
-from paxos.state_machine._typed.versions import OBJECTS_MARK
 from paxos.store._snapshot_info import SnapshotInfo
 
 RUNNING_FILE: Final = "running"
@@ -71,7 +71,7 @@ class RunningFile:
 
     def trace(self, call: RunningCall, run: Callable[[bytes], bytes]) -> bytes:
         """The `Tracer` for a replica."""
-        if call.command.startswith(OBJECTS_MARK):
+        if is_for_objects(call.command):
             return run(call.command)
         self._set(call)
         try:

@@ -18,12 +18,12 @@ from paxos.state_machine._calls.sessions import ClientRequest, Outcome, encode_r
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk.stored import is_ahead
 from paxos.state_machine._errors import CommandError, words
+from paxos.state_machine._fenced_calls import is_for_objects
 from paxos.state_machine._fingerprints.checksums import Checksums, checksums_of
 from paxos.state_machine._fingerprints.logged_calls import commands_of, typed_name_of
 from paxos.state_machine._replica.executor import is_crash
 from paxos.state_machine._replica.replica import Replica, executor_of
 from paxos.state_machine._replica.tracing import RunningCall, Tracer
-from paxos.state_machine._typed.versions import OBJECTS_MARK
 
 RECENT_CALLS: Final = 1000
 CALLS_PER_COMMAND: Final = 20
@@ -73,7 +73,7 @@ class Recorder:
 
     def _trace(self, call: RunningCall, run: Callable[[bytes], bytes]) -> bytes:
         has_receipt = is_ahead(self._replica.machine)
-        if has_receipt or call.command.startswith(OBJECTS_MARK):
+        if has_receipt or is_for_objects(call.command):
             return run(call.command)
         try:
             answer = self._tracer(call, run)
@@ -105,7 +105,7 @@ def select_calls(calls: Iterable[bytes], omitted: Container[str]) -> list[bytes]
     by_name = defaultdict[str, deque[tuple[int, bytes]]](lambda: deque(maxlen=CALLS_PER_COMMAND))
     for position, call in enumerate(calls):
         name = typed_name_of(call)
-        if not call.startswith(OBJECTS_MARK) and name not in omitted:
+        if not is_for_objects(call) and name not in omitted:
             recent.append((position, call))
             by_name[name].append((position, call))
     return [call for _, call in sorted(set(chain(recent, *by_name.values())))]

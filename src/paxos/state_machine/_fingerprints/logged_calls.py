@@ -19,6 +19,7 @@ from paxos.state_machine._classes.application import (
 )
 from paxos.state_machine._disk.machine import DiskStateMachine
 from paxos.state_machine._errors import CommandError
+from paxos.state_machine._fenced_calls import is_for_objects, without_fences
 from paxos.state_machine._fingerprints.type_checksums import signature_of
 from paxos.state_machine._typed.versions import OBJECTS_MARK
 from paxos.state_machine._watching.analysis import Analysis
@@ -28,12 +29,17 @@ MAX_NAME_LENGTH = 100
 
 
 def calls_in(entry: Entry[bytes]) -> dict[int, bytes]:
-    """Return the commands of an entry that are meant for the state machine, by their index."""
+    """Return the commands of an entry that are meant for the state machine, by their index.
+
+    A fenced command is taken out of its envelope.
+    """
     if not isinstance(entry, Commands):
         return {}
     requests = enumerate(decode_requests(entry.commands))
     return {
-        index: request.command for index, request in requests if isinstance(request, ClientRequest)
+        index: without_fences(request.command)
+        for index, request in requests
+        if isinstance(request, ClientRequest)
     }
 
 
@@ -55,7 +61,7 @@ def name_of_call(call: bytes) -> str:
 def typed_name_of(call: bytes) -> str:
     """Return the name of a typed call, or else ""."""
     with suppress(*UNREADABLE):
-        match msgspec.msgpack.decode(call.removeprefix(OBJECTS_MARK)):
+        match msgspec.msgpack.decode(without_fences(call).removeprefix(OBJECTS_MARK)):
             case [str(name), *_] if name.isprintable():
                 return name[:MAX_NAME_LENGTH]
             case _:
@@ -76,7 +82,7 @@ def marked_commands(machine: StateMachine) -> list[AnyMethod]:
 
 def is_marked(machine: StateMachine, call: bytes) -> bool:
     """Whether this is a call of one of the `marked_commands`. It runs none of the user's code."""
-    if call.startswith(OBJECTS_MARK):
+    if is_for_objects(call):
         return False
     return name_of_call(call) in {method.name for method in marked_commands(machine)}
 
@@ -95,10 +101,10 @@ def versions_of(machine: StateMachine) -> dict[str, int]:
 def may_decode(machine: StateMachine, call: bytes) -> bool:
     """Return False if no version of the user's class can decode this command."""
     typed = _typed(machine)
-    if typed is None or call.startswith(OBJECTS_MARK):
+    if typed is None or is_for_objects(call):
         return True
     try:
-        command_table_of(typed).decode(call, typed.version)
+        command_table_of(typed).decode(without_fences(call), typed.version)
     except CommandError:
         return False
     except Exception:  # noqa: BLE001 - a bug in a `__post_init__`, which becomes the result

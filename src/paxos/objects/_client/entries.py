@@ -1,0 +1,97 @@
+"""Pairs each exit of a reusable context manager with its entry.
+
+The thread or task does not tell: a thread pool may leave a block on any thread, and one task may
+leave its blocks in any order. But a `with` statement, like an `ExitStack`, looks up `__exit__` just
+before it calls `__enter__`. So each lookup returns a method that is bound to a new `Entry`.
+"""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from paxos.errors import MisuseError
+
+
+class Entry[B]:
+    """One use of a context manager."""
+
+    def __init__(self, manager: object) -> None:
+        self.manager = manager
+        self.is_paired = True
+        """False if `__enter__` was called directly, so that its exit cannot be recognized."""
+
+        self.block: B | None = None
+        """What the exit has to end, once it has been entered."""
+
+
+class _Lookups(threading.local):
+    latest: weakref.ref[Entry[Any]] | None = None
+    """The entry of this thread's latest lookup. It is gone if that method was discarded."""
+
+
+_lookups: Final = _Lookups()
+
+
+class PairedExit:
+    """Makes `__exit__` or `__aexit__` from a method that takes an `Entry` first."""
+
+    def __init__(self, leave: Callable[..., object]) -> None:
+        self._leave = leave
+
+    def __get__(self, manager: object, _owner: object = None) -> Callable[..., object]:
+        if manager is None:
+            return self._leave_unpaired
+        entry = Entry[Any](manager)
+        _lookups.latest = weakref.ref(entry)
+        return partial(self._leave, manager, entry)
+
+    def _leave_unpaired(self, manager: object, *details: object) -> object:
+        return self._leave(manager, Entry[Any](manager), *details)
+
+
+def new_entry(manager: object) -> Entry[Any]:
+    """Return the entry of the statement that is calling `__enter__`. Call this first."""
+    entry = None if _lookups.latest is None else _lookups.latest()
+    _lookups.latest = None
+    if entry is None or entry.manager is not manager:
+        entry = Entry[Any](manager)
+        entry.is_paired = False
+    return entry
+
+
+class OpenEntries[B]:
+    """The entries of one context manager that have not been left. Any thread may use it."""
+
+    def __init__(self, usage: str) -> None:
+        """Errors quote `usage`."""
+        self._usage = usage
+        self._entries: dict[Entry[B], None] = {}
+
+    def all(self) -> list[Entry[B]]:
+        """Return the open entries, oldest first."""
+        return list(self._entries)
+
+    def add(self, entry: Entry[B]) -> None:
+        """Record an entry. Raises `MisuseError` if exits could be mixed up. Always remove it."""
+        self._entries[entry] = None  # first, so that two threads cannot miss each other
+        if any(other is not entry and not other.is_paired for other in self.all()):
+            raise MisuseError(
+                "this context manager was entered without `with`, and has not been left, so a "
+                f"second exit could end the wrong block: get a new one for each `{self._usage}`"
+            )
+
+    def left_by(self, entry: Entry[B]) -> Entry[B]:
+        """Return the entry that an exit ends, given the one to which it is bound."""
+        if entry.block is not None:
+            return entry
+        entered = [other for other in self.all() if other.block is not None]
+        candidates = [other for other in entered if not other.is_paired] or entered
+        return candidates[0] if len(candidates) == 1 else entry
+
+    def remove(self, entry: Entry[B]) -> None:
+        """Forget an entry. This is idempotent."""
+        self._entries.pop(entry, None)
