@@ -56,6 +56,7 @@ from paxos._engine.leadership.preface import (
     may_have_unseen_objects,
     newest_objects,
 )
+from paxos._engine.leadership.wall_clocks import MajorityClock
 from paxos._engine.pacing.budget import Clock, stopped_clock
 from paxos._engine.pacing.round_trips import RoundTrips
 from paxos._engine.pacing.timeouts import stretched
@@ -203,6 +204,7 @@ class LogService(Generic[M]):
             data. By default, there is no limit.
         idle_pace: Whether an idle leader sends fewer heartbeats.
         unix_time: The wall clock that a leader records for `Timers.now`.
+        clocks: The members' wall clocks. Without them, timers do not count downtime.
         aligned_snapshots: Whether a snapshot starts exactly at its slot, even within a batch of
             entries, so that all nodes can compare it.
     """
@@ -249,6 +251,7 @@ class LogService(Generic[M]):
         object_bytes: int = 0,
         idle_pace: bool = False,
         unix_time: Clock = stopped_clock,
+        clocks: MajorityClock | None = None,
         aligned_snapshots: bool = False,
     ) -> None:
         self._machine = machine
@@ -286,7 +289,7 @@ class LogService(Generic[M]):
         entry_bytes = self.node.log.slots.limits.batch_weight
         trials = MigrationTrials(replica, self._admission, self._refusal, self._out)
         self._database = DatabaseChecks(replica, self._connected, self._out, entry_bytes, trials)
-        self._preface = Preface(unix_time)
+        self._preface = Preface(unix_time, clocks)
         self._first_entry = FirstEntry(origin, machine, self._connected, self._preface)
         self._leader_transfer = LeaderTransfer(machine, self._connected)
         self._schedule = self._new_schedule(is_aligned=aligned_snapshots)

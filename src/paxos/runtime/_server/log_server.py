@@ -285,6 +285,7 @@ class LogServer(Embedding[M_co]):
             object_bytes=_object_bytes(cluster, found.memory.size),
             idle_pace=True,
             unix_time=self._time_to_record,
+            clocks=self._majority_clock,
             aligned_snapshots=True,
         )
         controls = controls_of(service)

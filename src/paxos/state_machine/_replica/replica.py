@@ -24,7 +24,7 @@ from paxos._history.running_rules import hosts_machines
 from paxos._removed_names import refuse_removed_names
 from paxos.errors import MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations, Entry
-from paxos.state_machine._calls.composite import WithObjects, own_machine
+from paxos.state_machine._calls.composite import Composite, WithObjects, own_machine
 from paxos.state_machine._calls.journals import follow_log
 from paxos.state_machine._calls.markers import ACKNOWLEDGMENT
 from paxos.state_machine._calls.sessions import (
@@ -204,6 +204,8 @@ class Replica(Generic[M]):
         elif isinstance(entry, Change):
             self._change(slot, entry)
             digest_input = (*digest_input, entry.configuration)
+        elif isinstance(executor.machine, Composite):
+            executor.machine.objects.skip_slot()
         self.digest = _hash(digest_input)
         self.applied_below = slot + 1
         if slot % SAVEPOINT_CHECK_INTERVAL == 0:
