@@ -12,14 +12,25 @@ from msgspec.msgpack import decode
 from paxos._engine.calls.long_poll import Topic, Topics
 from paxos._history.objects import OldVersions
 from paxos.objects._machine.failed_calls import FailedCallStore
+from paxos.objects._machine.integrations import IntegrationStore
 from paxos.objects._machine.lifecycle import Lifecycle
+from paxos.objects._machine.many_keys import ManyKeys
 from paxos.objects._machine.queue_admin import QueueAdminStore
 from paxos.objects._machine.records import Taken
 from paxos.objects._machine.state import SAFE_DEFAULTS
 from paxos.objects._machine.transactions import TransactionStore
 
 
-class Objects(OldVersions, Lifecycle, FailedCallStore, QueueAdminStore, TransactionStore, Topics):
+class Objects(
+    OldVersions,
+    Lifecycle,
+    FailedCallStore,
+    QueueAdminStore,
+    IntegrationStore,
+    TransactionStore,
+    ManyKeys,
+    Topics,
+):
     """Dicts, counters, sets, queues and locks, by name.
 
     A command with `since` needs that version. The leader activates the current one.
@@ -37,7 +48,9 @@ class Objects(OldVersions, Lifecycle, FailedCallStore, QueueAdminStore, Transact
             return call[1:]
         if call[0] == "get_many":
             return [call[1]]
-        if call[0] in {"news", "ready_queues", "changed_locks"}:
+        if call[0] == "news":
+            return [self._topic_of_watch(*watched) for watched in call[1]]
+        if call[0] in {"ready_queues", "changed_locks"}:
             return [watched[0] for watched in call[1]]
         return None
 
@@ -48,6 +61,7 @@ class Objects(OldVersions, Lifecycle, FailedCallStore, QueueAdminStore, Transact
 
     def take_touched(self) -> list[Topic] | None:
         """Return the leases and names that commands have changed since the previous call."""
+        self._touch_prefixes()
         return self._touched.take()
 
     def restore(self, chunks: Iterable[bytes]) -> None:
