@@ -31,12 +31,13 @@ MAX_REASON_LENGTH = 1000
 
 
 class CommandError(PaxosError):
-    """A command was rejected. The client gets the same error from every node.
+    """A command was rejected, or has failed.
 
-    Raise it from `apply` or a `@command`. The command counts as applied, and changes made before
-    the error are kept, unless it has `atomic=True`.
+    Raise it from a `@command` or `apply`. That undoes the command, unless it has `atomic=False`. A
+    classic machine keeps the changes made before the error, unless the command has `atomic=True`.
 
-    A client can catch your own subclass, if it has imported that class.
+    A client can catch your own subclass, if it has imported that class. Any other exception of a
+    command that ran on the leader arrives as a `CommandError` that also has the exception's class.
     """
 
     def __init__(self, reason: str = "") -> None:

@@ -1,9 +1,13 @@
-"""Base classes for deterministic, replicated state machines.
+"""Base classes for replicated state machines.
 
-Every node applies the same commands in the same order. So all nodes reach the same state if the
-machine is deterministic: the same command on the same state gives the same new state and result, in
-every process and on every host (Schneider, *Implementing Fault-Tolerant Services Using the State
-Machine Approach*, 1990). `docs/your-class/write-a-state-machine.md` lists what that rules out.
+The commands of a typed class normally run once, on the leader, and a `Backing` holds its state. A
+*classic* machine (see `mode`) runs them on every node, as this module's classes implement it.
+
+There, every node applies the same commands in the same order. So all nodes reach the same state if
+the machine is deterministic: the same command on the same state gives the same new state and
+result, in every process and on every host (Schneider, *Implementing Fault-Tolerant Services Using
+the State Machine Approach*, 1990). `docs/your-class/write-a-state-machine.md` lists what that rules
+out.
 
 `StateMachine` works with bytes. `TypedStateMachine` works with Python types: methods marked
 `@command` and `@query`, and a state declared by annotations. It encodes with msgspec, never with
@@ -37,6 +41,7 @@ from paxos.state_machine._classes.methods import (
     Call,
     MachineMethod,
     Operations,
+    as_classic,
     changes_of,
     command,
     operations_of,
@@ -45,6 +50,7 @@ from paxos.state_machine._classes.methods import (
     validates_first,
 )
 from paxos.state_machine._classes.plain_shapes import plain_attributes, plain_jobs
+from paxos.state_machine._classes.without_log import WithoutLog
 from paxos.state_machine._encoding.chunking import encode_lazily
 from paxos.state_machine._encoding.joining import Strings, decode_parts, join_parts
 from paxos.state_machine._encoding.schemas import (
@@ -181,11 +187,11 @@ def name_of(machine: StateMachine) -> str:
 class TypedStateMachine(StateMachine):
     """A state machine with typed methods and annotated attributes, which are encoded for you.
 
-    Every annotated attribute except a `ClassVar` is part of the state. Dicts and lists start empty;
-    other attributes need an initial value. If a type cannot be encoded or could behave differently
-    between nodes, defining the class raises `MisuseError`.
+    Every annotated attribute except a `ClassVar` is part of the state. Containers start empty; other
+    attributes need an initial value. If a type cannot be encoded, defining the class raises
+    `MisuseError`.
 
-    A command that raises an unexpected exception is undone.
+    A command runs on the leader only, and is undone if it raises an exception.
     """
 
     snapshot_is_stable: ClassVar[bool] = True
@@ -275,14 +281,16 @@ class TypedStateMachine(StateMachine):
 
     def apply(self, command: bytes) -> bytes:
         """Run an encoded call of a `@command`, and return its encoded result."""
-        if BACKING in self.__dict__:
+        if self._declaration.why_not_classic or BACKING in self.__dict__:
             return _backing_of(self).apply(command)
         operation, arguments = self._commands.decode(command, self.active_version)
+        if not self._is_inspected_late:
+            return as_classic(operation.run, self, arguments)
         return operation.run(self, arguments)
 
     def query(self, query: bytes) -> bytes:
         """Run an encoded call of a `@query`, and return its encoded result."""
-        if BACKING in self.__dict__:
+        if self._declaration.why_not_classic or BACKING in self.__dict__:
             return _backing_of(self).query(query)
         operation, arguments = self._queries.decode(query, self.active_version)
         return operation.run(self, arguments)
@@ -292,7 +300,7 @@ class TypedStateMachine(StateMachine):
 
         Commands may be applied meanwhile: the chunks show the state at the time of this call.
         """
-        if BACKING in self.__dict__:
+        if self._declaration.why_not_classic or BACKING in self.__dict__:
             return _backing_of(self).snapshot()
         attributes = [
             (shape, getattr(self, name))
@@ -305,6 +313,9 @@ class TypedStateMachine(StateMachine):
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Load the attributes from a snapshot. Missing attributes keep their initial values."""
+        if self._declaration.why_not_classic:
+            WithoutLog(self).restore(chunks)
+            return
         values: dict[str, Any] = {}
         changes = changes_of(self)
         strings: Strings = {}
@@ -316,6 +327,8 @@ class TypedStateMachine(StateMachine):
 
     def has_converted(self, chunks: Iterable[bytes]) -> bool:
         """Check that a snapshot has nothing that the restored state lacks."""
+        if self._declaration.why_not_classic:  # `restore` has refused any data
+            return True
         for shape, parts in self._parts(chunks):
             stored = join_parts(type_info(shape.codec.annotation), parts)
             restored = shape.codec.encode(getattr(self, shape.name), self.active_version)
@@ -363,8 +376,8 @@ def command_table_of(machine: TypedStateMachine) -> Operations:
 
 
 def _backing_of(machine: TypedStateMachine) -> Backing:
-    backing: Backing = machine.__dict__[BACKING]
-    return backing
+    backing: Backing | None = machine.__dict__.get(BACKING)
+    return WithoutLog(machine) if backing is None else backing
 
 
 def _checking_state(init: Callable[..., None]) -> Callable[..., None]:
@@ -376,7 +389,8 @@ def _checking_state(init: Callable[..., None]) -> Callable[..., None]:
         if type(machine).__init__ is checked_init:  # otherwise a subclass has more to do
             changes = changes_of(machine)
             if not machine._declaration.why_never_once:
-                changes.allow(vars(machine).keys() & other_attributes(machine))
+                others = vars(machine).keys() & other_attributes(machine)
+                changes.allow(others, may_assign=bool(machine.runs_on_every_node))
             changes.accept({})  # treat every attribute as unchecked
             changes.settle(vars(machine))
 

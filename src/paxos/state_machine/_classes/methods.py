@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from contextvars import ContextVar
 from copy import copy
 from dataclasses import dataclass, field
 from functools import cached_property, partial, wraps
@@ -29,6 +30,7 @@ from msgspec.structs import asdict, astuple
 from paxos.codec._decision import UNREADABLE, MalformedError
 from paxos.codec._decoders import type_info
 from paxos.errors import MisuseError
+from paxos.state_machine._classes import plain_calls
 from paxos.state_machine._classes.codecs import INVALID, decode_known, decoder_for
 from paxos.state_machine._classes.parameters import NAMED, Parameters, split_map
 from paxos.state_machine._classes.traits import Traits
@@ -50,8 +52,6 @@ from paxos.state_machine._typed.heaps import HeapGuard, uses_heapq
 from paxos.state_machine._typed.running import RUNNING
 from paxos.state_machine._typed.undo import NEWEST, Changes, Journal
 from paxos.state_machine._typed.versions import VersionedCodec
-from paxos.state_machine._watching.analysis import Analysis
-from paxos.state_machine._watching.known_code import Behavior
 
 if TYPE_CHECKING:
     from paxos.state_machine._classes.application import TypedStateMachine
@@ -62,6 +62,17 @@ R = TypeVar("R")
 
 _encode = msgspec.msgpack.Encoder().encode
 _ENCODED_NONE = _encode(None)
+
+_is_classic: ContextVar[bool] = ContextVar("is_classic", default=False)
+
+
+def as_classic(run: Callable[..., R], *arguments: object) -> R:
+    """Run a classic command. It builds calls by position, because it may store their bytes."""
+    token = _is_classic.set(True)
+    try:
+        return run(*arguments)
+    finally:
+        _is_classic.reset(token)
 
 
 @dataclass(frozen=True, init=False)
@@ -166,6 +177,8 @@ class MachineMethod(Generic[S, P, R]):
             return method
         if changes.journal.is_open or changes.journal.is_bypassed:
             return method
+        if plain_calls.runs_once(machine):
+            return self._as_on_leader(machine, method, changes)
         if self.kind == "query":
             isolated: Callable[P, R] = changes.isolated(method)
             return isolated
@@ -190,6 +203,19 @@ class MachineMethod(Generic[S, P, R]):
     def _call_inner(self, machine: S, /, *args: Any, **kwargs: Any) -> Any:
         return machine.__dict__[RUNNING].call_inner(self, machine, args, kwargs)
 
+    def _as_on_leader(self, machine: S, method: Callable[P, R], changes: Changes) -> Callable[P, R]:
+        @wraps(method)
+        def run(*args: P.args, **kwargs: P.kwargs) -> R:
+            if changes.journal.is_open:  # the caller has kept this bound method
+                return method(*args, **kwargs)
+            function = partial(self._function_of(machine), machine)
+            call = plain_calls.with_copies(function, self._traits.parameters, args, kwargs)
+            run_call = plain_calls.run_query if self.kind == "query" else plain_calls.run_command
+            answer: R = run_call(machine, self._traits, call)
+            return answer
+
+        return run
+
     def _in_transaction(
         self, machine: S, method: Callable[P, R], changes: Changes
     ) -> Callable[P, R]:
@@ -197,8 +223,7 @@ class MachineMethod(Generic[S, P, R]):
         def run(*args: P.args, **kwargs: P.kwargs) -> R:
             """Run the method as a node does."""
             call = partial(self._function_of(machine), machine, *args, **kwargs)
-            answer: R = changes.run(vars(machine), call)
-            return answer
+            return as_classic(changes.run, vars(machine), call)
 
         return run
 
@@ -236,7 +261,7 @@ class MachineMethod(Generic[S, P, R]):
 
     def call(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Build a call to send to the cluster. Raises `MisuseError` for invalid arguments."""
-        if self._sends_names:
+        if self._sends_names and not (self._has_positions and _is_classic.get()):
             parameters = self._traits.parameters
             try:
                 payload = parameters.encode(args, kwargs)
@@ -281,8 +306,6 @@ class MachineMethod(Generic[S, P, R]):
                 if self.kind != "command":
                     query_arguments = (machine, arguments, changes)
                     return changes.run_and_undo(state, self._answer_query, query_arguments)
-                if changes.tracker is not None and changes.tracker.is_needed:
-                    changes.tracker.begin_command(self.name, self._analysis_for(machine))
                 return changes.run(state, self._answer, (machine, arguments, journal))
             # The method validates first, so neither its changes nor its result need checks.
             function: Callable[..., R] = self.function
@@ -317,14 +340,9 @@ class MachineMethod(Generic[S, P, R]):
         self, machine: TypedStateMachine, arguments: Struct, changes: Changes
     ) -> bytes:
         journal = changes.journal
-        tracker = changes.tracker
-        journal.is_read_only = self._traits.is_read_only or self._may_skip_saving(machine, journal)
+        journal.is_read_only = self._traits.is_read_only
         try:
-            if tracker is not None and tracker.is_recording:
-                run = partial(self._invoke, arguments)
-                answer = tracker.run_query(machine, self._analysis_for(machine), run)
-            else:
-                answer = self._invoke(arguments, machine)
+            answer = self._invoke(arguments, machine)
         finally:
             journal.is_read_only = False
         return journal.encode(self._answers, answer, machine.active_version)
@@ -334,21 +352,6 @@ class MachineMethod(Generic[S, P, R]):
         if self._has_keyword_only:
             return function(machine, **asdict(arguments))
         return function(machine, *astuple(arguments))
-
-    def _may_skip_saving(self, machine: TypedStateMachine, journal: Journal) -> bool:
-        """Whether this query reads records, but cannot change them."""
-        # A snapshot on another thread must not see even a change that is undone afterward.
-        if journal.views or machine._is_inspected_late:  # pyright: ignore[reportPrivateUsage] - same module
-            return False
-        analysis = self._analysis_for(machine)
-        return analysis.reads_nested_values and Behavior.SETS_FIELDS not in analysis.behavior()
-
-    def _analysis_for(self, machine: TypedStateMachine) -> Analysis:
-        cls = type(machine)
-        analyses = self._traits.analyses
-        if cls not in analyses:
-            analyses[cls] = Analysis(cls, changes_of(machine).attributes, self)
-        return analyses[cls]
 
     def _function_of(self, machine: object) -> Callable[..., R]:
         cls = type(machine)
@@ -363,6 +366,8 @@ class MachineMethod(Generic[S, P, R]):
         journal = changes_of(machine).journal
         journal.heaps = HeapGuard(machine.__dict__, journal)
         with journal.heaps.watching():
+            if journal.runs_once:
+                journal.heaps.make_undoable()
             return self._body(machine, *args, **kwargs)
 
     if not TYPE_CHECKING:  # let type checkers report this error at the call site
@@ -408,10 +413,11 @@ def command(
         function: The method. Its parameters and return type must be annotated.
         since: The version that added the command. It is treated as unknown until the cluster
             activates that version.
-        adds_data: Whether the command may enlarge the state. A full cluster refuses such a command
-            with `ClusterFullError`, before it has any effect.
-        atomic: Whether a `CommandError` undoes the command's changes, timers and jobs. By default,
-            they are kept, and a node warns once if that happens. False keeps them silently.
+        adds_data: False lets the command run in a full cluster, even if it enlarges the state. In
+            a classic class, True is needed to have a full cluster refuse it.
+        atomic: False keeps the command's changes, timers and jobs after a `CommandError`. True
+            undoes them even if another command has called this one, and catches the error. By
+            default, any error undoes a command, except a `CommandError` in a classic class.
     """
 
     def mark(function: Callable[..., Any]) -> AnyMethod:
@@ -432,9 +438,8 @@ def query(function: Callable[..., Any] | None = None, /, *, read_only: bool = Fa
 
     Args:
         function: The method. Its parameters and return type must be annotated.
-        read_only: A promise that the query changes nothing, so that the records it reads need not
-            be saved for undo. If it does change one, its node diverges from the others. Most
-            queries are recognized as harmless without this.
+        read_only: Only for a classic class: a promise that the query changes nothing, so that the
+            records it reads need not be saved for undo. If it does change one, its node diverges.
     """
 
     def mark(function: Callable[..., Any]) -> AnyMethod:

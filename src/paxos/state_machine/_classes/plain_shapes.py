@@ -1,13 +1,42 @@
-"""The shapes of a plain instance whose class has types that a classic class may not have."""
+"""The shapes of a plain instance whose class has types that a classic class may not have.
 
+Containers and records log their changes, as in a classic class. Anything else that is mutable, such
+as a model, is copied when a command reads it.
+"""
+
+from collections import Counter, OrderedDict, defaultdict, deque
+from contextlib import suppress
 from copy import deepcopy
 from functools import partial
-from typing import Any
+from typing import Any, Final, get_args
 
+from msgspec import Struct, inspect
+from msgspec.structs import force_setattr
+
+from paxos.codec._decoders import type_info
 from paxos.errors import MisuseError
-from paxos.state_machine._classes.codecs import INVALID, Codec, check_type, factory_for
-from paxos.state_machine._encoding.schemas import state_annotations
-from paxos.state_machine._typed.shapes import Shape
+from paxos.state_machine._classes.codecs import (
+    CONTAINERS,
+    INVALID,
+    Codec,
+    check_type,
+    factory_for,
+    field_hints,
+    parts_of,
+    stored_form,
+)
+from paxos.state_machine._encoding.schemas import classic_shape, state_annotations
+from paxos.state_machine._typed import more_containers
+from paxos.state_machine._typed.annotations import kind_of, origin_of, plain_type
+from paxos.state_machine._typed.shapes import CollectionShape, RecordShape, Shape
+from paxos.state_machine._typed.undo import Journal
+
+_DICT_CLASSES: Final[dict[type, tuple[Any, Any]]] = {
+    Counter: (more_containers.StateCounter, more_containers.StateCounter),
+    defaultdict: (more_containers.StateDefaultDict, more_containers.NestedDefaultDict),
+    OrderedDict: (more_containers.StateOrderedDict, more_containers.NestedOrderedDict),
+}
+"""The class that stands in for each kind of dict: with immutable values, and with mutable ones."""
 
 
 def plain_attributes(cls: type, base: type) -> dict[str, Shape]:
@@ -25,16 +54,125 @@ def plain_jobs(name: str, job_type: Any, where: str) -> Shape:
 def _attribute(cls: type, name: str, annotation: Any) -> Shape:
     where = f"{cls.__qualname__}.{name}"
     check_type(annotation, where)
-    factory = factory_for(annotation)
+    factory = kind_of(annotation) or factory_for(annotation)
     if hasattr(cls, name):
         value = getattr(cls, name)
     elif factory is not None and factory not in (int, float, str, bool):
         value = factory()
     else:
         raise MisuseError(f"{where}: give it an initial value, as in `{name}: int = 0`")
-    codec = Codec[Any](annotation)
+    codec = _CopyingCodec(annotation)
     try:
         codec.checked(value)
     except INVALID as error:
         raise MisuseError(f"{where}: its initial value does not fit its type: {error}") from error
-    return Shape(name=name, codec=codec, first=partial(deepcopy, value))
+    return _shape(name, annotation, enclosing=(), first=partial(codec.copy, value))
+
+
+class _CopyingCodec(Codec[Any]):
+    """Keeps the `maxlen` and the `default_factory` of the containers that it copies."""
+
+    def __init__(self, annotation: Any) -> None:
+        super().__init__(annotation)
+        kinds = [origin_of(part) for part in parts_of(annotation)]
+        self._has_options = deque in kinds or defaultdict in kinds
+
+    def copy(self, value: Any, version: int = 0) -> Any:
+        decoded = self.decode(self.checked(value) if self.has_models else self.encode(value))
+        if self._has_options and decoded == value:
+            return deepcopy(value)
+        return decoded
+
+
+class _ContainerShape(CollectionShape, frozen=True, kw_only=True):
+    """A set, a deque or a special dict. Its codec is that of a set, a list or a dict."""
+
+    kind: type
+
+    whole: _CopyingCodec
+
+    def adopt(self, value: Any, journal: Journal) -> Any:
+        return self.hold(Shape(name=self.name, codec=self.whole).check(value, journal), journal)
+
+    def hold(self, value: Any, journal: Journal) -> Any:
+        inside = self.inside
+        if self.kind is set:
+            return more_containers.StateSet.holding(value, journal, self)
+        if self.kind is deque:
+            items = value if inside is None else [inside.hold(item, journal) for item in value]
+            return more_containers.StateDeque.holding(deque(items, value.maxlen), journal, self)
+        entries = dict(value)
+        if inside is not None:
+            entries = {key: inside.hold(item, journal) for key, item in entries.items()}
+        flat_class, nested_class = _DICT_CLASSES[self.kind]
+        held = (flat_class if inside is None else nested_class).holding(entries, journal, self)
+        if self.kind is defaultdict:
+            declared = factory_for(get_args(self.codec.annotation)[1])
+            held.default_factory = getattr(value, "default_factory", declared)
+        return held
+
+
+def _shape(name: str, annotation: Any, enclosing: tuple[type, ...], **common: Any) -> Shape:
+    """Build the shape of a type. `enclosing` has the records around it."""
+    with suppress(MisuseError):
+        return classic_shape(name, annotation, **common)
+    plain = plain_type(annotation)
+    kind = kind_of(plain) or origin_of(plain)
+    if kind in (dict, list, set, *CONTAINERS):
+        return _collection_shape(name, plain, kind, enclosing, common)
+    codec = _CopyingCodec(annotation)
+    is_record = isinstance(type_info(plain), inspect.StructType | inspect.DataclassType)
+    if is_record and plain not in enclosing and not hasattr(plain, "__parameters__"):
+        record = _record_shape(name, plain, (*enclosing, plain), codec, common)
+        if record is not None:
+            return record
+    return Shape(name=name, codec=codec, is_opaque=kind is not frozenset, **common)
+
+
+def _collection_shape(
+    name: str, plain: Any, kind: type, enclosing: tuple[type, ...], common: dict[str, Any]
+) -> Shape:
+    stored = stored_form(plain) if kind in CONTAINERS else plain
+    inside = None if kind is set else _shape(name, get_args(stored)[-1], enclosing)
+    if inside is not None and not inside.is_mutable:
+        inside = None
+    if kind not in (dict, list):
+        common = common | {"kind": kind, "whole": _CopyingCodec(plain)}
+    shape_class = CollectionShape if kind in (dict, list) else _ContainerShape
+    return shape_class(
+        name=name,
+        codec=_CopyingCodec(stored),
+        is_dict=issubclass(kind, dict),
+        inside=inside,
+        lengths=None,
+        may_be_heap=kind is list and inside is not None,
+        **common,
+    )
+
+
+def _record_shape(
+    name: str, cls: Any, enclosing: tuple[type, ...], codec: Codec[Any], common: dict[str, Any]
+) -> Shape | None:
+    """Return None if the changes of a field cannot be logged."""
+    info: Any = type_info(cls)
+    hints = field_hints(cls)
+    fields: dict[str, Shape] = {}
+    for field in info.fields:
+        if field.name not in hints:
+            return None
+        fields[field.name] = _shape(f"{cls.__name__}.{field.name}", hints[field.name], enclosing)
+    if any(shape.is_opaque for shape in fields.values()):
+        return None
+    is_struct = issubclass(cls, Struct)
+    return RecordShape(
+        name=name,
+        codec=codec,
+        fields=fields,
+        mutable={field: shape for field, shape in fields.items() if shape.is_mutable},
+        tracked={field: shape for field, shape in fields.items() if shape.is_tracked},
+        post_init=getattr(cls, "__post_init__", getattr(cls, "__attrs_post_init__", None)),
+        has_dict=cls.__dictoffset__ != 0,
+        is_struct=is_struct,
+        set=force_setattr if is_struct else object.__setattr__,
+        **common,
+    )

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from paxos.state_machine._classes.parameters import Parameters
-from paxos.state_machine._watching.analysis import Analysis
 
 
 @dataclass(slots=True)
@@ -23,6 +22,3 @@ class Traits:
 
     parameters: Parameters = field(init=False)
     """Encodes calls by name. `resolve` sets it, unless only classic classes have the method."""
-
-    analyses: dict[type, Analysis] = field(default_factory=dict[type, Analysis])
-    """The analysis of the method in each class, cached on first use."""

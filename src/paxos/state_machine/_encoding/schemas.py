@@ -142,6 +142,12 @@ def classic_jobs(name: str, job_type: Any, where: str) -> Shape:
     return Shape(name=name, codec=VersionedCodec(job_type))
 
 
+def classic_shape(name: str, annotation: Any, **common: Any) -> Shape:
+    """Return the shape of a type. Raises `MisuseError` if a classic class may not have it."""
+    _check_type(annotation, name, strict=False)
+    return _shape(name, annotation, **common)
+
+
 def _is_effect(annotation: Any) -> bool:
     return origin_of(plain_type(annotation)) in EffectHandle.__subclasses__()
 

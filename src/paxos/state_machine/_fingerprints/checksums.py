@@ -24,6 +24,7 @@ from paxos.state_machine._classes.application import (
     changes_of,
     name_of,
 )
+from paxos.state_machine._classes.mode import why_not_classic
 from paxos.state_machine._disk.machine import DiskStateMachine
 from paxos.state_machine._disk.receipts import PARTIAL_HEAD
 from paxos.state_machine._disk.storage import LOCAL_HEAD
@@ -212,9 +213,11 @@ def part_names(machine: StateMachine) -> list[str]:
 
 
 def attributes_in(machine: StateMachine) -> Mapping[str, Shape]:
-    """Return the attributes of the user's class. An untyped machine declares none."""
+    """Return the attributes of the user's class. Only a class that can be classic has any."""
     own = own_machine(machine)
-    return changes_of(own).attributes if isinstance(own, TypedStateMachine) else {}
+    if not isinstance(own, TypedStateMachine) or why_not_classic(type(own)):
+        return {}
+    return changes_of(own).attributes
 
 
 def meanings_of(machine: StateMachine) -> dict[str, int]:

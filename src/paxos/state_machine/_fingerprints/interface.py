@@ -23,6 +23,7 @@ from msgspec.inspect import (
 from paxos.codec._decoders import type_info
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._classes.mode import why_not_classic
 from paxos.state_machine._disk.machine import DiskStateMachine
 from paxos.state_machine._fingerprints.checksums import attributes_in
 from paxos.state_machine._fingerprints.logged_calls import commands_of
@@ -84,8 +85,10 @@ class Edits(NamedTuple):
 
 
 def interface_of(machine: StateMachine) -> Interface:
-    """Describe the user's class. An untyped machine has no parts."""
+    """Describe the user's class. Only a class that can be classic has parts."""
     own = own_machine(machine)
+    if why_not_classic(type(own)):
+        return ()
     parts: list[Part] = []
     for method in commands_of(machine):
         parts += _member(MemberKind.COMMAND, method.name, method.since, method.arguments)

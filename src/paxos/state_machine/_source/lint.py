@@ -1,4 +1,4 @@
-"""Lints a typed machine: finds class attributes and module variables that commands change."""
+"""Lints a classic machine: finds class attributes and module variables that commands change."""
 
 import ast
 from collections import Counter, abc
@@ -109,6 +109,8 @@ def warnings_of(machine: Any) -> Iterator[str]:
             f"{machine.__name__}.snapshot is a generator, so commands can change what it yields: "
             "copy the state before it returns, or set `snapshot_is_stable = False`"
         )
+    if machine._declaration.may_run_once:  # its commands need not be deterministic
+        return
     for command in commands:
         function = unwrap(command.function)
         if not isfunction(function):

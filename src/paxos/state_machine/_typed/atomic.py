@@ -1,5 +1,6 @@
 """Undoes one call of an atomic command, even if another command has made that call and goes on."""
 
+from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from functools import partial
@@ -8,7 +9,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import force_setattr
 
-from paxos.state_machine._typed.containers import StateDict, StateList
+from paxos.state_machine._typed.containers import Logged
 from paxos.state_machine._typed.undo import SMALL_DICT, Journal, State
 
 
@@ -64,7 +65,7 @@ class _Unlogged:
         self._known_records = len(self._records)
         values: list[Any] = [reached]
         for value in values:  # grows during the loop
-            is_exempt = issubclass(value.__class__, (int, str, StateDict, StateList))
+            is_exempt = issubclass(type(value), (int, str, Logged))
             if not is_exempt and id(value) not in self._saved:
                 self._saved[id(value)] = value
                 values += self._save_one(value)
@@ -78,19 +79,23 @@ class _Unlogged:
         if issubclass(kind, list | bytearray):
             self.restorers.append(partial(value.__setitem__, slice(None), value[:]))
             return value if issubclass(kind, list) else ()
+        if issubclass(kind, set | deque):
+            self.restorers.append(partial(_restore_items, value, list(value)))
+            return value
         if issubclass(kind, tuple):
             return value
-        if fields := _fields_of(value):
+        if fields := fields_of(value):
             self.restorers.append(partial(_restore_record, value, fields))
         return fields.values()
 
 
-def _fields_of(value: object) -> State:
-    """Return the fields of a struct, a dataclass or an attrs class. Other values have none."""
+def fields_of(value: object) -> State:
+    """Return the fields of a struct, a dataclass, an attrs class or a model, or else none."""
     kind = type(value)
     names = [
         *getattr(kind, "__struct_fields__", ()),
         *getattr(kind, "__dataclass_fields__", ()),
+        *getattr(kind, "__pydantic_fields__", ()),
         *(field.name for field in getattr(kind, "__attrs_attrs__", ())),
     ]
     return {name: getattr(value, name) for name in names if hasattr(value, name)}
@@ -99,7 +104,14 @@ def _fields_of(value: object) -> State:
 def _restore_dict(items: dict[Any, Any], saved: dict[Any, Any]) -> None:
     if list(items) != list(saved):
         items.clear()
-    items.update(saved)
+    for key, value in saved.items():  # the `update` of a `Counter` would add
+        items[key] = value
+
+
+def _restore_items(items: Any, saved: list[Any]) -> None:
+    items.clear()
+    add = items.update if hasattr(items, "update") else items.extend
+    add(saved)
 
 
 def _restore_record(record: Any, saved: State) -> None:

@@ -42,8 +42,8 @@ _new_dict: Final[Callable[..., Any]] = _DICT.__new__
 _new_list: Final[Callable[..., Any]] = _LIST.__new__
 
 
-class _Logged:
-    """The base class of `StateDict` and `StateList`."""
+class Logged:
+    """The base class of the containers that log their changes."""
 
     __slots__ = ()
 
@@ -97,7 +97,7 @@ class DictRepr:
         return self._method if is_under_earlier_rules() else _DICT.__repr__
 
 
-class StateDict(_Logged, dict[K, V]):
+class StateDict(Logged, dict[K, V]):
     """A dict that is part of a machine's state.
 
     A dict cannot insert a key in the middle. So undo appends a removed key, and the order is
@@ -329,16 +329,8 @@ class NestedDict(StateDict[K, V]):
     def items(self) -> Any:
         return super().items() if self._journal.is_read_only else _Items(self)
 
-    def __eq__(self, other: object) -> bool:
-        if self._journal.reads is not None:  # `dict` reads `other` without its methods
-            self._journal.reads.read_all(other)
-        return _DICT.__eq__(self, other)
 
-    __ne__ = object.__ne__
-    __hash__ = None  # type: ignore[assignment]  # as in `dict`
-
-
-class StateList(_Logged, list[V]):
+class StateList(Logged, list[V]):
     """A list that is part of a machine's state."""
 
     __slots__ = ("_journal", "_shape")

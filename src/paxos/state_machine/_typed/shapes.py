@@ -91,8 +91,8 @@ class Shape(Struct, frozen=True, kw_only=True):
             )
         try:
             if journal.disordered:  # an undo has left keys out of order: reorder them if needed
-                return self.codec.decode(journal.encode(self.codec, part, journal.version))
-            return self.codec.decode(self.codec.encode(part, journal.version))
+                journal.encode(self.codec, part, journal.version)
+            return self.codec.copy(part, journal.version)
         except TooEarlyError:
             if not journal.may_drop:
                 raise

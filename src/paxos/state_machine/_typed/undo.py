@@ -11,7 +11,8 @@ The library's own most frequent commands need neither undo nor checks: see `vali
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from math import inf
 from operator import is_
@@ -64,14 +65,14 @@ class Journal:
         self.runs_once = False
         """Whether a direct call is running that follows the rules of a command on the leader."""
 
+        self.undoes_rejected = False
+        """Whether a `CommandError` undoes the running command."""
+
         self.is_bypassed = False
         """Whether a command is running whose changes are neither logged nor checked."""
 
         self.is_read_only = False
         """Whether a query is running that changes no record, so that none has to be saved."""
-
-        self.reads: Any = None
-        """The `ReadSet` of the running query, if it is watched."""
 
         self.undo: list[Step] = []
         """How to undo each change of a dict or list, oldest first."""
@@ -112,7 +113,8 @@ class Journal:
         self.has_revised_rules = True
         """False until the log has activated them: see `paxos._history.rules`."""
 
-        self.has_version_8 = not is_in_replica()
+        self.was_made_in_replica = is_in_replica()
+        self.has_version_8 = not self.was_made_in_replica
         """Likewise for version 8. It stays false if a user's wrapper hides the machine."""
 
         self.has_restored_heap = False
@@ -181,6 +183,8 @@ class Journal:
         kind = parent.__class__
         if issubclass(kind, dict):
             is_there = dict[Any, Any].get(parent, place) is value
+        elif issubclass(kind, deque):
+            is_there = any(item is value for item in deque[Any].__iter__(parent))
         elif issubclass(kind, list):
             is_there = self.index_of(parent).nearest(value, place) is not None
         else:
@@ -210,6 +214,8 @@ class Journal:
     def close(self) -> None:
         """Reset the journal after a command."""
         self.is_open = False
+        self.runs_once = False
+        self.undoes_rejected = False
         self.version = NEWEST
         self.undo = []
         self.records = []
@@ -238,6 +244,7 @@ class Changes:
         "always_undoes",
         "effects",
         "journal",
+        "others",
         "tracker",
     )
 
@@ -251,7 +258,9 @@ class Changes:
         """What the machine's `Timers` and `Outbox` have recorded: see `effects_of`."""
 
         self.tracker: Any = None
-        """The machine's `Tracker`, once a query has been watched: see `tracker_of`."""
+
+        self.others = frozenset[str]()
+        """The attributes that are not state, and that no command may assign."""
 
         self._shapes = attributes
         self._names = {*attributes, "active_version", self.KEY}
@@ -299,22 +308,22 @@ class Changes:
         """Run a command, and undo its changes if it fails. Commands may call each other.
 
         `run(*args)` is the command. Afterward, its changes are *settled*: each new value is checked
-        and copied.
+        and copied. A `CommandError` counts as a failure only with `Journal.undoes_rejected`.
         """
         journal = self.journal
         if journal.is_open:  # a nested call is part of the outer transaction
             return run(*args)
         self._failed = []
         self._begin(state)
-        before = self._settled
         is_settled = False
         try:
             journal.version = state["active_version"]
             try:
                 answer = run(*args)
-            except CommandError:  # a normal answer: earlier changes stay
-                self.settle(state)
-                is_settled = True
+            except CommandError:
+                if not journal.undoes_rejected:
+                    self.settle(state)
+                    is_settled = True
                 raise
             self.settle(state)
             return answer
@@ -324,8 +333,6 @@ class Changes:
                 self._undo_all(state, max_reordered=SMALL_DICT)
             raise
         finally:
-            if self.tracker is not None:
-                self.tracker.end_command(journal, before, state)
             journal.close()
 
     def run_without_undo(self, state: State, run: Callable[..., R], args: tuple[object, ...]) -> R:
@@ -336,8 +343,6 @@ class Changes:
         journal.is_bypassed = True
         self._is_settled_stale = True
         self._failed.clear()
-        if self.tracker is not None:
-            self.tracker.touch_everything()
         try:
             return run(*args)
         except BaseException as error:
@@ -395,8 +400,6 @@ class Changes:
             except MisuseError as error:  # fatal, because other nodes may not have the changes
                 text = f"the state was changed outside of a command: {error}"
                 raise MachineError(text) from error
-            if self.tracker is not None:
-                self.tracker.touch_everything()
             journal.close()
         journal.is_open = True
         try:
@@ -469,13 +472,20 @@ class Changes:
             )
         settled = self._settled
         journal = self.journal
+        for name in self.others if journal.is_open else ():
+            if state[name] is not settled[name]:
+                raise MisuseError(
+                    f"{name} is not state, so a command cannot assign it: annotate it"
+                )
         for name, shape in self._shapes.items():
             if state[name] is not settled.get(name, MISSING):
                 state[name] = shape.adopt(state[name], journal)
 
-    def allow(self, names: Iterable[str]) -> None:
+    def allow(self, names: set[str], *, may_assign: bool) -> None:
         """Let the instance have these attributes, which are not state."""
-        self._names.update(names)
+        self._names |= names
+        if not may_assign:
+            self.others |= names
 
     def accept(self, state: State) -> None:
         """Accept the state without checks, as when it comes from a snapshot."""

@@ -72,6 +72,10 @@ class VersionedCodec(Generic[T]):
             )
         return older
 
+    def copy(self, value: T, version: int) -> T:
+        """Return a value as it would be decoded."""
+        return self.decode(self.encode(value, version))
+
     def encode_lossily(self, value: T, version: int) -> tuple[bytes, dict[str, int]]:
         """Encode a value as old code would. Also return the lost fields, with their versions."""
         data = _encode(value)

@@ -1,0 +1,99 @@
+"""Runs a direct call on a plain instance, as in a unit test, by the rules of a cluster's leader."""
+
+from collections.abc import Callable
+from copy import deepcopy
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import asdict
+
+from paxos._history.running_rules import is_in_replica
+from paxos.errors import MisuseError
+from paxos.state_machine._classes.codecs import INVALID
+from paxos.state_machine._classes.declaration import other_attributes
+from paxos.state_machine._classes.parameters import Parameters
+from paxos.state_machine._classes.traits import Traits
+from paxos.state_machine._errors import CommandError
+from paxos.state_machine._typed.aliases import check_no_aliases
+from paxos.state_machine._typed.undo import NEWEST, Changes, Journal, State
+
+_EVERY_VERSION: Final = NEWEST - 1
+"""No value waits for its version. `NEWEST` itself would mean that no command is running."""
+
+
+def is_plain(machine: Any) -> bool:
+    """Whether a machine is outside of any replica, whose log would fix the rules."""
+    journal: Journal = vars(machine)[Changes.KEY].journal
+    return not (journal.was_made_in_replica or journal.incidents or is_in_replica())
+
+
+def runs_once(machine: Any) -> bool:
+    """Whether direct calls follow the rules of the leader, and not those of a classic machine."""
+    if not machine._declaration.may_run_once or not is_plain(machine):
+        return False
+    others = other_attributes(machine) if machine.runs_on_every_node is None else []
+    if vars(machine)[Changes.KEY].others.intersection(others):
+        raise MisuseError(machine._declaration.ask_for_flag(machine))
+    return not any(name not in vars(machine) for name in others)  # slots keep a class classic
+
+
+def with_copies(
+    function: Callable[..., Any], parameters: Parameters, args: Any, kwargs: Any
+) -> Callable[[], Any]:
+    """Bind copies of the arguments, as a leader would decode them, or else the originals."""
+    try:
+        payload = parameters.encode(args, kwargs)
+    except INVALID:  # such as a test's stand-in. A missing argument is Python's to report
+        return partial(function, *args, **kwargs)
+    return partial(function, **asdict(parameters.decode(payload.removeprefix(parameters.head))))
+
+
+def run_query(machine: object, traits: Traits, call: Callable[[], Any]) -> Any:
+    """Run a query, check its result, and undo its changes."""
+    state = vars(machine)
+    changes: Changes = state[Changes.KEY]
+    journal = changes.journal
+
+    def run() -> Any:
+        journal.runs_once = True
+        result = call()
+        traits.parameters.encode_result(result)
+        return deepcopy(result) if journal.undo else result
+
+    return changes.run_and_undo(state, run)
+
+
+def run_command(machine: object, traits: Traits, call: Callable[[], Any]) -> Any:
+    """Run a command, and undo it after any error but a `CommandError` with `atomic=False`."""
+    state = vars(machine)
+    changes: Changes = state[Changes.KEY]
+    journal = changes.journal
+
+    def run() -> Any:
+        journal.runs_once = True
+        journal.undoes_rejected = traits.is_atomic is not False
+        journal.version = _EVERY_VERSION
+        try:
+            result = call()
+        except CommandError:
+            if traits.is_atomic is False:
+                _check_changes(state, changes)
+            raise
+        traits.parameters.encode_result(result)
+        _check_changes(state, changes)
+        return result
+
+    return changes.run(state, run)
+
+
+def _check_changes(state: State, changes: Changes) -> None:
+    check_no_aliases(state, changes)
+    for shape, record, _, before in changes.journal.records:
+        if before is None or shape.post_init is not None:
+            continue
+        for name in vars(record).keys() - shape.fields.keys() - before.keys():
+            if not hasattr(type(record), name):  # otherwise, it is a cached property
+                raise MisuseError(
+                    f"{type(record).__name__}.{name} is not a field, so it would not be stored: "
+                    "declare it in the class, with its type and a default"
+                )

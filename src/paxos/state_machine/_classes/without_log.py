@@ -1,0 +1,90 @@
+"""The `Backing` of a class that cannot be classic, as long as no log has given it another.
+
+In a replica, such a machine waits in its initial state. A plain instance runs calls, for tests.
+"""
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from msgspec import msgpack
+
+from paxos.codec._decision import UNREADABLE
+from paxos.state_machine._classes import plain_calls
+from paxos.state_machine._classes.calls import decode_call, encode_result
+from paxos.state_machine._classes.methods import changes_of, traits_of
+from paxos.state_machine._encoding.encoded import items_of
+from paxos.state_machine._errors import MachineError
+from paxos.state_machine._typed.shapes import Shape
+from paxos.state_machine._typed.undo import NEWEST
+
+
+class WithoutLog:
+    """Stands in for the classic encoding, which lacks the types of this machine."""
+
+    def __init__(self, machine: Any) -> None:
+        self._machine = machine
+        self._changes = changes_of(machine)
+
+    def apply(self, payload: bytes) -> bytes:
+        """Run a command on a plain instance. Raises `MachineError` in a replica."""
+        if not plain_calls.is_plain(self._machine):
+            raise self._refusal("run a call on every node")
+        method, arguments = self._decode("command", payload)
+        return encode_result(method, getattr(self._machine, method.name)(**arguments))
+
+    def query(self, payload: bytes) -> bytes:
+        """Run a query."""
+        method, arguments = self._decode("query", payload)
+        call = partial(method.function, self._machine, **arguments)
+        return encode_result(method, plain_calls.run_query(self._machine, traits_of(method), call))
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Yield the attributes of a plain instance. In a replica, there is no state yet."""
+        shapes = self._changes.attributes.values() if plain_calls.is_plain(self._machine) else ()
+        return iter([shape.head + self._encode(shape) for shape in shapes])
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Load a plain instance. In a replica, raise `MachineError` if the chunks have data."""
+        if not plain_calls.is_plain(self._machine):
+            if not all(map(self._is_initial, chunks)):
+                raise self._refusal("load the snapshot of a classic class")
+            return
+        shapes = {shape.head: shape for shape in self._changes.attributes.values()}
+        for chunk in chunks:
+            name, data = items_of(chunk)
+            shape = shapes[chunk[:1] + name]
+            value = _with_options(shape.codec.decode(data), getattr(self._machine, shape.name))
+            setattr(self._machine, shape.name, shape.adopt(value, self._changes.journal))
+        self._changes.accept(vars(self._machine))
+
+    def _decode(self, kind: str, payload: bytes) -> tuple[Any, dict[str, Any]]:
+        return decode_call(type(self._machine), kind, payload, self._machine.active_version)
+
+    def _encode(self, shape: Shape) -> bytes:
+        return self._changes.journal.encode(shape.codec, getattr(self._machine, shape.name), NEWEST)
+
+    def _is_initial(self, chunk: bytes) -> bool:
+        with suppress(*UNREADABLE, TypeError):
+            name, value = msgpack.decode(chunk)
+            shape = self._changes.attributes.get(name)
+            return not value if shape is None else value == msgpack.decode(self._encode(shape))
+        return False
+
+    def _refusal(self, action: str) -> MachineError:
+        where, _, _ = self._machine._declaration.why_not_classic.partition(": ")
+        return MachineError(
+            f"the type of {where} needs a log of effects, so this class cannot {action}. Start "
+            "the node with the class that wrote this data, and edit it once `paxos status` allows "
+            "that. A `Replica` that you drive needs classic types"
+        )
+
+
+def _with_options(value: Any, initial: Any) -> Any:
+    """Give a decoded container the `maxlen` or the factory of the attribute's initial value."""
+    if hasattr(initial, "default_factory"):
+        value = initial.__class__(initial.default_factory, value)
+    elif hasattr(initial, "maxlen"):
+        value = type(initial)(value, initial.maxlen)
+    return value
