@@ -9,6 +9,7 @@ from paxos.codec._decision import UNREADABLE
 from paxos.objects._machine.calls import CallStore
 from paxos.objects._machine.state import KEEPS_FAILED_TIMERS, Timer
 from paxos.state_machine._classes.application import command, query
+from paxos.state_machine._classes.parameters import NAMED
 
 MAX_FAILED: Final = 1000
 MAX_FAILED_BYTES: Final = 4 << 20
@@ -79,7 +80,12 @@ def key_text(timer: Timer) -> str:
 
 def _call_text(call: bytes) -> str:
     with suppress(TypeError, *UNREADABLE):  # such as a dict whose keys are records
-        name, *arguments = msgpack.decode(call)
+        decoded = msgpack.decode(call)
+        if call[:1] == NAMED:
+            ((name, given),) = decoded.items()
+            texts = [f"{parameter}={value!r}" for parameter, value in dict(given).items()]
+            return f"{name}({', '.join(texts)})"
+        name, *arguments = decoded
         return f"{name}({', '.join(map(repr, arguments))})"
     return repr(call)
 

@@ -17,13 +17,16 @@ from paxos.state_machine._classes.application import (
     command_table_of,
     traits_of,
 )
+from paxos.state_machine._classes.backing import BACKING
+from paxos.state_machine._classes.calls import decode_call
+from paxos.state_machine._classes.mode import why_not_classic
+from paxos.state_machine._classes.parameters import NAMED, split_map
 from paxos.state_machine._disk.machine import DiskStateMachine
+from paxos.state_machine._encoding.encoded import items_of
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._fenced_calls import is_for_objects, without_fences
 from paxos.state_machine._fingerprints.type_checksums import signature_of
 from paxos.state_machine._typed.versions import OBJECTS_MARK
-from paxos.state_machine._watching.analysis import Analysis
-from paxos.state_machine._watching.known_code import Behavior
 
 MAX_NAME_LENGTH = 100
 
@@ -60,19 +63,21 @@ def name_of_call(call: bytes) -> str:
 
 def typed_name_of(call: bytes) -> str:
     """Return the name of a typed call, or else ""."""
+    payload = without_fences(call).removeprefix(OBJECTS_MARK)
+    name: object = ""
     with suppress(*UNREADABLE):
-        match msgspec.msgpack.decode(without_fences(call).removeprefix(OBJECTS_MARK)):
-            case [str(name), *_] if name.isprintable():
-                return name[:MAX_NAME_LENGTH]
-            case _:
-                pass
-    return ""
+        if payload[:1] == NAMED:
+            (name,) = split_map(payload)
+        else:
+            first, *_ = items_of(payload)
+            name = msgspec.msgpack.decode(first)
+    return name[:MAX_NAME_LENGTH] if isinstance(name, str) and name.isprintable() else ""
 
 
 def commands_of(machine: StateMachine) -> list[AnyMethod]:
-    """Return the commands of the user's class. An untyped machine declares none."""
+    """Return the commands of the user's class. Only a class that can be classic has any."""
     typed = _typed(machine)
-    return [] if typed is None else list(command_table_of(typed))
+    return [] if typed is None or why_not_classic(type(typed)) else list(command_table_of(typed))
 
 
 def marked_commands(machine: StateMachine) -> list[AnyMethod]:
@@ -104,7 +109,14 @@ def may_decode(machine: StateMachine, call: bytes) -> bool:
     if typed is None or is_for_objects(call):
         return True
     try:
+<<<<<<< Updated upstream
         command_table_of(typed).decode(without_fences(call), typed.version)
+=======
+        if why_not_classic(type(typed)):
+            decode_call(type(typed), "command", call, typed.version)
+        else:
+            command_table_of(typed).decode(call, typed.version)
+>>>>>>> Stashed changes
     except CommandError:
         return False
     except Exception:  # noqa: BLE001 - a bug in a `__post_init__`, which becomes the result
@@ -120,16 +132,13 @@ def why_slow(machine: StateMachine, call: bytes) -> str:
     method: AnyMethod | None = getattr(type(typed), name_of_call(call), None)
     if not isinstance(method, MachineMethod) or method.kind != "query":
         return ""
-    traits = traits_of(method)
-    cls = type(typed)
-    analysis = traits.analyses.get(cls) or Analysis(cls, changes_of(typed).attributes, method)
-    if traits.is_read_only or not analysis.has_nested_values:
+    if traits_of(method).is_read_only or BACKING in vars(typed):
         return ""
-    if analysis.behavior() is not Behavior.UNKNOWN:
+    if not any(shape.is_tracked for shape in changes_of(typed).attributes.values()):
         return ""
     return (
-        f"It saves each record that it reads for undo, because it uses {analysis.cause}. If it "
-        "changes nothing, mark it with @query(read_only=True)"
+        "It saves each record that it reads for undo. If it changes nothing, mark it with "
+        "@query(read_only=True)"
     )
 
 
