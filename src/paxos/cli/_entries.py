@@ -60,7 +60,9 @@ def _described(command: bytes) -> dict[str, Any]:
     name = typed_name_of(command)
     if name:
         with suppress(*UNREADABLE):
-            _, *arguments = msgpack.decode(command.removeprefix(OBJECTS_MARK))
+            decoded = msgpack.decode(command.removeprefix(OBJECTS_MARK))
+            # A class that may run once sends a dict of arguments.
+            arguments = [*decoded.values()] if decoded.__class__ is dict else decoded[1:]
             prefix = "paxos.objects." if command.startswith(OBJECTS_MARK) else ""
             return {"name": prefix + name, "arguments": _as_json(arguments, MAX_DEPTH)}
     return {"name": "apply", "arguments": [repr(command)]}

@@ -108,15 +108,12 @@ def may_decode(machine: StateMachine, call: bytes) -> bool:
     typed = _typed(machine)
     if typed is None or is_for_objects(call):
         return True
+    payload = without_fences(call)
     try:
-<<<<<<< Updated upstream
-        command_table_of(typed).decode(without_fences(call), typed.version)
-=======
         if why_not_classic(type(typed)):
-            decode_call(type(typed), "command", call, typed.version)
+            decode_call(type(typed), "command", payload, typed.version)
         else:
-            command_table_of(typed).decode(call, typed.version)
->>>>>>> Stashed changes
+            command_table_of(typed).decode(payload, typed.version)
     except CommandError:
         return False
     except Exception:  # noqa: BLE001 - a bug in a `__post_init__`, which becomes the result
