@@ -152,7 +152,6 @@ SEQUENCES = {
 
 SWEEP_SEEDS = 150
 SWEPT_TESTS = (
-    "tests/engine/calls/test_tracked_queries.py::test_generated_machines_miss_no_change",
     "tests/objects/leases/test_lease_client.py::test_a_lock_has_one_holder_for_more_seeds",
     "tests/objects/test_storms.py::test_the_load_sees_no_violation",
 )

@@ -6,16 +6,14 @@ again. Each poll starts as a linearizable read, which needs the leader, so a par
 keep reporting "unchanged". A node with many polls lets them last longer: see `poll_timeouts`.
 
 A machine that implements `Topics` declares what each query depends on, and the query is rerun only
-when one of those topics changes. The topics of a typed machine's query are the parts of the state
-that it last read. Other queries are rerun after every entry. Polls with the same query share its
-result, and one step of the event loop handles only a limited number of polls.
+when one of those topics changes. Other queries are rerun after every entry. Polls with the same
+query share its result, and one step of the event loop handles only a limited number of polls.
 """
 
 from abc import ABC, abstractmethod
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
 from hashlib import blake2b
 from heapq import heappop, heappush
 from typing import Final, NamedTuple, TypeAlias
@@ -25,8 +23,7 @@ from paxos._engine.calls.poll_timeouts import (
     SharedRead,
     timeout_to_offer,
 )
-from paxos._engine.calls.tracked_queries import LastRuns, TrackedQueries, size_of
-from paxos._engine.events import Client, Note, Outputs
+from paxos._engine.events import Client, Outputs
 from paxos._engine.pacing.budget import Clock, TimeBudget, stopped_clock
 from paxos._wire.rpc import (
     DIGEST_BYTES,
@@ -40,7 +37,6 @@ from paxos._wire.rpc import (
 )
 from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.sessions import Outcome, Verdict
-from paxos.state_machine._watching.paths import PathTopic
 
 LONG_POLL_TIMEOUTS: Final = 1.5
 """The duration of a short poll, in election timeouts. Clients give up on nodes that stay silent."""
@@ -66,8 +62,11 @@ MAX_REPLIES: Final = 128
 MAX_SHARED_BYTES: Final = 4 << 20
 """The total size of the queries and results that are kept for other polls."""
 
-Topic: TypeAlias = str | int | PathTopic | None
-"""A name, a number or a tracked read. None is the topic of queries that any entry may change."""
+RESULT_OVERHEAD: Final = 256
+"""About how many bytes it takes to keep a result, apart from its data."""
+
+Topic: TypeAlias = str | int | None
+"""A name or a number. None is the topic of queries that any entry may change."""
 
 
 class Topics(ABC):
@@ -131,15 +130,12 @@ class Waiting:
     poll_timeout: float
     """The seconds that the poll may last, or 0 for a short poll."""
 
-    topics: tuple[Topic, ...] = ()
-    has_declared_topics: bool = False
+    topics: tuple[Topic, ...] = (None,)
     is_urgent: bool = False
 
     @property
     def weight(self) -> int:
         """How many ordinary polls cost as much to repeat as this one."""
-        if not self.has_declared_topics:
-            return 1
         return 1 + len(self.topics) // TOPICS_PER_POLL
 
 
@@ -151,11 +147,8 @@ def when_changed(query: bytes, known: bytes | None) -> Poll:
 class SharedResults:
     """Runs each distinct query once per state."""
 
-    def __init__(self, ask: Callable[[Query], LogReply], tracked: TrackedQueries) -> None:
-        self.last_runs = LastRuns()
+    def __init__(self, ask: Callable[[Query], LogReply]) -> None:
         self._ask = ask
-        self._tracked = tracked
-        self._topics: dict[bytes, tuple[PathTopic, ...]] = {}
         self._applied_below = 0
         self._bytes = 0
         self._results: dict[bytes, tuple[Outcome, bytes | None]] = {}
@@ -168,30 +161,22 @@ class SharedResults:
             self.clear()
         query = waiting.query
         if query.payload not in self._results:
-            reply, topics = self._tracked.run(query.payload, partial(self._ask, query))
+            reply = self._ask(query)
             if not isinstance(reply, Answered):
                 return reply
-            self._add(query.payload, reply.outcome, topics)
+            self._add(query.payload, reply.outcome)
         outcome, digest = self._results[query.payload]
         return None if digest == waiting.known else Answered(query.number, outcome)
-
-    def topics_read(self, waiting: Waiting) -> tuple[Topic, ...]:
-        """Return the tracked topics of a poll for which `reply_if_changed` just returned None."""
-        return self._topics[waiting.query.payload] or (None,)  # every entry touches None
 
     def clear(self) -> None:
         """Forget all results, because the state may have changed."""
         self._bytes = 0
         self._results.clear()
-        self._topics.clear()
 
-    def _add(self, query: bytes, outcome: Outcome, topics: tuple[PathTopic, ...]) -> None:
+    def _add(self, query: bytes, outcome: Outcome) -> None:
         digest = _digest(outcome.answer) if outcome.verdict is Verdict.ANSWERED else None
         self._results[query] = outcome, digest
-        self._topics[query] = topics
-        self._bytes += size_of(query, topics) + len(outcome.answer)
-        if topics and digest is not None:
-            self.last_runs.add(query, digest, topics)
+        self._bytes += len(query) + len(outcome.answer) + RESULT_OVERHEAD
 
 
 class Subscriptions:
@@ -233,14 +218,10 @@ class Subscriptions:
             if not self._tickets[topic]:
                 del self._tickets[topic]
 
-    def touch(self, declared: list[Topic] | None, tracked: list[PathTopic]) -> None:
-        """Record that entries have changed these topics. None means all declared ones."""
-        changed: list[Topic]
-        if declared is None:
-            changed = [topic for topic in self._tickets if not isinstance(topic, tuple)]
-        else:
-            changed = [None, *declared]
-        for topic in changed + tracked:
+    def touch(self, declared: list[Topic] | None) -> None:
+        """Record that entries have changed these topics. None means all of them."""
+        changed = [*self._tickets] if declared is None else [None, *declared]
+        for topic in changed:
             if topic not in self._tickets:
                 continue
             if topic not in self._throttled:
@@ -290,8 +271,7 @@ class LongPolls:
         self.shared_read = SharedRead()
         """The service calls `start_shared_read` when it is due, and reports its `slot`."""
 
-        self._tracked = TrackedQueries(machine)
-        self._results = SharedResults(ask, self._tracked)
+        self._results = SharedResults(ask)
         self._subscriptions = Subscriptions()
         self._out = out
         self._machine = machine
@@ -338,9 +318,7 @@ class LongPolls:
             self._out.replies.append((query.client, Overloaded(query.number)))
             return
         waiting = Waiting(query, poll.known, min(poll.timeout, MAX_POLL_TIMEOUT))
-        # If a change has not been taken from the machine yet, the next `poll` reruns the query.
-        tracked = self._results.last_runs.topics_if_unchanged(waiting.query.payload, waiting.known)
-        reply = None if tracked else self._results.reply_if_changed(waiting, applied_below)
+        reply = self._results.reply_if_changed(waiting, applied_below)
         if reply is not None:
             self._out.replies.append((query.client, reply))
             return
@@ -350,9 +328,6 @@ class LongPolls:
             topics = machine.topics_of(waiting.query.payload)
         if topics:
             waiting.topics = tuple(dict.fromkeys(topics))  # without duplicates
-            waiting.has_declared_topics = True
-        else:
-            waiting.topics = tracked or self._results.topics_read(waiting)
         waiting.is_urgent = self._is_urgent(waiting)
         self._weights[waiting.is_urgent] += waiting.weight
         if waiting.poll_timeout and self._extended[query.client] < MAX_EXTENDED_PER_CLIENT:
@@ -419,11 +394,7 @@ class LongPolls:
             self._results.clear()  # a part of the next entry may have run since they were shared
             machine = self._machine()
             declared = machine.take_touched() if isinstance(machine, Topics) else []
-            tracked = self._tracked.take_touched()
-            self._out.notes += map(Note, self._tracked.take_notes())
-            subscriptions.touch(declared, tracked)
-            self._results.last_runs.touch(tracked)
-            self._results.last_runs.expire(now)
+            subscriptions.touch(declared)
         answered = 0
         with self.budget:
             while answered < MAX_REPLIES and not self.budget.is_spent():
@@ -431,20 +402,9 @@ class LongPolls:
                 if ticket is None:
                     return
                 reply = self._rerun(self._waiting[ticket], applied_below)
-                if reply is None:
-                    self._resubscribe(ticket)
-                else:
+                if reply is not None:
                     self._answer(ticket, reply)
                     answered += 1
-
-    def _resubscribe(self, ticket: int) -> None:
-        """Update the topics of a query whose result is the same, but whose reads may differ."""
-        waiting = self._waiting[ticket]
-        topics = self._results.topics_read(waiting)
-        if not waiting.has_declared_topics and topics != waiting.topics:
-            self._subscriptions.remove(ticket, waiting.topics)
-            waiting.topics = topics
-            self._subscriptions.add(ticket, topics)
 
     def _rerun(self, waiting: Waiting, applied_below: int) -> LogReply | None:
         """Return the reply to a poll whose topic has changed, or None if it goes on waiting."""
