@@ -11,13 +11,14 @@ from difflib import get_close_matches
 from inspect import formatannotation, getmembers
 from typing import Any, Final, get_args, get_type_hints
 
+import msgspec
 from msgspec import ValidationError, msgpack
 
 from paxos.cli._machine_class import load_class
 from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
 from paxos.cli.values import parse_json, utf8
-from paxos.codec._decoders import type_info
+from paxos.codec._decoders import json_decoder
 from paxos.errors import MisuseError
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.deadlines import now, time_for_request
@@ -29,9 +30,16 @@ from paxos.state_machine._classes.application import (
     MachineMethod,
     TypedStateMachine,
 )
+from paxos.state_machine._classes.codecs import (
+    CONTAINERS,
+    container_of,
+    refuse_unknown_fields,
+    stored_form,
+)
 from paxos.state_machine._encoding.schemas import signature_without_self
-from paxos.state_machine._encoding.unknown_fields import unknown_field_check
 from paxos.state_machine._errors import CommandError, notes_of
+from paxos.state_machine._typed.annotations import origin_of
+from paxos.state_machine._values.models import load_model, to_encodable
 
 _SIMILARITY: Final = 0.8
 """How closely a word with hyphens must resemble a parameter to count as its name, from 0 to 1."""
@@ -123,27 +131,39 @@ def _parse(name: str, text: str, annotation: Any) -> object:
     if datetime in (annotation, *get_args(annotation)):
         type_name += " (a date and a time, as in 2030-01-31T09:00:00Z)"
     try:
-        value = parse_json(name, utf8(name, text), annotation, type_name)
+        value = parse_json(name, utf8(name, text), annotation, type_name, dec_hook=_load)
     except MisuseError:
         if text not in _PYTHON_CONSTANTS:
             raise
-        return parse_json(name, _PYTHON_CONSTANTS[text], annotation, type_name)
+        return parse_json(name, _PYTHON_CONSTANTS[text], annotation, type_name, dec_hook=_load)
     _check_fields(name, text, annotation)
     return value
 
 
+def _load(annotation: Any, data: object) -> object:
+    """Convert JSON to a model, a deque or a special dict. This is a `dec_hook`."""
+    if origin_of(annotation) not in CONTAINERS:
+        return load_model(annotation, data)
+    stored_type = stored_form(annotation)
+    text = msgspec.json.encode(data)
+    items = json_decoder(stored_type, dec_hook=_load).decode(text)
+    refuse_unknown_fields(_field_names(text), stored_type)
+    return container_of(annotation, items)
+
+
+def _field_names(text: str | bytes) -> bytes:
+    """Convert JSON to MessagePack. Only the names matter, so numbers may lose digits."""
+    return msgpack.encode(json.loads(text, parse_int=float))
+
+
 def _check_fields(name: str, text: str, annotation: Any) -> None:
-    """Refuse a field that a dataclass lacks, because the decoder has silently dropped it."""
-    check = unknown_field_check(type_info(annotation))
-    if check is None:
-        return
+    """Refuse a field that a record lacks, because the decoder has silently dropped it."""
     try:
-        # Only the names matter, and msgpack cannot hold every number.
-        fields = json.loads(text, parse_int=float)
+        fields = _field_names(text)
     except ValueError:  # a string without quotes
         return
     try:
-        check(msgpack.encode(fields))
+        refuse_unknown_fields(fields, annotation)
     except ValidationError as error:
         raise MisuseError(f"{name} is invalid ({error}): correct or remove that field") from None
 
@@ -174,9 +194,19 @@ async def _send(
 def _print_result(result: object, out: Output) -> Answer:
     try:
         line = encode_json(result)
-    except TypeError:  # such as a dict whose keys are tuples. The call has succeeded anyway
-        result = repr(result)
+    except TypeError:
+        result = _as_builtins(result)
         line = encode_json(result)
     if not out.quiet:
         write_line(line)
     return OK, {"result": result}
+
+
+def _as_builtins(result: object) -> object:
+    """Convert a result that has models or deques, or else return its `repr`."""
+    try:
+        converted = msgspec.to_builtins(result, enc_hook=to_encodable)
+        encode_json(converted)
+    except TypeError:  # such as a dict whose keys are tuples. The call has succeeded anyway
+        return repr(result)
+    return converted

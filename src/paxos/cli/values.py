@@ -71,12 +71,14 @@ def utf8(name: str, argument: str) -> str:
     return argument
 
 
-def parse_json(name: str, text: str, expected: Any, type_name: str) -> Any:
+def parse_json(name: str, text: str, expected: Any, type_name: str, **options: Any) -> Any:
     """Parse JSON of the expected type. A string needs no quotes, and bytes are in base64.
+
+    `options` are for the decoder.
 
     Raises `MisuseError` for invalid JSON, and for a string that looks like JSON with a typo.
     """
-    decoder = json_decoder(expected)
+    decoder = json_decoder(expected, **options)
     invalid_message = f"{name} must be JSON of the type {type_name}, not {text!r:.200}"
     try:
         return decoder.decode(text)

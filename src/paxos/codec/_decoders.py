@@ -28,13 +28,13 @@ def msgpack_decoder(annotation: Any, **options: Any) -> msgspec.msgpack.Decoder[
 
 
 @overload
-def json_decoder(annotation: type[T]) -> msgspec.json.Decoder[T]: ...
+def json_decoder(annotation: type[T], **options: Any) -> msgspec.json.Decoder[T]: ...
 @overload
-def json_decoder(annotation: Any) -> msgspec.json.Decoder[Any]: ...
-def json_decoder(annotation: Any) -> msgspec.json.Decoder[Any]:
+def json_decoder(annotation: Any, **options: Any) -> msgspec.json.Decoder[Any]: ...
+def json_decoder(annotation: Any, **options: Any) -> msgspec.json.Decoder[Any]:
     """A thread-safe `msgspec.json.Decoder(...)`."""
     with decoder_lock:
-        return msgspec.json.Decoder(annotation)
+        return msgspec.json.Decoder(annotation, **options)
 
 
 def type_info(annotation: Any) -> msgspec.inspect.Type:

@@ -187,8 +187,8 @@ def name_of(machine: StateMachine) -> str:
 class TypedStateMachine(StateMachine):
     """A state machine with typed methods and annotated attributes, which are encoded for you.
 
-    Every annotated attribute except a `ClassVar` is part of the state. Containers start empty; other
-    attributes need an initial value. If a type cannot be encoded, defining the class raises
+    Every annotated attribute except a `ClassVar` is part of the state. Containers start empty;
+    other attributes need an initial value. If a type cannot be encoded, defining the class raises
     `MisuseError`.
 
     A command runs on the leader only, and is undone if it raises an exception.

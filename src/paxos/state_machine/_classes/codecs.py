@@ -74,7 +74,7 @@ class Codec(VersionedCodec[T]):
     def check_fields(self, data: bytes, decoded: T) -> None:
         """Raise `ValidationError` if decoding has skipped a field."""
         if self.encode(decoded) != data:
-            _refuse_unknown_fields(data, self.annotation)
+            _check_all_fields(data, self.annotation)
 
 
 def _check_intact(value: object, decoded: object) -> None:
@@ -86,11 +86,16 @@ def _check_intact(value: object, decoded: object) -> None:
         raise ValueError(str(error)) from None
 
 
-def _refuse_unknown_fields(data: bytes, annotation: Any) -> None:
+def refuse_unknown_fields(data: bytes, annotation: Any) -> None:
+    """Raise `ValidationError` for a field that a type lacks, except inside `CONTAINERS`."""
     unknown: list[str] = []
     without_unknown_fields(data, _info_of(annotation), unknown)
     if unknown:
         raise ValidationError(f"Object contains unknown field `{unknown[0]}`")
+
+
+def _check_all_fields(data: bytes, annotation: Any) -> None:
+    refuse_unknown_fields(data, annotation)
     _cached(_exact_decoder, annotation).decode(data)  # for the records inside `CONTAINERS`
 
 
@@ -117,16 +122,21 @@ def _exact_decoder(annotation: Any) -> msgspec.msgpack.Decoder[Any]:
 
 def _load(annotation: Any, data: object, *, is_exact: bool = False) -> object:
     """Convert a value that msgspec has decoded without a type. This is a `dec_hook`."""
-    kind = origin_of(annotation)
-    if kind not in CONTAINERS:
+    if origin_of(annotation) not in CONTAINERS:
         return load_model(annotation, data)
     stored_type = stored_form(annotation)
     encoded = msgspec.msgpack.encode(data)
     items = decode_known(_cached(decoder_for, stored_type), encoded)
     if is_exact:
-        _refuse_unknown_fields(encoded, stored_type)
+        _check_all_fields(encoded, stored_type)
+    return container_of(annotation, items)
+
+
+def container_of(annotation: Any, items: Any) -> object:
+    """Convert a value of the `stored_form` to the declared container."""
+    kind = origin_of(annotation)
     if kind is defaultdict:
-        return defaultdict(factory_for(get_args(stored_type)[1]), items)
+        return defaultdict(factory_for(get_args(stored_form(annotation))[1]), items)
     return kind(items)
 
 

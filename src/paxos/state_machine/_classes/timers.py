@@ -102,8 +102,7 @@ class Timers(EffectHandle):
             journal.drop(f"a timer for {method.name}", method.since)
             return None
         older = journal.without_inactive(method._arguments, arguments)
-        payload = method._arguments.encode_for_all(method._arguments.decode(older))
-        return payload
+        return bytes(method._arguments.encode_for_all(method._arguments.decode(older)))
 
     def cancel(self, key: str | int) -> None:
         """Cancel the key's timer, if it has one. Its command does not run, even if it is due."""

@@ -432,12 +432,6 @@ def holds_opaque(annotation: Any) -> bool:
     return _holds(type_info(annotation), _is_opaque)
 
 
-def holds_mutable_heap(annotation: Any) -> bool:
-    """Whether this type contains a list whose items are both sortable and mutable."""
-    lists = [it for it in types_in(type_info(annotation)) if isinstance(it, inspect.ListType)]
-    return any(_is_sortable(it.item_type) and _holds(it.item_type, _can_change) for it in lists)
-
-
 def _holds(found: inspect.Type, test: Callable[[Any], bool]) -> bool:
     """Whether this type, or any type nested in it, satisfies the predicate."""
     return any(map(test, types_in(found)))

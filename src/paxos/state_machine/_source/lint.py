@@ -109,8 +109,11 @@ def warnings_of(machine: Any) -> Iterator[str]:
             f"{machine.__name__}.snapshot is a generator, so commands can change what it yields: "
             "copy the state before it returns, or set `snapshot_is_stable = False`"
         )
-    if machine._declaration.may_run_once:  # its commands need not be deterministic
-        return
+    if not machine._declaration.may_run_once:  # otherwise, it need not be deterministic
+        yield from _determinism_warnings(commands)
+
+
+def _determinism_warnings(commands: list[Any]) -> Iterator[str]:
     for command in commands:
         function = unwrap(command.function)
         if not isfunction(function):

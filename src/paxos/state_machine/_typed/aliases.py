@@ -69,10 +69,9 @@ class _NewValues:
         return False
 
     def _added(self) -> Iterable[_Placed]:
-        added: list[_Placed] = []
-        for name in self._changes.attributes:
-            if self._state.get(name) is not self._changes.settled[name]:
-                added.append(_Placed(self._state.get(name), self._state, name))
+        state = self._state
+        attributes = [_Placed(state.get(name), state, name) for name in self._changes.attributes]
+        added = [it for it in attributes if it.value is not self._changes.settled[it.place]]
         for shape, record, before, _ in self._journal.records:
             for name, old in zip(shape.fields, before, strict=True):
                 if name in shape.mutable and getattr(record, name, old) is not old:
@@ -107,7 +106,7 @@ class _NewValues:
 
     @cached_property
     def _fields(self) -> dict[int, _Placed]:
-        """The earlier values of attributes and fields, which `seen` lacks if they are containers."""
+        """The earlier values of attributes and fields. `seen` lacks most that are containers."""
         placed = [_Placed(it, self._state, name) for name, it in self._changes.settled.items()]
         for shape, record, before, _ in self._journal.records:
             placed += map(_Placed, before, repeat(record), shape.fields)

@@ -1,7 +1,7 @@
 """Undoes one call of an atomic command, even if another command has made that call and goes on."""
 
 from collections import deque
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, MutableMapping
 from contextlib import contextmanager
 from functools import partial
 from typing import Any
@@ -104,8 +104,7 @@ def fields_of(value: object) -> State:
 def _restore_dict(items: dict[Any, Any], saved: dict[Any, Any]) -> None:
     if list(items) != list(saved):
         items.clear()
-    for key, value in saved.items():  # the `update` of a `Counter` would add
-        items[key] = value
+    MutableMapping[Any, Any].update(items, saved)  # a `Counter`'s `update` would add
 
 
 def _restore_items(items: Any, saved: list[Any]) -> None:

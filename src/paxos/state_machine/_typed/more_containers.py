@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
+from copy import copy
 from itertools import count
 from typing import Any, Final, Self, SupportsIndex
 
@@ -310,14 +311,13 @@ class StateOrderedDict(_PosingDict):
     def copy(self) -> Any:
         return OrderedDict(self.items())
 
-    def __eq__(self, other: Any) -> bool:
-        is_ordered = issubclass(other.__class__, OrderedDict)
-        return super().__eq__(other) is True and (not is_ordered or list(self) == list(other))
+    def __eq__(self, other: object) -> bool:
+        return bool(self.copy() == copy(other))
 
     __ne__ = object.__ne__
     __hash__ = None  # type: ignore[assignment]  # as in `dict`
 
-    def move_to_end(self, key: Any, last: bool = True) -> None:  # noqa: FBT001, FBT002 - as in `OrderedDict`
+    def move_to_end(self, key: Any, last: bool = True) -> None:
         """Move a key to the end, or to the start, which takes linear time."""
         if key not in self:
             raise KeyError(key)
@@ -326,7 +326,7 @@ class StateOrderedDict(_PosingDict):
             del self[moved]
             self._store(moved, value)
 
-    def popitem(self, last: bool = True) -> tuple[Any, Any]:  # noqa: FBT001, FBT002 - as in `OrderedDict`
+    def popitem(self, last: bool = True) -> tuple[Any, Any]:
         if last or not self:
             return super().popitem()
         key = next(iter(self))

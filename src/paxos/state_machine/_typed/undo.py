@@ -245,7 +245,6 @@ class Changes:
         "effects",
         "journal",
         "others",
-        "tracker",
     )
 
     def __init__(self, attributes: Mapping[str, Shape], *, always_undoes: bool = False) -> None:
@@ -256,8 +255,6 @@ class Changes:
         self.journal = Journal()
         self.effects: object = None
         """What the machine's `Timers` and `Outbox` have recorded: see `effects_of`."""
-
-        self.tracker: Any = None
 
         self.others = frozenset[str]()
         """The attributes that are not state, and that no command may assign."""
