@@ -24,6 +24,9 @@ type Path = tuple[bytes | int | None, ...]
 LEAF_BYTES: Final = 512
 """A larger map or array becomes a branch."""
 
+MAX_DEPTH: Final = 24
+"""A deeper value stays whole, so that no follower can reach its recursion limit."""
+
 NIL: Final = b"\xc0"
 
 _RECORD_FIELDS: Final = 32
@@ -79,19 +82,21 @@ def entries_of(data: bytes) -> dict[bytes, bytes]:
     return dict(zip(items[::2], items[1::2], strict=True))
 
 
-def split(data: bytes, limit: int) -> Node:
+def split(data: bytes, limit: int, depth: int = 0) -> Node:
     """Cut each map and array that has more than `limit` bytes.
 
     A map of a few leaves is probably a record. It may be larger, because a scan needs it whole.
+    `depth` is the length of the node's path.
     """
-    if len(data) <= limit:
+    if len(data) <= limit or depth >= MAX_DEPTH:
         return data
     if is_array(data):
-        return [item if len(item) <= limit else split(item, limit) for item in items_of(data)]
+        items = items_of(data)
+        return [item if len(item) <= limit else split(item, limit, depth + 1) for item in items]
     if not is_map(data):
         return data
     branch = {
-        key: value if len(value) <= limit else split(value, limit)
+        key: value if len(value) <= limit else split(value, limit, depth + 1)
         for key, value in entries_of(data).items()
     }
     is_small = len(branch) < _RECORD_FIELDS and len(data) < _RECORD_FACTOR * limit
@@ -119,6 +124,22 @@ def size_of(node: Node) -> int:
         size += sum(map(len, node))
     children = node.values() if isinstance(node, dict) else node
     return size + sum(map(len if are_leaves(children) else size_of, children))
+
+
+def is_smaller(node: Node, limit: int) -> bool:
+    """Whether a node has fewer bytes than about this. The time depends only on the limit."""
+    size = 0
+    pending = [node]
+    for each in pending:  # grows during the loop
+        size += len(each)
+        if size >= limit:
+            return False
+        if isinstance(each, dict):
+            size += sum(map(len, each))
+            pending += each.values()
+        elif isinstance(each, list):
+            pending += each
+    return True
 
 
 def is_node(value: Any) -> bool:

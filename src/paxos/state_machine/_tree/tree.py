@@ -1,6 +1,7 @@
 """The state of a class. Followers, replay, snapshots and backups need nothing else."""
 
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import Any, Final, Self
 from weakref import finalize
 
@@ -63,9 +64,9 @@ class Tree:
         """
         if not changes:
             return []
-        shares = self._shares
-        if shares and shares[-1].is_released:
-            self._forget_released()
+        for newest in self._shares[-1:]:
+            if newest.is_released:
+                self._forget_released()
         try:
             decoded: list[Change] = _decode(changes)
             for change in decoded:
@@ -89,11 +90,12 @@ class Tree:
     def _writable(self, path: Sequence[Any]) -> Any:
         """Return the branch at a path, after copying the shared ones on the way to it."""
         node: Any = self.root
-        if not self._shares:
+        newest = self._shares[-1:]
+        if not newest:
             for step in path:
                 node = node[step]
             return node
-        newer = self._shares[-1].newer
+        newer = newest[0].newer
         if id(node) not in newer:
             node = self.root = node.copy()
             newer.add(id(node))
@@ -106,13 +108,16 @@ class Tree:
         return node
 
     def _forget_released(self) -> None:
-        kept: list[Shared] = []
-        for shared in self._shares:
+        """This keeps the list, so that a `share` on another thread cannot lose one."""
+        older = None
+        for shared in self._shares.copy():
             if not shared.is_released:
-                kept.append(shared)
-            elif kept:
-                kept[-1].newer |= shared.newer
-        self._shares = kept
+                older = shared
+                continue
+            if older is not None:
+                older.newer |= shared.newer
+            with suppress(ValueError):
+                self._shares.remove(shared)
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the chunks of the present state. Changes may be applied while they are read."""

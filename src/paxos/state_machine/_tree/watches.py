@@ -1,9 +1,13 @@
 """Finds the watched queries that a command's changes may affect."""
 
 from collections.abc import Hashable, Iterable, Iterator
+from typing import Final
 
 from paxos.state_machine._tree.changes import Change
 from paxos.state_machine._tree.nodes import Path
+
+CLOCK: Final[Path] = (b"\xc1now",)
+"""What `timers.now()` reads. No attribute has this name, and no change affects it."""
 
 
 class WatchedPaths[W: Hashable]:

@@ -1,0 +1,224 @@
+"""One run of a command or query. It never writes the tree, so dropping it undoes everything."""
+
+from collections.abc import Callable, Set
+from datetime import datetime
+from typing import Any, Final, NamedTuple
+
+from paxos.errors import MisuseError
+from paxos.state_machine._classes.methods import traits_of
+from paxos.state_machine._evaluation.cache import MIN_RUN, ScanCache
+from paxos.state_machine._evaluation.containers import Container, Keyed, ListShape
+from paxos.state_machine._evaluation.contents import without_views
+from paxos.state_machine._evaluation.list_views import LIST_VIEWS
+from paxos.state_machine._evaluation.map_views import MAP_VIEWS
+from paxos.state_machine._evaluation.records import Record
+from paxos.state_machine._evaluation.shapes import INVALID, Shape
+from paxos.state_machine._evaluation.undo import Undo
+from paxos.state_machine._evaluation.views import BaseView
+from paxos.state_machine._tree.nodes import (
+    Node,
+    Path,
+    Root,
+    are_leaves,
+    entries_of,
+    is_smaller,
+    items_of,
+    join,
+)
+from paxos.state_machine._tree.watches import CLOCK
+from paxos.state_machine._typed.effects import Effect
+
+WHOLE_MODEL_BYTES: Final = 64 << 10
+"""A smaller Pydantic model gets no views, because its serializer would warn about them."""
+
+MAX_SAVED_ITEMS: Final = 20_000
+"""If inner atomic calls copy more, the call starts again, with views that log their changes."""
+
+
+class Context(NamedTuple):
+    """What a call sees of its node, besides the state."""
+
+    active_version: int
+
+    now: datetime
+    """The result of `timers.now()`."""
+
+    check_effect: Callable[[Effect], None]
+    """Raises `MisuseError` if a timer or a job could not be applied."""
+
+
+class Plan(NamedTuple):
+    """How a method's earlier runs say that its containers should be opened."""
+
+    real: Set[Shape] = frozenset()
+    """These are real containers, however large they are."""
+
+    prefers_views: bool = False
+    """Whether the others are views, however small they are."""
+
+
+class NeedsViews(BaseException):
+    """Ends a run that would spend quadratic time on saving real containers."""
+
+
+class Call:
+    """Opens nodes as values, and keeps what the user's code has done besides changing them."""
+
+    __slots__ = (
+        "__weakref__",
+        "_cache",
+        "_context",
+        "_plan",
+        "attributes",
+        "effects",
+        "reads",
+        "refused",
+        "root",
+        "undo",
+        "views",
+    )
+
+    def __init__(
+        self,
+        root: Root,
+        attributes: dict[str, tuple[Shape, Path]],
+        context: Context,
+        plan: Plan,
+        cache: ScanCache | None = None,
+        reads: set[Path] | None = None,
+    ) -> None:
+        """Only a query has a `cache`. It may assume that frozen records do not change."""
+        self.root = root
+        self.attributes = attributes
+        self.reads = reads
+        self.effects: list[Effect] = []
+        self.undo: Undo | None = None
+        self.views: Any = []
+        self.refused: set[Shape] = set()
+        """The shapes of the views that code may have mistaken for an unknown type."""
+
+        self._context = context
+        self._plan = plan
+        self._cache = cache
+
+    def open(self, shape: Shape, node: Any, path: Path) -> Any:
+        """Return the value of a node: a view if it is a large container, or else a real object."""
+        if type(node) is not bytes:
+            return self._open_branch(shape, node, path)
+        if self.reads is not None:
+            self.reads.add(path)
+        if self._plan.prefers_views and self._may_be_view(shape):
+            is_list = isinstance(shape, ListShape)
+            return self._open_branch(shape, items_of(node) if is_list else entries_of(node), path)
+        try:
+            return shape.decode(node)
+        except INVALID as error:
+            raise _unreadable(shape, error) from error
+
+    def _open_branch(self, declared: Shape, node: Any, path: Path) -> Any:
+        if self.reads is not None:
+            self.reads.add((*path, None))
+        shape: Any = declared if isinstance(declared, Container) else declared.of_node(node)
+        if self._may_be_view(shape) and shape.may_be(node):
+            is_list = type(node) is list
+            if not is_list or shape.fits_bound(node):
+                view = (LIST_VIEWS if is_list else MAP_VIEWS)[shape.kind](self, shape, node, path)
+                self.views.append(view)
+                return view
+        if isinstance(shape, Record) and shape.may_be(node) and not _is_opened_whole(shape, node):
+            if self.reads is not None:  # also those that are absent
+                self.reads.update((*path, field.step, None) for field in shape.fields)
+                if shape.description.is_positional:
+                    self.reads.add(path)
+            return shape.open(node, lambda part, child, step: self.open(part, child, (*path, step)))
+        if self.reads is not None:
+            self.reads.add(path)
+        try:
+            return declared.decode(join(node))
+        except INVALID as error:
+            raise _unreadable(declared, error) from error
+
+    def _may_be_view(self, shape: Shape) -> bool:
+        if isinstance(shape, Keyed):
+            has_view = shape.has_exact_keys and shape.kind is not frozenset
+            return has_view and shape not in self._plan.real
+        return isinstance(shape, ListShape) and shape not in self._plan.real
+
+    def open_run(self, shape: Shape, nodes: list[Any], position: object) -> list[Any] | None:
+        """Return the values of many nodes, or None if each must be opened by itself.
+
+        This is several times faster than `open` for each. Do not change the result.
+        """
+        cache = None if shape.is_mutable or len(nodes) < MIN_RUN else self._cache
+        if cache is not None:
+            known = cache.find((shape, position), nodes)
+            if known is not None:
+                return known
+        try:
+            if are_leaves(nodes):
+                if cache is None:
+                    return shape.decode_all(nodes)
+                return cache.decode((shape, position), shape, nodes)
+            if shape.is_mutable and shape.has_containers:
+                return None
+            return shape.decode_all(list(map(join, nodes)))
+        except INVALID as error:
+            raise _unreadable(shape, error) from error
+
+    def tracks(self, shape: Shape) -> bool:
+        """Whether a decoded value must be kept until the call ends, because it may change."""
+        return shape.is_mutable or (shape.has_records and self._cache is None)
+
+    def close(self) -> None:
+        """Make the views unusable, and break their reference cycles."""
+        view: BaseView
+        for view in self.views:
+            view._end()  # pyright: ignore[reportPrivateUsage] - hidden from users
+        self.views = ()
+        self.undo = None
+
+    def call_inner(
+        self, method: Any, machine: Any, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Any:
+        """Call a command or query from another. If it has `atomic=True`, undo it by itself."""
+        if not traits_of(method).is_atomic:
+            return method.function(machine, *args, **kwargs)
+        if self.undo is None:
+            self.undo = Undo()
+        if self.undo.saved_items > MAX_SAVED_ITEMS and not self._plan.prefers_views:
+            raise NeedsViews
+        effects = len(self.effects)
+        try:
+            with self.undo.savepoint((vars(machine), *args, *kwargs.values())):
+                return method.function(machine, *args, **kwargs)
+        except Exception:
+            del self.effects[effects:]
+            raise
+
+    def now(self) -> datetime:
+        """Return the time for `timers.now()`."""
+        if self.reads is not None:
+            self.reads.add(CLOCK)
+        return self._context.now
+
+    def record(self, effect: Effect) -> None:
+        """Make a timer or a job part of the command."""
+        self._context.check_effect(effect)
+        self.effects.append(effect)
+
+    def plain(self, value: Any) -> Any:
+        """Return a value without views."""
+        return without_views(value) if self.views else value
+
+
+def _is_opened_whole(shape: Record, node: Node) -> bool:
+    if shape.has_extras or (shape.kind is dict and not shape.has_containers):
+        return True
+    return shape.is_model and is_smaller(node, WHOLE_MODEL_BYTES)
+
+
+def _unreadable(shape: Shape, error: Exception) -> MisuseError:
+    return MisuseError(
+        f"this code cannot read a stored value of {shape.place} ({error!s:.200}): run the release "
+        "that wrote it, or widen the type"
+    )

@@ -1,0 +1,275 @@
+"""The shapes of dicts, sets and lists of all standard kinds."""
+
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable, Iterable, Set
+from typing import Any, Final, cast
+
+from msgspec import ValidationError, msgpack
+
+from paxos.codec._decoders import msgpack_decoder
+from paxos.errors import MisuseError
+from paxos.state_machine._evaluation.shapes import INVALID, Seen, Shape, View, encode
+from paxos.state_machine._tree.nodes import NIL, Node, array_of, entries_of, items_of, map_of
+
+_BOUND: Final = 1
+"""The MessagePack extension type that holds a deque's `maxlen`."""
+
+_EXTENSION_STARTS: Final = frozenset({0xC7, 0xD4, 0xD5, 0xD6, 0xD7, 0xD8})
+
+
+class Container(Shape):
+    """What these shapes share. A large value of one is opened as a view."""
+
+    has_containers = True
+    is_mutable = True
+    is_exact = False
+
+    item: Shape
+    min_length = 0
+    max_length: int | None = None
+
+    def make(self, contents: Iterable[Any] = ()) -> Any:
+        """Return a real container with these items, or these pairs of a key and a value."""
+        return self.kind(contents)
+
+    def _check_length(self, value: Any) -> None:
+        if len(value) < self.min_length:
+            raise self.misfit(value, f"it needs at least {self.min_length} items")
+        if self.max_length is not None and len(value) > self.max_length:
+            raise self.misfit(value, f"it may have at most {self.max_length} items")
+
+
+class Keyed(Container):
+    """A container that is stored as a map."""
+
+    key: Shape
+
+    has_exact_keys = False
+    """Whether every release has encoded equal keys alike. If not, the map is decoded whole."""
+
+    plain_key: type | None = None
+    """A class of keys that msgspec encodes just as they are stored."""
+
+    def finish(self) -> None:
+        super().finish()
+        if self.key.is_native and not self.key.parts and self.key.annotation is self.key.kind:
+            self.plain_key = self.key.kind
+
+    def may_be(self, node: Node) -> bool:
+        return type(node) is dict
+
+    def encode_key(self, key: object) -> bytes | None:
+        """Return None if no key of the declared type equals this one."""
+        hash(key)
+        try:
+            data = self.key.encode(_with_whole_numbers(key))
+            stored = self.key.decode(data)
+        except INVALID:
+            return None
+        return self.key.encode(stored) if stored == key else None
+
+    def _inspect_keys(self, keys: Any, seen: Seen) -> None:
+        """Refuse a key that would be read back as another, under which nobody would look."""
+        shape = self.key
+        shape.inspect_all(keys, seen)
+        if shape.is_exact and not {shape.kind}.issuperset(map(type, keys)):
+            for key in keys:
+                if self.encode_key(key) is None:
+                    raise shape.misfit(key)
+
+    def _check_distinct(self, decoded: Any, stored: dict[bytes, bytes]) -> Any:
+        if len(decoded) != len(stored) and self.key.has_records:
+            raise ValidationError(f"this code cannot tell all keys of {self.place} apart")
+        return decoded
+
+
+class DictShape(Keyed):
+    """A dict, `defaultdict`, `Counter` or `OrderedDict`."""
+
+    factory: Callable[[], Any] | None = None
+
+    def __init__(self, place: str, kind: type, key: Shape, item: Shape) -> None:
+        super().__init__(place, cast("Any", dict)[key.annotation, item.annotation], kind)
+        self.key = key
+        self.item = item
+        self.parts = (key, item)
+        self.is_native = kind is dict
+
+    def make(self, contents: Iterable[Any] = ()) -> Any:
+        if self.kind is defaultdict:
+            return defaultdict(self.factory, contents)
+        if self.kind is Counter:
+            return Counter(dict(contents))
+        return self.kind(contents)
+
+    def _encode(self, value: Any) -> bytes:
+        if self.key.encode is encode is self.item.encode:
+            return encode(dict(value.items()))
+        return map_of({self.key.encode(key): self.item.encode(item) for key, item in value.items()})
+
+    def _decode(self, data: bytes) -> Any:
+        entries = entries_of(data)
+        keys = self.key.decode_all(list(entries))
+        values = self.item.decode_all(list(entries.values()))
+        return self._check_distinct(self.make(zip(keys, values, strict=True)), entries)
+
+    def inspect(self, value: Any, seen: Seen) -> None:
+        self.claim(value, seen)
+        if value.__class__ is not dict:
+            self._check_kind(value)
+        if self.min_length or self.max_length is not None:
+            self._check_length(value)
+        if not isinstance(value, View):
+            self._inspect_keys(value, seen)
+            self.item.inspect_all(value.values(), seen)
+        elif self.item.is_inspected:
+            self.item.inspect_all(value._touched(), seen)  # pyright: ignore[reportPrivateUsage] - hidden from users
+
+    def _check_kind(self, value: Any) -> None:
+        kind: type = value.__class__
+        if not issubclass(kind, dict):
+            raise self.misfit(value)
+        if kind is OrderedDict and self.is_native:  # msgspec would miss a `move_to_end`
+            stored_order = cast("Any", dict).keys(
+                value.copy() if isinstance(value, View) else value
+            )
+            if list(value) != list(stored_order):
+                raise self.misfit(value, "it would lose its order")
+        if kind is defaultdict is self.kind and not self._has_same_defaults(value.default_factory):
+            raise MisuseError(
+                f"the default_factory of {self.place} is not stored, and this one differs from "
+                "the declared one: give the attribute or field an initial value with this factory"
+            )
+
+    def _has_same_defaults(self, factory: Any) -> bool:
+        own: Any = self.factory
+        if factory is own:
+            return True
+        if factory is None or own is None:
+            return False
+        code = getattr(own, "__code__", None)
+        if code is not None and code is getattr(factory, "__code__", None) and not own.__closure__:
+            return True
+        return self.item.checked(self.item.encode(factory())) == self.item.encode(own())
+
+
+class SetShape(Keyed):
+    """A set or frozenset. It is stored as a map to nil, which a real set fills in sorted order."""
+
+    is_native = False
+
+    def __init__(self, place: str, kind: type, key: Shape, nothing: Shape) -> None:
+        super().__init__(place, cast("Any", kind)[key.annotation], kind)
+        self.key = key
+        self.item = nothing
+        self.parts = (key,)
+        self.is_mutable = kind is set
+        self.is_exact = kind is frozenset
+        self.is_canonical = False
+
+    def _encode(self, value: Any) -> bytes:
+        return map_of(dict.fromkeys(sorted(map(self.key.encode, value)), NIL))
+
+    def _decode(self, data: bytes) -> Any:
+        entries = entries_of(data)
+        if not {NIL}.issuperset(entries.values()):
+            raise ValidationError(f"{self.place} holds a dict with values, not a set")
+        return self._check_distinct(self.kind(self.key.decode_all(list(entries))), entries)
+
+    def inspect(self, value: Any, seen: Seen) -> None:
+        kind: type = value.__class__
+        if not issubclass(kind, Set):
+            raise self.misfit(value)
+        if kind is not frozenset:
+            self.claim(value, seen)
+        if self.min_length or self.max_length is not None:
+            self._check_length(value)
+        if not isinstance(value, View):
+            self._inspect_keys(value, seen)
+
+
+class ListShape(Container):
+    """A list or deque, which is stored as an array.
+
+    If a deque's `maxlen` is not that of its place, the array starts with an extension value of
+    type 1, which contains the encoded `maxlen`.
+    """
+
+    maxlen: int | None = None
+
+    def __init__(self, place: str, kind: type, item: Shape) -> None:
+        super().__init__(place, cast("Any", list)[item.annotation], kind)
+        self.item = item
+        self.parts = (item,)
+        self.is_native = kind is list
+
+    def make(self, contents: Iterable[Any] = ()) -> Any:
+        return deque(contents, self.maxlen) if self.kind is deque else list(contents)
+
+    def may_be(self, node: Node) -> bool:
+        return type(node) is list
+
+    def bound_of(self, items: list[Any]) -> tuple[int, int | None]:
+        """Return the index of the first stored item, and the `maxlen`."""
+        if self.kind is deque and items and type(items[0]) is bytes:
+            if items[0][0] in _EXTENSION_STARTS:
+                first = msgpack.decode(items[0])
+                if isinstance(first, msgpack.Ext):
+                    return 1, _decode_bound(first.data)
+        return 0, self.maxlen
+
+    def fits_bound(self, items: list[Any]) -> bool:
+        """Whether a stored array is within its `maxlen`, which a release may have lowered."""
+        if self.kind is list:
+            return True
+        start, maxlen = self.bound_of(items)
+        return maxlen is None or len(items) - start <= maxlen
+
+    def _encode(self, value: Any) -> bytes:
+        maxlen = getattr(value, "maxlen", self.maxlen)
+        if self.item.encode is encode and maxlen == self.maxlen:
+            return encode(list(value))
+        items = list(map(self.item.encode, value))
+        if maxlen != self.maxlen:
+            items.insert(0, encode(msgpack.Ext(_BOUND, encode(maxlen))))
+        return array_of(items)
+
+    def _decode(self, data: bytes) -> Any:
+        items = items_of(data)
+        start, maxlen = self.bound_of(items)
+        values = self.item.decode_all(items[start:])
+        return deque(values, maxlen) if self.kind is deque else values
+
+    def inspect(self, value: Any, seen: Seen) -> None:
+        kind: type = value.__class__
+        if kind is not tuple:
+            self.claim(value, seen)
+        if kind is not self.kind:
+            self._check_kind(value)
+        if self.min_length or self.max_length is not None:
+            self._check_length(value)
+        if self.item.is_inspected:
+            items = value._touched() if isinstance(value, View) else value  # pyright: ignore[reportPrivateUsage] - hidden from users
+            self.item.inspect_all(items, seen)
+
+    def _check_kind(self, value: Any) -> None:
+        kind: type = value.__class__
+        if not issubclass(kind, list | tuple | deque):
+            raise self.misfit(value)
+        if self.kind is list and getattr(value, "maxlen", None) is not None:
+            raise self.misfit(value, "it would lose its maxlen")
+        if self.maxlen is not None and len(value) > self.maxlen:
+            raise self.misfit(value, f"its maxlen is {self.maxlen}")
+
+
+_decode_bound: Final[Callable[[Any], int | None]] = msgpack_decoder(int | None).decode
+
+
+def _with_whole_numbers(key: Any) -> Any:
+    """Convert `True` and `1.0`, which find the key 1."""
+    kind: type = key.__class__
+    if kind is tuple:
+        return tuple(map(_with_whole_numbers, key))
+    if hasattr(kind, "as_integer_ratio") and key == int(key):
+        return int(key)
+    return key

@@ -1,0 +1,92 @@
+"""Subclasses of a user's class whose attributes are read from a tree."""
+
+from collections.abc import Iterable
+from copy import deepcopy
+from typing import Any, NoReturn
+
+from paxos.errors import MisuseError
+from paxos.state_machine._evaluation.contents import without_views
+from paxos.state_machine._typed.effects import effect_attributes
+from paxos.state_machine._typed.running import RUNNING
+
+
+class _Unannounced:
+    """Comes before the user's class, so that no `__init_subclass__` learns of the subclass."""
+
+    __slots__ = ()
+
+    def __init_subclass__(cls) -> None:
+        pass
+
+
+def subclass_of(cls: Any, names: Iterable[str], members: dict[str, Any]) -> type:
+    """Return a subclass that passes for the class itself. `names` are those of its state."""
+    state = list(names)
+
+    def make(_cls: type, /, *args: Any, **kwargs: Any) -> Any:
+        return cls(*args, **kwargs)
+
+    def copy(machine: Any, memo: dict[int, Any]) -> Any:
+        """Return a plain instance with the same state."""
+        plain = cls.__new__(cls)
+        plain.active_version = machine.active_version
+        for name in state:
+            setattr(plain, name, deepcopy(without_views(getattr(machine, name)), memo))
+        return plain
+
+    namespace = {
+        "__slots__": (),
+        "__module__": cls.__module__,
+        "__qualname__": cls.__qualname__,
+        "__doc__": cls.__doc__,
+        "__new__": make,
+        "__deepcopy__": copy,
+        "__del__": object.__init__,  # does nothing, and faster than a function
+        **{attribute.name: attribute for attribute in effect_attributes(cls)},
+    }
+    subclass: type = type(cls)(cls.__name__, (_Unannounced, cls), namespace | members)
+    return subclass
+
+
+class _Attribute:
+    """Opens an attribute when a call first reads it. Then the instance has the value."""
+
+    def __init__(self, name: str, initial: Any) -> None:
+        self._name = name
+        self._initial = initial
+
+    def __get__(self, machine: Any, owner: type) -> Any:
+        if machine is None:
+            return deepcopy(self._initial)
+        state = machine.__dict__
+        call = state[RUNNING]
+        shape, path = call.attributes[self._name]
+        value = state[self._name] = call.open(shape, call.root[path[0]], path)
+        return value
+
+
+def running_class(cls: type, initial: dict[str, Any], others: dict[str, Any]) -> type:
+    """Return the class of the instance that one call runs on. `others` are not state."""
+
+    def delete(machine: Any, name: str) -> None:
+        if name in initial:
+            raise MisuseError(f"{name} cannot be deleted: set it to an empty value instead")
+        object.__delattr__(machine, name)
+
+    members: dict[str, Any] = {name: staticmethod(value) for name, value in others.items()}
+    members |= {name: _Attribute(name, value) for name, value in initial.items()}
+    return subclass_of(cls, initial, members | {"__delattr__": delete})
+
+
+def ended_class(cls: type) -> type:
+    """Return the class that such an instance gets if the user's code keeps it after its call."""
+
+    def refuse(*_args: object) -> NoReturn:
+        raise MisuseError(
+            f"this {cls.__name__} was kept from an earlier call: use the `self` of each call"
+        )
+
+    def get(machine: Any, name: str) -> Any:
+        return object.__getattribute__(machine, name) if name.startswith("__") else refuse()
+
+    return subclass_of(cls, (), {"__getattribute__": get, "__setattr__": refuse})

@@ -1,0 +1,55 @@
+"""How the attributes of one class fit one stored schema."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from paxos.state_machine._evaluation.builder import Builder, stored_name
+from paxos.state_machine._evaluation.cache import ScanCache
+from paxos.state_machine._evaluation.records import Record
+from paxos.state_machine._evaluation.schema import SCHEMA, Schema
+from paxos.state_machine._evaluation.shapes import Shape, encode
+from paxos.state_machine._evaluation.writing import encoded
+from paxos.state_machine._tree.nodes import Path, Root, split
+from paxos.state_machine._typed.stored_as import removed_from
+
+
+class Layout:
+    """The shapes of a class. Raises `SchemaError` if it conflicts. Any thread may use it."""
+
+    def __init__(
+        self, cls: type, hints: Mapping[str, Any], initial: Mapping[str, Any], stored: bytes | None
+    ) -> None:
+        removed = removed_from(cls)
+        schema = Schema(stored, cls.__name__, removed)
+        builder = Builder(schema)
+        names = {name: stored_name(name, hint) for name, hint in hints.items()}
+        schema.declare_fields("", cls.__name__, list(names.values()), removed)
+
+        self.attributes: dict[str, tuple[Shape, Path]] = {}
+        for name, hint in hints.items():
+            shape = builder.attribute(names[name], hint, initial[name])
+            self.attributes[name] = shape, (encode(names[name]),)
+        builder.finish()
+
+        self.stored = stored
+        self.schema = schema.finish()
+        """The stored schema, with all that this class adds."""
+
+        self.cache = ScanCache()
+        self.renames = builder.has_renames
+        shapes = [part for shape, _ in self.attributes.values() for part in shape.reachable()]
+        self.needs_origins = any(isinstance(it, Record) and it.keeps_origin for it in shapes)
+        self._initial = initial
+        self._keys = {path[0] for _, path in self.attributes.values()}
+        self._has_schema = self.schema == stored
+
+    def additions(self, root: Root, leaf_bytes: int) -> Root:
+        """Return what this class adds to a root: its schema, and the missing initial values."""
+        if self._has_schema and self._keys <= root.keys():
+            return {}
+        additions: Root = {} if self._has_schema else {SCHEMA: self.schema}
+        for name, (shape, (key,)) in self.attributes.items():
+            if isinstance(key, bytes) and key not in root:
+                shape.inspect(self._initial[name], {})
+                additions[key] = split(encoded(shape, self._initial[name]), leaf_bytes, 1)
+        return additions

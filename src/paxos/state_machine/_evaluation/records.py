@@ -1,0 +1,291 @@
+"""The shape of a record, and how it keeps the fields that only other releases know."""
+
+from collections.abc import Callable, Iterator, Mapping
+from contextvars import ContextVar
+from copy import deepcopy
+from typing import Any, Final, NamedTuple, cast
+
+from msgspec import NODEFAULT, UNSET, ValidationError, msgpack
+
+from paxos.errors import MisuseError
+from paxos.state_machine._evaluation.descriptions import Declared, Description, cached_properties
+from paxos.state_machine._evaluation.shapes import Anything, Seen, Shape, encode
+from paxos.state_machine._tree.nodes import (
+    NIL,
+    Node,
+    array_of,
+    entries_of,
+    items_of,
+    join,
+    map_of,
+)
+
+type Step = bytes | int
+"""The encoded name of a field, or its index if the record is stored as an array."""
+
+
+class Field(NamedTuple):
+    """A field that this code has."""
+
+    name: str
+    step: Step
+    shape: Shape
+    declared: Declared
+    default: bytes | None
+    """What a stored record means by lacking the field, if the schema says."""
+
+
+class Unknown(NamedTuple):
+    """A field that only other releases have."""
+
+    name: str
+    default: bytes | None
+    is_removed: bool
+    """Whether this code has declared that it no longer needs the field."""
+
+
+class Origin(NamedTuple):
+    """The stored form of a record that the running command has decoded."""
+
+    record: Any
+    shape: Record
+    node: Node
+    unknown: dict[Step, Node]
+
+
+ORIGINS: Final = ContextVar[dict[int, Origin] | None]("origins", default=None)
+"""By the ID of each record that holds more than its fields. Only a command needs them."""
+
+
+class Record(Shape):
+    """A map from the stored names of its fields, after the tag of a struct that has one.
+
+    A named tuple or an `array_like` struct is an array instead, in the order of the schema.
+    """
+
+    has_records = True
+    is_canonical = False
+
+    def __init__(self, place: str, annotation: Any, description: Description) -> None:
+        super().__init__(place, annotation, dict if description.is_dict else description.cls)
+        self.description = description
+        self.fields: list[Field] = []
+        self.unknown: dict[Step, Unknown] = {}
+        self.is_mutable = not description.is_frozen
+        self.is_model = description.is_model
+        self.has_extras = self.is_model and self.kind.model_config.get("extra") == "allow"
+        self.keeps_origin = False
+        self._tag = description.encoded_tag
+        self._get: Callable[[Any, str], Any] = _item if description.is_dict else getattr
+        self._names = frozenset(field.name for field in description.fields)
+        self._attributes = self._names | cached_properties(description.cls)
+        self._has_dict = description.cls.__dictoffset__ != 0 and not description.is_dict
+        self._has_private = self.is_model and bool(self.kind.__private_attributes__)
+        self._extra = Anything(f"an extra field of {place}", Any, object)
+        self._extra.finish()
+        self._inspected: list[Field] | None = None
+
+    def define(self, fields: list[Field], unknown: dict[Step, Unknown]) -> None:
+        """Set the fields. This is a step of its own, because they may refer to this shape."""
+        self.fields = fields
+        self.unknown = unknown
+        self.parts = [field.shape for field in fields]
+        self.keeps_origin = bool(unknown) or self._has_private or self._derives_attributes()
+        self.is_native &= self.description.is_native and not self.keeps_origin
+        self.is_exact &= self.description.compares_fields and not unknown
+
+    def _derives_attributes(self) -> bool:
+        if self.description.post_init is None:
+            return False
+        assigned = [vars(base).get("__static_attributes__", ()) for base in self.kind.__mro__]
+        return not self._attributes.issuperset(name for names in assigned for name in names)
+
+    def may_be(self, node: Node) -> bool:
+        if isinstance(node, bytes) or isinstance(node, list) != self.description.is_positional:
+            return False
+        entries = entries_in(node)
+        return all(entries.get(step) == tag for step, tag in self._tag.items())
+
+    def values_of(self, record: Any) -> Iterator[tuple[Field, Any]]:
+        """Yield each field with its value, which is UNSET if it is absent."""
+        for field in self.fields:
+            yield field, self._get(record, field.name)
+
+    def _encode(self, value: Any) -> bytes:
+        record = self._as_record(value)
+        entries: dict[Any, bytes] = dict(self._tag)
+        fields = self.fields
+        if self.kind is dict:
+            order = list(record)
+            fields = sorted(fields, key=lambda each: (*order, each.name).index(each.name))
+        for field in fields:
+            item = self._get(record, field.name)
+            if item is not UNSET:
+                entries[field.step] = field.shape.encode(item)
+        if self.has_extras:
+            for name, item in record.__pydantic_extra__.items():
+                entries[encode(name)] = encode(item)
+        origin = (ORIGINS.get() or {}).get(id(record)) if self.unknown else None
+        if origin is not None:
+            entries.update(self._carried(origin))
+        return self._row_of(entries) if self.description.is_positional else map_of(entries)
+
+    def _carried(self, origin: Origin) -> Iterator[tuple[Step, bytes]]:
+        """Match unknown fields by name, because the record may come from another place."""
+        steps = {field.name: step for step, field in self.unknown.items()}
+        for step, node in origin.unknown.items():
+            name = origin.shape.unknown[step].name
+            if name in steps:
+                yield steps[name], join(node)
+
+    def _row_of(self, entries: dict[int, bytes]) -> bytes:
+        items: list[bytes] = []
+        for index in range(max(entries, default=-1) + 1):
+            unknown = self.unknown.get(index)
+            filler = NIL if unknown is None or unknown.default is None else unknown.default
+            items.append(entries.get(index, filler))
+        return array_of(items)
+
+    def _decode(self, data: bytes) -> Any:
+        node: Any = items_of(data) if self.description.is_positional else entries_of(data)
+        return self.open(node, lambda shape, leaf, _: shape.decode(leaf))
+
+    def open(self, node: Node, read: Callable[[Shape, Any, Step], Any]) -> Any:
+        """Build a record from a branch. `read` returns the value of a stored field."""
+        entries = entries_in(node)
+        if self._tag and not self.may_be(node):
+            raise ValidationError(f"{self.place} is not a {self.kind.__name__}")
+        values: dict[str, Any] = {}
+        for field in self.fields:
+            if field.step in entries:
+                values[field.name] = read(field.shape, entries[field.step], field.step)
+            elif self.kind is not dict or field.declared.default is not UNSET:
+                values[field.name] = self._default_of(field)
+        if self.kind is dict:
+            names = {field.step: field.name for field in self.fields}
+            values = {names[step]: None for step in entries if step in names} | values
+        record = self.description.build(values)
+        if self.has_extras:
+            self._add_extras(record, entries)
+        origins = ORIGINS.get() if self.keeps_origin else None
+        if origins is not None:
+            unknown = {step: entries[step] for step in self.unknown if step in entries}
+            origins[id(record)] = Origin(record, self, node, unknown)
+        return record
+
+    def _default_of(self, field: Field) -> Any:
+        if field.default is not None:
+            return field.shape.decode(field.default)
+        if field.declared.factory is not None:
+            return field.declared.factory()
+        if field.declared.default is NODEFAULT:
+            raise ValidationError(f"Object missing required field `{field.name}`")
+        return deepcopy(field.declared.default)
+
+    def _add_extras(self, model: Any, entries: Mapping[Any, Node]) -> None:
+        declared = {*self.unknown, *(field.step for field in self.fields)}
+        for key, node in entries.items():
+            if key not in declared:
+                model.__pydantic_extra__[msgpack.decode(key)] = msgpack.decode(join(node))
+
+    def _as_record(self, value: Any) -> Any:
+        """Accept a plain tuple for a named one, which it equals."""
+        if type(value) is tuple and issubclass(self.kind, tuple):
+            return cast("Any", self.kind)(*cast("tuple[Any, ...]", value))
+        return value
+
+    def inspect(self, value: Any, seen: Seen) -> None:
+        if value.__class__ is not self.kind:
+            value = self._check_class(value)
+        if not self.description.is_frozen:
+            self.claim(value, seen)
+        elif self.unknown:
+            seen[id(value)] = value, self
+        if self._has_dict and (
+            self._has_private or not self._attributes.issuperset(value.__dict__)
+        ):
+            self._check_attributes(value)
+        elif self.kind is dict and not self._names.issuperset(value):
+            raise self.misfit(value, f"it declares no key {(value.keys() - self._names).pop()!r}")
+        if self.has_extras:
+            self._extra.inspect_all(value.__pydantic_extra__.values(), seen)
+        if self._inspected is None:
+            self._inspected = [field for field in self.fields if field.shape.is_inspected]
+        for field in self._inspected:
+            item = self._get(value, field.name)
+            if item is not UNSET:
+                field.shape.inspect(item, seen)
+
+    def _check_class(self, value: Any) -> Any:
+        record = self._as_record(value)
+        # `Page` and `Page[int]` are different classes in Pydantic.
+        if _generic_origin(record.__class__) is not _generic_origin(self.kind):
+            raise self.misfit(value, f"it would be read back as a {self.kind.__name__}")
+        return record
+
+    def _check_attributes(self, record: Any) -> None:
+        """Allow an attribute that is not a field only if each read derives it from the fields."""
+        fresh = self._others_of(self.decode(self.encode(record)))
+        for name, value in self._others_of(record).items():
+            if name in fresh and (_is_same(value, fresh[name]) or self._is_as_read(record, name)):
+                continue
+            raise MisuseError(
+                f"{self.kind.__name__}.{name} is not a field, so its value would be lost: "
+                "declare it as a field, or compute it in a property"
+            )
+
+    def _is_as_read(self, record: Any, name: str) -> bool:
+        if not self.keeps_origin:  # no method of the class assigns it in the usual way
+            return True
+        origin = (ORIGINS.get() or {}).get(id(record))
+        if origin is None:
+            return False
+        as_read = self._others_of(origin.shape.decode(join(origin.node)))
+        return _is_same(self._others_of(record)[name], as_read.get(name, UNSET))
+
+    def _others_of(self, record: Any) -> dict[str, Any]:
+        others = {name: item for name, item in vars(record).items() if name not in self._attributes}
+        if self._has_private:
+            others.update(record.__pydantic_private__ or {})
+        return others
+
+
+def entries_in(node: Any) -> Mapping[Any, Node]:
+    """Return the children of a record's branch, by step."""
+    entries: Mapping[Any, Node] = node if node.__class__ is dict else dict(enumerate(node))
+    return entries
+
+
+def check_unknown_fields(origins: dict[int, Origin], seen: Seen) -> None:
+    """Fail if a command has dropped a record with unknown fields, and made a new one like it.
+
+    A copy that `dataclasses.replace` has made looks just like that, so neither guess is safe.
+    """
+    made = {shape.kind for key, (_, shape) in seen.items() if key not in origins}
+    for key, origin in origins.items():
+        if key in seen or origin.shape.kind not in made:
+            continue
+        for step, node in origin.unknown.items():
+            field = origin.shape.unknown[step]
+            if not field.is_removed and node != field.default:
+                cls = origin.shape.description.cls.__name__
+                raise MisuseError(
+                    f"replacing a {cls} could lose its stored field {field.name!r}, which this "
+                    "code lacks: retry after the deploy. If the field is gone for good, add "
+                    f'`__paxos_removed__ = ("{field.name}",)` to {cls}'
+                )
+
+
+def _item(record: Any, name: str) -> Any:
+    return record.get(name, UNSET)
+
+
+def _generic_origin(cls: Any) -> object:
+    return getattr(cls, "__pydantic_generic_metadata__", {}).get("origin") or cls
+
+
+def _is_same(one: object, other: object) -> bool:
+    """Compare two values, unless their class has no notion of equality, like a lock."""
+    if type(one) is type(other) and type(one).__eq__ is object.__eq__:
+        return True
+    return (one == other) is True

@@ -1,0 +1,147 @@
+"""Finds what a command has changed, by encoding the values that it has touched."""
+
+from typing import Any, Final
+
+from msgspec import UNSET
+
+from paxos.errors import MisuseError
+from paxos.state_machine._evaluation.containers import SetShape
+from paxos.state_machine._evaluation.records import ORIGINS, Record, entries_in
+from paxos.state_machine._evaluation.shapes import INVALID, Shape
+from paxos.state_machine._evaluation.views import BaseView
+from paxos.state_machine._tree.changes import DELETE, SET, SPLICE, Change, differences
+from paxos.state_machine._tree.nodes import NIL, Node, Path, entries_of, join, size_of, split
+
+_MAX_SHRINKAGE: Final = 2
+"""Decoding and encoding never makes a value this many times smaller."""
+
+
+class Changes:
+    """The changes of one command."""
+
+    __slots__ = ("found", "growth", "leaf_bytes")
+
+    def __init__(self, leaf_bytes: int) -> None:
+        self.leaf_bytes = leaf_bytes
+        self.found: list[Change] = []
+        self.growth = 0
+        """The net number of bytes that they add."""
+
+    def write(self, shape: Shape, old: Any, value: Any, path: Path) -> None:
+        """Make the node at a path hold a value. `old` is that node, or None."""
+        is_branch = old is not None and type(old) is not bytes
+        if is_branch and self._update_branch(shape, old, value, path):
+            return
+        try:
+            data = shape.encode(value)
+            if data == old:
+                return
+            if old is not None and not shape.is_canonical and _means(shape, old, data):
+                return
+            if type(value) is not shape.verbatim:
+                data = shape.checked(data)
+        except MisuseError:
+            raise
+        except INVALID as error:
+            raise shape.misfit(value, error) from error
+        if data != old:
+            self._store(shape, old, data, path)
+
+    def _store(self, shape: Shape, old: Any, data: bytes, path: Path) -> None:
+        if old is None:
+            key = path[-1]
+            self.growth += len(data) + (len(key) if isinstance(key, bytes) else 0)
+        else:
+            self.growth += len(data) - size_of(old)
+        if len(data) <= self.leaf_bytes:
+            self.found.append((SET, path, data))
+            return
+        node = split(data, self.leaf_bytes, len(path))
+        if type(old) is dict and type(node) is dict and isinstance(shape, SetShape):
+            added = entries_of(data)
+            node = {key: NIL for key in entries_in(old) if key in added} | node
+        self.found += differences(old, node, path)
+
+    def _update_branch(self, shape: Shape, old: Node, value: Any, path: Path) -> bool:
+        """Write only the touched parts of a value. Return False if that is not possible."""
+        if isinstance(value, BaseView):
+            if value._node is not old:  # pyright: ignore[reportPrivateUsage] - hidden from users
+                return False
+            value._write(self, path)  # pyright: ignore[reportPrivateUsage] - hidden from users
+            return True
+        record = shape.of_node(old)
+        if not isinstance(record, Record) or not _has_same_fields(record, old, value):
+            return False
+        if record.description.post_init is not None:  # as decoding would, it checks and derives
+            record.description.post_init(value)
+        entries = entries_in(old)
+        for field, item in record.values_of(value):
+            node = entries.get(field.step)
+            if item is UNSET:
+                if node is not None:
+                    self.delete(node, (*path, field.step))
+            elif node is not None or not _is_default(field.shape, item, field.default):
+                self.write(field.shape, node, item, (*path, field.step))
+        return True
+
+    def delete(self, old: Node, path: Path) -> None:
+        """Delete a key."""
+        key = path[-1]
+        self.growth -= size_of(old) + (len(key) if isinstance(key, bytes) else 0)
+        self.found.append((DELETE, path))
+
+    def splice(
+        self, shape: Shape, old: list[Node], path: Path, part: range, new: list[Any]
+    ) -> None:
+        """Replace a part of an array by these values."""
+        nodes: list[Node] = []
+        for value in new:
+            data = encoded(shape, value)
+            self.growth += len(data)
+            nodes.append(split(data, self.leaf_bytes, len(path) + 1))
+        if part:
+            self.growth -= sum(map(size_of, old[part.start : part.stop]))
+        self.found.append((SPLICE, path, part.start, part.stop, nodes))
+
+
+def encoded(shape: Shape, value: Any) -> bytes:
+    """Encode a new value. Raises `MisuseError` if it does not fit."""
+    try:
+        data = shape.encode(value)
+        return data if type(value) is shape.verbatim else shape.checked(data)
+    except MisuseError:
+        raise
+    except INVALID as error:
+        raise shape.misfit(value, error) from error
+
+
+def _has_same_fields(shape: Record, old: Node, record: Any) -> bool:
+    """Whether a record can be written by setting the fields of this branch."""
+    if record.__class__ is not shape.kind or not shape.may_be(old) or shape.has_extras:
+        return False
+    if shape.description.is_positional:
+        is_complete = all(field.step in entries_in(old) for field in shape.fields)
+        if not is_complete or any(item is UNSET for _, item in shape.values_of(record)):
+            return False
+    if shape.kind is dict:
+        steps = {field.name: field.step for field in shape.fields}
+        if [steps[name] for name in record] != [key for key in old if key not in shape.unknown]:
+            return False
+    if not shape.unknown:
+        return True
+    origin = (ORIGINS.get() or {}).get(id(record))
+    return origin is not None and origin.node is old
+
+
+def _is_default(shape: Shape, value: Any, default: bytes | None) -> bool:
+    return default is not None and encoded(shape, value) == default
+
+
+def _means(shape: Shape, old: Node, data: bytes) -> bool:
+    """Whether only reading has changed the encoding, as when it fills in a new field's default."""
+    if size_of(old) > _MAX_SHRINKAGE * len(data) + 64:
+        return False
+    try:
+        return shape.encode(shape.decode(join(old))) == data
+    except INVALID:  # a value that cannot be read can still be replaced
+        return False
