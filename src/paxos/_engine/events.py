@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
 import paxos.state_machine
 from paxos._engine.capacity.headroom import Free
@@ -156,11 +158,28 @@ class Restore(Immutable, Generic[M], gc=True):
             self.chunks.close()
 
 
-AnyTask: TypeAlias = DiskTask | Restore[Any]
+class CodeJob(ABC):
+    """A task that runs the user's code, and so may take any time. It needs a thread of its own."""
+
+    is_query: ClassVar[bool] = False
+    """Queries and commands each have one job at a time, and must not wait for each other."""
+
+    @abstractmethod
+    def perform(self, must_stop: Callable[[], bool]) -> None:
+        """Do the work, or a part of it if `must_stop` says so. The job keeps its own results."""
+
+
+class Abandon(Immutable, gc=True):
+    """A task that ends a `CodeJob` which has run out of time. Neither needs a `JobDone`."""
+
+    job: CodeJob
+
+
+AnyTask: TypeAlias = DiskTask | Restore[Any] | CodeJob | Abandon
 
 
 class JobDone(Immutable, gc=True):
-    """Input: a disk task has finished with a result or an error."""
+    """Input: a task has finished with a result or an error."""
 
     job: AnyTask
     result: Any = None

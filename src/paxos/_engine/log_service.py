@@ -23,6 +23,7 @@ from paxos._engine.events import (
     CallBatch,
     Called,
     Client,
+    CodeJob,
     FilesChanged,
     HostFailed,
     HostInput,
@@ -57,7 +58,11 @@ from paxos._engine.leadership.preface import (
     newest_objects,
 )
 from paxos._engine.leadership.wall_clocks import MajorityClock
+from paxos._engine.once.evaluate import Evaluate
+from paxos._engine.once.pipeline import Outlets, Pipeline
+from paxos._engine.once.routing import Routing
 from paxos._engine.pacing.budget import Clock, stopped_clock
+from paxos._engine.pacing.defaults import DEFAULT_COMMAND_SECONDS
 from paxos._engine.pacing.round_trips import RoundTrips
 from paxos._engine.pacing.timeouts import stretched
 from paxos._engine.replication.catch_up import CatchUp
@@ -207,6 +212,7 @@ class LogService(Generic[M]):
         clocks: The members' wall clocks. Without them, timers do not count downtime.
         aligned_snapshots: Whether a snapshot starts exactly at its slot, even within a batch of
             entries, so that all nodes can compare it.
+        max_command_seconds: How long a command may run, if it runs on the leader only.
     """
 
     _now = -NEVER
@@ -253,6 +259,7 @@ class LogService(Generic[M]):
         unix_time: Clock = stopped_clock,
         clocks: MajorityClock | None = None,
         aligned_snapshots: bool = False,
+        max_command_seconds: float = DEFAULT_COMMAND_SECONDS,
     ) -> None:
         self._machine = machine
         self._store = store
@@ -301,8 +308,23 @@ class LogService(Generic[M]):
         self._refused: dict[str, float] = {}
         """The peers that refuse this node's connections, and when each last did."""
 
+        self._pipeline = self._new_pipeline(max_command_seconds)
         if self.is_outdated:
             self._retire()
+
+    def _new_pipeline(self, max_command_seconds: float) -> Pipeline | None:
+        if not self._requests.may_run_once:
+            return None
+        return Pipeline(
+            self._machine,
+            self._requests,
+            Routing(self._requests),
+            self.quota,
+            self._out,
+            Outlets(self._append, self._submit_to_log, self._refusal, self._preface.unix_time),
+            max_pending=self._max_waiting,
+            max_command_seconds=max_command_seconds,
+        )
 
     def _new_schedule(self, *, is_aligned: bool) -> SnapshotSchedule:
         schedule = SnapshotSchedule(
@@ -366,7 +388,10 @@ class LogService(Generic[M]):
     @property
     def queue_delay(self) -> float:
         """How long the oldest queued command or query has waited for its turn, in seconds."""
-        return max(self._admission.queue_delay(self._now), self._requests.queue_delay)
+        delay = max(self._admission.queue_delay(self._now), self._requests.queue_delay)
+        if self._pipeline is None:
+            return delay
+        return max(delay, self._pipeline.admission.queue_delay(self._now))
 
     def not_ready_reason(self, now: float) -> str:
         """Return why this node is not ready to serve clients, or an empty string."""
@@ -432,6 +457,8 @@ class LogService(Generic[M]):
         batches_due = self._held_until
         if batches_due == NEVER:
             batches_due = min(self._proposing.due, self._reading.due)
+        if self._pipeline is not None:
+            batches_due = min(batches_due, self._pipeline.due)
         election_due = max(self._pace.deadline(self._machine.node), self._election_paused_until)
         return min(
             election_due,
@@ -485,9 +512,7 @@ class LogService(Generic[M]):
         now = self._now
         match input:
             case JobDone():
-                self._catch_up.task_done(input, self.node.log.chosen_below, now)
-                if self.leads and (unfit := self._catch_up.unfit_leaders(now)):
-                    self._leader_transfer.hand_over(now, unfit)
+                self._on_job_done(input)
             case ReplaceState(source):  # a leader must apply its entries, so it steps down first
                 self._catch_up.replace_state("" if self.leads else source, now)
             case PartReceived(sender, part):
@@ -509,6 +534,17 @@ class LogService(Generic[M]):
                 self._on_host_input(input)
             case _:
                 assert_never(input)
+
+    def _on_job_done(self, done: JobDone) -> None:
+        now = self._now
+        if isinstance(done.job, CodeJob) and done.error is not None:
+            raise done.error  # a job keeps the errors of the user's code, so this one is ours
+        if isinstance(done.job, Evaluate) and self._pipeline is not None:
+            self._pipeline.end_job(done.job, now)
+            return
+        self._catch_up.task_done(done, self.node.log.chosen_below, now)
+        if self.leads and (unfit := self._catch_up.unfit_leaders(now)):
+            self._leader_transfer.hand_over(now, unfit)
 
     def _give_up_leading(self, input: Stop | StepDown) -> None:
         self._thrifty.flush()
@@ -731,7 +767,9 @@ class LogService(Generic[M]):
         # Work that has not reached the machine yet needs another call.
         deferred = self._deferred.envelopes
         is_preparing = self._is_taking_over or self._first_entry.rest
-        self._is_dirty = bool(out.orders or has_calls or deferred or is_preparing)
+        # An entry may have made a timer due, or ended what the pipeline was waiting for.
+        may_advance = events and self._pipeline
+        self._is_dirty = bool(out.orders or has_calls or deferred or is_preparing or may_advance)
         # If a save was already in flight, `persisted` must ask for a call that saves what is new.
         self._changed_while_saving = self._is_saving
         if ready.persist is not None:
@@ -826,13 +864,18 @@ class LogService(Generic[M]):
         elif not request.startswith(FROM_CLIENTS):
             reason = "this is not a client request. To activate a version, ask the leader"
             self._reply(client, Declined(number, reason))
-        elif denial := self.quota.denial(call):
+        elif self._pipeline is None or not self._pipeline.offer(client, call, self._now):
+            self._submit_to_log(client, call)
+
+    def _submit_to_log(self, client: Client, call: Submit) -> None:
+        """Append a client's request itself, if the cluster has room for it."""
+        if denial := self.quota.denial(call):
             if denial is Denial.REFUSED and self.leads:
-                self._reply(client, ClusterFull(number, self.quota.reason()))
+                self._reply(client, ClusterFull(call.number, self.quota.reason()))
             else:  # a follower that held it might win the election, and propose it unchecked
-                self._reply(client, self._refusal(number))
-        else:
-            self._propose(client, call)
+                self._reply(client, self._refusal(call.number))
+        elif not self._admission.offer(client, call, self._now):
+            self._reply(client, self._refusal(call.number))
 
     def _compare(self, number: int) -> LogReply:
         if self.is_stopping or self.is_outdated:
@@ -960,6 +1003,8 @@ class LogService(Generic[M]):
     def give_up(self) -> None:
         """Reply to all waiting clients before stopping. Their commands have an unknown outcome."""
         self._is_dirty = True
+        if self._pipeline is not None:
+            self._pipeline.give_up()
         self._admission.admit_all()
         self._proposing.waiting.clear()
         self._requests.give_up_all(Unclear)
@@ -976,7 +1021,7 @@ class LogService(Generic[M]):
         """Pass the clients' requests on to the machine."""
         replica = self._requests.replica
         self._held_until = NEVER
-        if self._is_taking_over or self._first_entry.rest:
+        if self._is_taking_over or self._first_entry.rest or self._pipeline:
             self._prepare_for_calls()
         has_requests = self._admission.has_commands or self._reading.waiting
         has_work = has_requests or replica.is_blank or self._members.waiting or self._out.orders
@@ -1008,12 +1053,29 @@ class LogService(Generic[M]):
         while self._out.orders:  # inputs for the machine from the service's components
             machine.receive(self._out.orders.pop(0), now)
 
+    def _advance_pipeline(self, pipeline: Pipeline) -> None:
+        """Let the calls of the user's class wait for a leader, as other requests do."""
+        held_until = NEVER
+        replica = self._requests.replica
+        if pipeline.admission.has_commands:
+            awaits_first_entry = replica.is_blank and self._first_entry.propose(
+                replica, self._leaderless_since, self._now
+            )
+            is_preparing = awaits_first_entry or self._is_taking_over
+            held_until = self._hold_deadline(is_preparing=is_preparing)
+        leads = self.leads and self._trust.may.lead and not replica.is_blank
+        pipeline.advance(self._now, leads=leads, held_until=held_until)
+
     def _prepare_for_calls(self) -> None:
-        """Propose what a new leader must put before the first call."""
+        """Propose what a new leader must put before the first call, and then the records."""
         if self._is_taking_over:
             self._activate_objects()
-        if self._first_entry.rest and self._machine.stopped is None:
+        if self._machine.stopped is not None:
+            return
+        if self._first_entry.rest:
             self._first_entry.propose_rest(self.replica, self._now)
+        if self._pipeline is not None:
+            self._advance_pipeline(self._pipeline)
 
     def _append(self, commands: list[bytes]) -> None:
         """Append a batch in parts, because the log refuses any batch larger than its queue."""
@@ -1053,6 +1115,8 @@ class LogService(Generic[M]):
             case CommandsRefused(commands):
                 self.stats.gave_up()
                 self._admission.interrupted()
+                if self._pipeline is not None:
+                    self._pipeline.on_refused(commands)
                 self._requests.give_up(commands, self._refusal)
             case EntriesWanted(recipient, slot):
                 self._catch_up.read_for(recipient, slot, self._now)
@@ -1093,6 +1157,8 @@ class LogService(Generic[M]):
         Clients whose commands were never proposed are redirected instead.
         """
         self._lost_leadership = False
+        if self._pipeline is not None:
+            self._pipeline.give_up()
         self._admission.interrupted()
         self._admission.admit_all()
         self._requests.give_up_all(Unclear, but=self._proposing.waiting)

@@ -10,8 +10,10 @@ from paxos.cli.output import FAILED, OK, Answer, Output
 from paxos.cli.values import utf8
 from paxos.errors import MisuseError
 from paxos.objects._client.client import ObjectClient
+from paxos.objects._machine.failed_calls import MAX_LISTED
 from paxos.objects._machine.machine import Objects
 from paxos.runtime import Cluster, LogClient
+from paxos.state_machine import Call
 from paxos.state_machine._errors import UnknownCommandError
 
 
@@ -49,15 +51,22 @@ async def _run(cluster: Cluster, options: argparse.Namespace, out: Output) -> An
 
 
 async def _list(client: ObjectClient, keys: list[bytes] | None, out: Output) -> list[object]:
-    query = client.marked(Objects.list_failed.call(keys))
     try:
-        failed = await client.client.ask(query, timeout=client.timeout)
+        failed = await _ask(client, Objects.list_failed.call(keys))
     except UnknownCommandError:  # the log has no objects yet
         failed = []
     for timer in failed:
         out.print(f"{timer.attribute}[{timer.key}]  {timer.call}  {timer.reason}")
-    out.print(f"Failed timers: {len(failed)}")
+    count = len(failed)
+    if count == MAX_LISTED:
+        count = await _ask(client, Objects.count_failed.call(keys))
+    shown = f" (the oldest {len(failed)} are shown)" if count > len(failed) else ""
+    out.print(f"Failed timers: {count}{shown}")
     return [timer._asdict() for timer in failed]
+
+
+async def _ask[R](client: ObjectClient, query: Call[R]) -> R:
+    return await client.client.ask(client.marked(query), timeout=client.timeout)
 
 
 def _encode_keys(words: list[str]) -> list[bytes]:

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 
 from paxos.blocking._loop_thread import LoopThread, ThreadCall
 from paxos.errors import FaultError
+from paxos.runtime._driver.code_thread import Pacing
 from paxos.runtime._driver.disk_thread import Discard, DiskThread, WhenDone
 from paxos.testing._virtual_loop import Pace, VirtualLoop
 
@@ -36,6 +37,11 @@ class VirtualDiskThread(DiskThread):
         del discard  # a cancelled call never runs, so there is no result to discard
         await asyncio.sleep(SYNC_SECONDS)
         return call()
+
+    @staticmethod
+    def pacing_of_code(time_limit: float) -> Pacing:
+        """Block until the user's code has ended, so that it takes no virtual time."""
+        return Pacing(patience=time_limit, turn=time_limit / 10)
 
     def _wake(self) -> None:
         """Do nothing, because there is no thread."""

@@ -17,7 +17,8 @@ from operator import attrgetter
 from typing import Final
 
 from paxos._engine.calls.fair_queue import MAX_QUEUE_DELAY, FairQueue
-from paxos._engine.calls.requests import REQUEST_BYTES, Batcher, PendingRequests
+from paxos._engine.calls.requests import Batcher
+from paxos._engine.calls.waiting import REQUEST_BYTES, WaitingClients
 from paxos._engine.events import Client
 from paxos._engine.pacing.delay_window import REQUEST_COST, DelayWindow
 from paxos._engine.replication.link import MIN_RATE
@@ -73,7 +74,7 @@ class Admission:
 
     def __init__(
         self,
-        requests: PendingRequests,
+        requests: WaitingClients,
         refusal: Callable[[int], LogReply],
         *,
         batch_size: int,

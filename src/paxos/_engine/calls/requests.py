@@ -1,7 +1,5 @@
 """Pending client requests: batching them, and replying once they are applied.
 
-A command is identified by its bytes, which include its session and sequence number.
-
 Entries and queries each have a `TimeBudget`. What exceeds it waits for the next tick, so that slow
 commands delay neither heartbeats nor each other's replies.
 """
@@ -14,6 +12,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from paxos._engine.calls.fair_queue import MAX_QUEUE_DELAY, FairQueue
 from paxos._engine.calls.long_poll import LongPolls, Query
 from paxos._engine.calls.terms import Terms
+from paxos._engine.calls.waiting import REQUEST_BYTES, WaitingClients
 from paxos._engine.events import Client, Note, Outputs
 from paxos._engine.pacing.budget import Clock, TimeBudget, stopped_clock
 from paxos._engine.pacing.delay_window import REQUEST_COST
@@ -38,9 +37,6 @@ from paxos.state_machine._replica.replica import Replica, executor_of
 
 MAX_BATCH_DELAY = 0.004
 """The maximum seconds that a request waits for its batch to fill. A lone client never waits."""
-
-REQUEST_BYTES = 4096
-"""Every this many bytes of pending requests count as one more request, which bounds memory."""
 
 MAX_HELD_BYTES = 8 << 20
 """A held replica counts as behind once the entries that wait for it have this many bytes."""
@@ -127,7 +123,7 @@ class _WaitingQuery(NamedTuple):
     """When its read started, or `NEVER` for a stale query."""
 
 
-class PendingRequests:
+class PendingRequests(WaitingClients):
     """Applies entries to the replica in order, and replies to the waiting clients."""
 
     def __init__(
@@ -139,6 +135,7 @@ class PendingRequests:
         is_leading: bool = True,
     ) -> None:
         """`clock` measures how long commands and queries run."""
+        super().__init__(out)
         self.replica = replica
         self.terms = Terms(is_leading=is_leading)
         self._executor = executor_of(replica)
@@ -160,16 +157,6 @@ class PendingRequests:
         self._entry_budget = TimeBudget(clock)
         self._query_budget = TimeBudget(clock)
         self.polls = LongPolls(self._answer_to, out, lambda: self.replica.machine, clock)
-        self._out = out
-        self._commands: dict[bytes, list[tuple[Client, int]]] = {}
-        """For each pending command, the clients that wait for it, with their request numbers."""
-
-        self.urgent: set[bytes] = set()
-        """The pending commands that are urgent. They do not use up the room of other requests."""
-
-        self.command_cost = 0
-        """The cost of all pending commands, as a `DelayWindow` counts it."""
-
         self._queries: list[_WaitingQuery] = []
         """A heap of the queries that wait for a slot to be applied."""
 
@@ -193,12 +180,6 @@ class PendingRequests:
         """The number of pending requests."""
         count = len(self._commands) + len(self._queries)
         return count + len(self._runnable) if self._runnable.cost else count
-
-    @property
-    def waiting(self) -> int:
-        """Like `count`, but large commands count several times."""
-        command_bytes = self.command_cost - REQUEST_COST * len(self._commands)
-        return self.count + command_bytes // REQUEST_BYTES
 
     @property
     def is_behind(self) -> bool:
@@ -229,6 +210,11 @@ class PendingRequests:
         return max(0.0, self.now - self._runnable.oldest)
 
     @property
+    def may_run_once(self) -> bool:
+        """Whether this node's code allows the user's commands to run on the leader only."""
+        return self._executor.switch.blueprint is not None
+
+    @property
     def sessions(self) -> Sessions:
         """The sessions of the replica."""
         return self._executor.sessions
@@ -237,10 +223,6 @@ class PendingRequests:
     def unapplied_bytes(self) -> int:
         """The size of the chosen commands that have yet to be applied."""
         return sum(command_bytes_of(entry) for _, entry in self._unapplied)
-
-    def is_pending(self, request: bytes) -> bool:
-        """Whether a client is waiting for this command."""
-        return request in self._commands
 
     def waiting_before(self, query: Query, batches: list[list[Query]]) -> int:
         """Return `waiting` without `urgent`, plus these batches, which have no read point yet.
@@ -255,27 +237,6 @@ class PendingRequests:
         for batch in batches:
             size += sum(len(other.payload) for other in batch)
         return count + size // REQUEST_BYTES
-
-    def wait_for(self, request: bytes, client: Client, number: int) -> bool:
-        """Reply to this client once the request is applied. Return False for a duplicate."""
-        clients = self._commands.get(request)
-        if clients is None:
-            self._commands[request] = [(client, number)]
-            self.command_cost += len(request) + REQUEST_COST
-            return True
-        clients.append((client, number))
-        return False
-
-    def give_up(self, requests: Iterable[bytes], reply: Callable[[int], LogReply]) -> None:
-        """Send this reply to all clients that wait for these requests."""
-        for request in requests:
-            for client, number in self._pop(request):
-                self._out.replies.append((client, reply(number)))
-
-    def give_up_all(self, reply: Callable[[int], LogReply], but: Iterable[bytes] = ()) -> None:
-        """Send this reply to all waiting clients, except for the requests in `but`."""
-        kept = frozenset(but)
-        self.give_up([request for request in self._commands if request not in kept], reply)
 
     def chosen(self, slot: int, entry: Entry[bytes]) -> None:
         """Apply an entry, now or later. Raises the errors of `Replica.apply`.
@@ -448,20 +409,12 @@ class PendingRequests:
         earlier_replies = len(replies)
         has_success = False
         for request, outcome in zip(commands, outcomes, strict=True):
-            for client, number in self._pop(request):
+            for client, number in self.pop(request):
                 replies.append((client, Answered(number, outcome)))
                 has_success = has_success or outcome.verdict in SUCCESSES
         self.answered += len(replies) - earlier_replies
         if has_success:
             self.terms.answered_below = slot + 1
-
-    def _pop(self, request: bytes) -> list[tuple[Client, int]]:
-        clients = self._commands.pop(request, None)
-        if clients is None:
-            return []
-        self.urgent.discard(request)
-        self.command_cost -= len(request) + REQUEST_COST
-        return clients
 
     def _answer_queries(self) -> None:
         if self._is_held:

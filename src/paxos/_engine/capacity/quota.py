@@ -69,8 +69,9 @@ class Quota:
         """In bytes. With 0, nothing is refused, whatever the headroom."""
 
         self.headroom = HeadroomTable()
-        self.has_marked_commands = bool(marked_commands(requests.replica.machine))
-        """Whether the user's class has commands with `adds_data`."""
+        is_any_marked = bool(marked_commands(requests.replica.machine))
+        self.has_marked_commands = is_any_marked or requests.may_run_once
+        """Whether commands of the user's class are refused, by `adds_data` or by their effect."""
 
         self._requests = requests
         self._machine = machine
@@ -132,6 +133,13 @@ class Quota:
             self.headroom.admitted += len(call.request)
         return None
 
+    def denial_of_growth(self) -> Denial | None:
+        """Return None if the state of the user's class may grow."""
+        if not self.limit or self._has_room_for_any_call():
+            return None
+        excess = self._excess()
+        return self._kind_of_denial(excess) if excess >= 0 or self._is_short() else None
+
     def _has_room_for_any_call(self) -> bool:
         requests = self._requests
         pending = requests.command_cost
@@ -143,14 +151,20 @@ class Quota:
         return self.headroom.all_have_room(self._data + pending)
 
     def _denial_near_limit(self, call: Submit) -> Denial | None:
-        # The limit concerns only the objects.
-        excess = self._used_with_pending() - self.limit if self._is_metered else -1
+        excess = self._excess()
         is_short = self._is_short()
         if (excess >= 0 or is_short) and self._refuses_when_full(call, excess, is_short=is_short):
-            is_certain = excess >= 0 or self._is_certainly_short()
-            # An inherited write counts twice if its client retries, and this may be that retry.
-            return Denial.REFUSED if is_certain and not self._inherited else Denial.POSTPONED
+            return self._kind_of_denial(excess)
         return None
+
+    def _excess(self) -> int:
+        """Return by how many bytes the objects exceed the limit, which concerns only them."""
+        return self._used_with_pending() - self.limit if self._is_metered else -1
+
+    def _kind_of_denial(self, excess: int) -> Denial:
+        is_certain = excess >= 0 or self._is_certainly_short()
+        # An inherited write counts twice if its client retries, and this may be that retry.
+        return Denial.REFUSED if is_certain and not self._inherited else Denial.POSTPONED
 
     def postpones(self, call: Submit) -> bool:
         """Whether this call must be retried after this node has compacted its log."""

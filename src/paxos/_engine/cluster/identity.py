@@ -12,7 +12,12 @@ from functools import partial
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
 
-from paxos._engine.leadership.preface import Preface, first_version, needs_first_entry
+from paxos._engine.leadership.preface import (
+    Preface,
+    first_version,
+    needs_first_entry,
+    starts_with_records,
+)
 from paxos._wire.reports import NodeInfo
 from paxos._wire.rpc import Identify, LogCall
 from paxos.codec._decision import MalformedError
@@ -22,6 +27,8 @@ from paxos.state_machine._calls.sessions import (
     MAX_POSITION,
     ActivateVersion,
     Origin,
+    Request,
+    StartRecords,
     decode_request,
     encode_request,
 )
@@ -40,6 +47,8 @@ one.
 
 _MAX_OBJECTS_VERSION: Final = 15
 """An encoded origin has four bits for the version of shared objects."""
+
+_START_RECORDS: Final = encode_request(StartRecords())
 
 
 def is_identify(call: LogCall) -> bool:
@@ -141,9 +150,9 @@ def why_not_grow(in_file: Collection[str]) -> str:
 
 
 def is_only_origin(entry: Entry[bytes]) -> bool:
-    """Whether an entry only records an origin, so that any state machine can apply it."""
+    """Whether an entry only starts a cluster, so that the log belongs to no state machine yet."""
     with suppress(MalformedError):
-        if isinstance(entry, Commands) and len(entry.commands) == 1:
+        if isinstance(entry, Commands) and entry.commands[1:] in {(), (_START_RECORDS,)}:
             request = decode_request(entry.commands[0])
             return isinstance(request, ActivateVersion) and request.version >= BOOTSTRAP
     return False
@@ -254,7 +263,9 @@ class FirstEntry:
             supported, _ = parts_of(version)
             objects = min(objects, supported)
         packed = BOOTSTRAP + objects * MAX_POSITION + origin.position
-        requests = [ActivateVersion(packed, origin.cluster_id)]
+        requests: list[Request] = [ActivateVersion(packed, origin.cluster_id)]
+        if starts_with_records(replica):
+            requests.append(StartRecords())
         preface: list[bytes] = []
         if objects:
             preface = self._preface.commands(replica, partial(knows, version_of(objects, 1)))

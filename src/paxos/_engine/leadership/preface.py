@@ -41,6 +41,18 @@ def first_version(replica: Replica[Any], peer_versions: Iterable[int]) -> int:
     return min(parts_of(version)[1] for version in (replica.machine.version, *peer_versions))
 
 
+def starts_with_records(replica: Replica[Any]) -> bool:
+    """Whether the first entry lets the user's class run on the leader only.
+
+    A restored cluster has a state, so it needs a boundary.
+    """
+    # Clients import this module too, and must not load the replica.
+    from paxos.state_machine._replica.replica import RESTORED_FROM, executor_of  # noqa: PLC0415 - see above
+
+    may_run_once = executor_of(replica).switch.blueprint is not None
+    return may_run_once and replica.applied_below < RESTORED_FROM
+
+
 def needs_first_entry(replica: Replica[Any]) -> bool:
     """Whether the first entry gives the user's class its time, or a later version."""
     machine: object = replica.machine

@@ -14,3 +14,6 @@ SILENCE_TIMEOUTS = 2.5
 
 By then, a hung leader has been replaced.
 """
+
+DEFAULT_COMMAND_SECONDS = 15.0
+"""How long a command may run on the leader."""

@@ -1,4 +1,4 @@
-"""The timers whose commands have failed through a bug. An operator can run them again."""
+"""The timers whose commands have failed. An operator can run them again."""
 
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -13,9 +13,12 @@ from paxos.state_machine._classes.parameters import NAMED
 
 MAX_FAILED: Final = 1000
 MAX_FAILED_BYTES: Final = 4 << 20
+"""The limits for a class that runs on every node. They decide results, and so never change."""
+
+MAX_LISTED: Final = 1000
 
 TEXT_BYTES: Final = 200
-"""The size to which each text is cut, so that the list of all failed timers fits into a result."""
+"""The size to which each text is cut, so that a list of failed timers fits into a result."""
 
 
 class FailedTimer(NamedTuple):
@@ -36,9 +39,14 @@ class FailedCallStore(CallStore):
         is_full = len(self.failed_timers) >= MAX_FAILED or size > MAX_FAILED_BYTES
         if is_full or timer in self.calls:
             return False
-        self.failed_timers[timer] = call, reason[:TEXT_BYTES]
-        self.failed_bytes = size
+        self.add_failed_call(timer, call, reason)
         return True
+
+    def add_failed_call(self, timer: Timer, call: bytes, reason: bytes) -> None:
+        """Keep a timer that has just failed, unless its own command has set it again."""
+        if timer not in self.calls:
+            self.failed_timers[timer] = call, reason[:TEXT_BYTES]
+            self.failed_bytes += len(timer[2]) + len(call)
 
     @command(since=KEEPS_FAILED_TIMERS)
     def retry_failed(self, keys: list[bytes] | None) -> int:
@@ -60,17 +68,27 @@ class FailedCallStore(CallStore):
 
     @query
     def list_failed(self, keys: list[bytes] | None) -> list[FailedTimer]:
-        """Describe the failed timers with these keys, or all, oldest first."""
+        """Describe the `MAX_LISTED` oldest failed timers with these keys, or with any."""
         described: list[FailedTimer] = []
-        for timer in self._failed_with(keys):
+        for timer in self._failed_with(keys)[:MAX_LISTED]:
             call, reason = self.failed_timers[timer]
             texts = timer[1], key_text(timer), _call_text(call), reason.decode(errors="ignore")
             described.append(FailedTimer(*map(_cut, texts)))
         return described
 
+    @query
+    def count_failed(self, keys: list[bytes] | None) -> int:
+        """Count the failed timers with these keys, or all."""
+        return len(self._failed_with(keys))
+
     def _failed_with(self, keys: list[bytes] | None) -> list[Timer]:
         wanted = set(keys or ())
         return [timer for timer in self.failed_timers if keys is None or timer[2] in wanted]
+
+
+def timer_text(timer: Timer) -> str:
+    """Name a user's timer, by its attribute and key."""
+    return f"{timer[1]}[{key_text(timer)}]"
 
 
 def key_text(timer: Timer) -> str:

@@ -16,14 +16,16 @@ from paxos._history.heap_checks import CHECKS_HEAPS
 from paxos._history.rules import REVISED_RULES
 from paxos.errors import MisuseError
 from paxos.objects._machine.calls import LATEST_TIME
-from paxos.objects._machine.failed_calls import key_text
+from paxos.objects._machine.failed_calls import timer_text
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import SAFE_DEFAULTS, SERVES_MACHINES, Timer
 from paxos.objects._node.effect_host import EffectHost, change
 from paxos.objects._node.memory import adds_data, largest_of, usage_of
+from paxos.objects._node.record_host import ObjectsHost
 from paxos.objects._node.ticking import start_clock
 from paxos.state_machine._calls.composite import Composite, TimerCounts, Usage
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, name_of
+from paxos.state_machine._classes.backing import BACKING
 from paxos.state_machine._classes.collisions import check_identity
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._disk.machine import DiskStateMachine
@@ -71,6 +73,7 @@ class MachineWithObjects(StateMachine, Topics, Composite):
     def __init__(self, _own: TypedStateMachine | None = None) -> None:
         self.own = self.make() if _own is None else _own
         self.objects = self._objects_class()
+        self.record_host = ObjectsHost(self.objects, self.make)
         self._host: EffectHost | None = None
         self._has_database = isinstance(self.own, DiskStateMachine)
         if self._has_database:
@@ -180,7 +183,7 @@ class MachineWithObjects(StateMachine, Topics, Composite):
 
     def describe_taken(self) -> str:
         """Name the timer from `take_due`, by its attribute and key."""
-        return f"{self._taken[1]}[{key_text(self._taken)}]"
+        return timer_text(self._taken)
 
     def keep_taken(self, command: bytes, reason: bytes) -> bool:
         """Keep the timer from `take_due`, which has failed. Return False if that is impossible."""
@@ -300,6 +303,8 @@ class MachineWithObjects(StateMachine, Topics, Composite):
     def on_new_cluster(self, position: int) -> None:
         """Let both machines discard the state that belonged to the log before a restore."""
         self.objects.run_kept(partial(self.objects.on_new_cluster, position))
+        if BACKING in vars(self.own):  # its leader runs the hook
+            return
         own = self._active
         reset = partial(own.on_new_cluster, position)
         if self._host is None:

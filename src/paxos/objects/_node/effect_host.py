@@ -9,9 +9,11 @@ from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.timers import CALL
+from paxos.objects._values.stored_coder import stored_coder_for
 from paxos.state_machine._classes.application import TypedStateMachine
 from paxos.state_machine._disk.receipts import checksum_of_effect
 from paxos.state_machine._errors import CommandError, MachineError, words
+from paxos.state_machine._once.host import JobQueue
 from paxos.state_machine._typed.effects import (
     CancelTimer,
     Effect,
@@ -22,7 +24,6 @@ from paxos.state_machine._typed.effects import (
     in_fixed_order,
 )
 from paxos.state_machine._typed.undo import Changes
-from paxos.state_machine._values.serializers import coder_for
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -45,14 +46,8 @@ class EffectHost:
         self._objects = objects
         self._is_in_command = False
         self._checksum = 0
-        self.has_timers = False
-        self._queue_kinds: dict[str, str] = {}
-        for attribute in effect_attributes(type(own)):
-            if attribute.jobs is None:
-                self.has_timers = True
-            else:
-                coder = coder_for(attribute.jobs.codec.annotation)
-                self._queue_kinds[attribute.name] = f"queue[{coder.kind}]"
+        self.has_timers = any(each.jobs is None for each in effect_attributes(type(own)))
+        self._queues = queues_of(type(own))
 
     def now(self) -> datetime:
         """Return the time that the log has recorded."""
@@ -66,12 +61,10 @@ class EffectHost:
         if not self._is_in_command:
             raise MisuseError(f"only a command that was sent to the cluster can change {name}")
         check_effects_were_allowed(self._objects)
-        found = self._objects.objects.get(name) if isinstance(effect, PutJob) else None
-        if found is not None and found.kind != self._queue_kinds[name]:
-            raise MisuseError(
-                f"the shared object {name!r} is a {found.kind}, but the outbox needs a "
-                f"{self._queue_kinds[name]}: correct the clients that use it, and delete it"
-            )
+        if not isinstance(effect, PutJob):
+            return
+        if reason := why_not_put(self._objects, name, self._queues[name].kind):
+            raise MisuseError(reason)
 
     def run(self, command: Callable[[A], R], argument: A) -> R:
         """Run a command of the machine, and apply its effects unless it is undone."""
@@ -111,7 +104,29 @@ class EffectHost:
             case CancelTimer(attribute, key):
                 self._objects.cancel_call((CALL, attribute, key))
             case PutJob(attribute, job):
-                self._objects.append(attribute, self._queue_kinds[attribute], job)
+                queue = self._queues[attribute]
+                self._objects.append(attribute, queue.kind, queue.stored_form(job))
+
+
+def queues_of(cls: type) -> dict[str, JobQueue]:
+    """Return the queue that each outbox of a class needs."""
+    queues: dict[str, JobQueue] = {}
+    for attribute in effect_attributes(cls):
+        if attribute.jobs is not None:
+            coder = stored_coder_for(attribute.jobs.codec.annotation)
+            queues[attribute.name] = JobQueue(f"queue[{coder.kind}]", coder.with_stored_names)
+    return queues
+
+
+def why_not_put(objects: Objects, name: str, kind: str) -> str:
+    """Return why an outbox cannot use the queue of its name, or an empty string."""
+    found = objects.objects.get(name)
+    if found is None or found.kind == kind:
+        return ""
+    return (
+        f"the shared object {name!r} is a {found.kind}, but the outbox needs a {kind}: correct the "
+        "clients that use it, and delete it"
+    )
 
 
 def change(objects: Objects, step: Callable[..., R], *arguments: object) -> R:

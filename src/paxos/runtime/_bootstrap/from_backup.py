@@ -27,9 +27,11 @@ from paxos.runtime._data_dir.machine import place_in
 from paxos.runtime._driver.disk_thread import on_the_loop
 from paxos.runtime._driver.loading import made_on_the_loop, read_on_the_loop, restore
 from paxos.runtime._recovery.recover import OtherMachineError
+from paxos.state_machine._calls.composite import Composite
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.storage import STORAGE_DIR, Place
+from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._replica.replica import Make, Replica, adapted
 from paxos.state_machine._replica.snapshots import Description
 from paxos.store import LogStore, create_log_store, open_log_store
@@ -86,6 +88,18 @@ def begin_restored(
         backup.unlink()
 
 
+def _begin_new_cluster(machine: StateMachine, position: int) -> None:
+    """Run `on_new_cluster`, or leave it to the first leader, if only a leader runs commands."""
+    recorded = recorded_of(machine)
+    if recorded is None:
+        # Run the hook like a command, so that its changes become part of the snapshot.
+        machine.run_kept(partial(machine.on_new_cluster, position))
+        return
+    recorded.begin_new_cluster(position)
+    if isinstance(machine, Composite):
+        machine.on_new_cluster(position)
+
+
 def _load(
     store: LogStore, backup: Path, plan: BootstrapPlan, make: Make[StateMachine], place: Place
 ) -> None:
@@ -111,9 +125,7 @@ def _load(
         size=metadata.size,
     )
     restore(replica, description, BackupChunks(backup, metadata.size))
-    on_new_cluster = replica.machine.on_new_cluster
-    # Run the hook like a command, so that its changes become part of the snapshot.
-    on_the_loop(lambda: replica.machine.run_kept(partial(on_new_cluster, first_slot)))
+    on_the_loop(partial(_begin_new_cluster, replica.machine, first_slot))
     store.belong_to(machine_name)
 
     # Store the result in the same way as a snapshot that arrives from a peer.

@@ -26,7 +26,7 @@ from typing import Annotated, Any, Literal, cast, get_args, get_type_hints
 import msgspec
 from msgspec import Meta, Struct
 
-from paxos._engine.pacing.defaults import LARGEST_COMMAND_BYTES
+from paxos._engine.pacing.defaults import DEFAULT_COMMAND_SECONDS, LARGEST_COMMAND_BYTES
 from paxos._redaction import MISPLACED_CREDENTIAL, contains_credential
 from paxos.codec._decision import STATE_OVERHEAD
 from paxos.codec._decoders import convert, decode_toml
@@ -181,6 +181,9 @@ class Cluster:
 
     insecure: bool = False
     """Whether a node that other hosts can reach may run without a secret or TLS."""
+
+    max_command_seconds: float = DEFAULT_COMMAND_SECONDS
+    """How long a command may run on the leader, before its call fails."""
 
     def __post_init__(self) -> None:
         if isinstance(self.value_bytes, DefaultBytes):
@@ -365,6 +368,7 @@ class _Limits(_Section):
     connections: Annotated[int, Meta(ge=1)] = DEFAULT_CONNECTIONS
     object_bytes: Annotated[int, Meta(ge=0)] | None = None
     max_query_seconds: Annotated[float, Meta(gt=0)] | None = None
+    max_command_seconds: Annotated[float, Meta(gt=0)] = DEFAULT_COMMAND_SECONDS
 
 
 _TOP_LEVEL_FIELDS = ("secret_file", "insecure")
@@ -515,6 +519,7 @@ def _file_of(cluster: Cluster) -> _File:
             cluster.connections,
             cluster.object_bytes,
             cluster.max_query_seconds,
+            cluster.max_command_seconds,
         ),
     )
     if cluster.lease is not None:
@@ -673,6 +678,7 @@ def _cluster(file: _File, directory: Path) -> Cluster:
         connections=file.limits.connections,
         object_bytes=file.limits.object_bytes,
         max_query_seconds=file.limits.max_query_seconds,
+        max_command_seconds=file.limits.max_command_seconds,
         secret_file=_secret_file(file.secret_file, directory),
         insecure=file.insecure,
         tls=_tls(file.tls, directory),

@@ -22,6 +22,7 @@ from paxos.durable.errors import NoHandleError
 from paxos.errors import FaultError
 from paxos.runtime._driver import watchdog
 from paxos.runtime._driver.cleanup import run_to_completion
+from paxos.runtime._driver.code_thread import Pacing
 from paxos.runtime._errors import SyncHungError
 
 R = TypeVar("R")
@@ -130,6 +131,12 @@ class DiskThread:
         self._busy_since = self._busy_since or self._loop.time()
         self._pending += 1
         self._tasks.put(_Task(work, done))
+
+    @staticmethod
+    def pacing_of_code(time_limit: float) -> Pacing:
+        """Return how the event loop waits for the user's code, which may run for this long."""
+        del time_limit  # in real time, the event loop has other work meanwhile
+        return Pacing()
 
     def call_when_idle(self, interval: float, check: Callable[[], object]) -> None:
         """Call `check` on the thread whenever it has had no task for `interval` seconds."""

@@ -33,9 +33,11 @@ from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.collisions import check_identity, collisions_of
+from paxos.state_machine._classes.mode import Mode
 from paxos.state_machine._disk import stored
 from paxos.state_machine._errors import MachineError
-from paxos.state_machine._replica.replica import Make, Replica
+from paxos.state_machine._once.recorded import recorded_of
+from paxos.state_machine._replica.replica import Make, Replica, executor_of
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES
 from paxos.state_machine._source.lint import warnings_of
 from paxos.store._archive import Archive
@@ -138,6 +140,7 @@ def recover(
         own = own_machine(replica.machine)
         check_identity(type(own))
         _check_machine(store, data_dir, name_of(replica.machine))
+        _check_mode(replica, store, cluster)
         for warning in [*collisions_of(own), *warnings_of(type(own))]:
             log.warning(warning)
         checked_replay = CheckedReplay(
@@ -156,6 +159,7 @@ def recover(
         with advising_on_memory(snapshot_bytes, store.log_bytes, memory.size):
             checked_replay.replay(archive.stored_chunks(CHUNK_BYTES))
         checked_replay.finish()
+        _check_schema(replica.machine)
         repair_or_warn(replica, store, make, cluster.addresses)
         binding_file = BindingFile(data_dir.absolute(), disk)
         binding = binding_file.read(store.owner)
@@ -176,6 +180,21 @@ def recover(
         ids,
         Revocations(data_dir),
     )
+
+
+def _check_mode(replica: Replica[StateMachine], store: LogStore, cluster: Cluster) -> None:
+    """Refuse to start a new cluster with a class that may depend on running on every node."""
+    switch = executor_of(replica).switch
+    is_new = not _has_commands(store) and not _is_joining(store, cluster)
+    if is_new and switch.mode is Mode.HAS_ATTRIBUTES:
+        raise MisuseError(switch.why_classic)
+
+
+def _check_schema(machine: StateMachine) -> None:
+    """Raise `MisuseError` if the class would misread the stored state."""
+    recorded = recorded_of(machine)
+    if recorded is not None:
+        recorded.evaluator.check(recorded.tree.root)
 
 
 def _is_joining(store: LogStore, cluster: Cluster) -> bool:

@@ -287,6 +287,7 @@ class LogServer(Embedding[M_co]):
             unix_time=self._time_to_record,
             clocks=self._majority_clock,
             aligned_snapshots=True,
+            max_command_seconds=cluster.max_command_seconds,
         )
         controls = controls_of(service)
         queries = SlowQueries(replica, cluster.timing.window, disk, cluster.max_query_seconds)

@@ -74,6 +74,9 @@ class Composite:
     has_objects: bool
     """Whether the log has activated each of the two."""
 
+    record_host: Any
+    """The `RecordHost`, which belongs to a higher layer."""
+
     required_version: int = 0
     """The version that the leader activates automatically, or 0 if the machine needs none."""
 

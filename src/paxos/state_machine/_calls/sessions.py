@@ -141,7 +141,33 @@ class Migrate(Wire, tag="migrate", frozen=True):
     """A number that the outcome echoes."""
 
 
-Request: TypeAlias = ClientRequest | OpenSession | CloseSession | ActivateVersion | Migrate
+class StartRecords(Wire, tag="start records", frozen=True):
+    """In a cluster's first entry: the user's commands run on the leader only."""
+
+
+class StepID(NamedTuple):
+    """Names one run of a command: the ballot of its leader, and a number that it never reuses."""
+
+    ballot: Number
+    node_id: str
+    number: Number
+
+
+class RecordPart(Wire, tag="record", frozen=True):
+    """One of the `count` parts of a record, which holds the effects of commands that have run."""
+
+    first: StepID
+    index: Number
+    count: Number
+    data: bytes
+
+
+ControlRequest: TypeAlias = (
+    OpenSession | CloseSession | ActivateVersion | Migrate | StartRecords | RecordPart
+)
+"""A request that has no command for the machine."""
+
+Request: TypeAlias = ClientRequest | ControlRequest
 
 _encode = msgspec.msgpack.Encoder().encode
 _decoder: msgspec.msgpack.Decoder[Request] = msgpack_decoder(Request)
@@ -279,6 +305,22 @@ class DetailedOutcome(Outcome, frozen=True, eq=False):
         if error is not None:
             raise error
         return super().value()
+
+
+class RecordedError(CommandError):
+    """The failure of a command that the leader has run, as its record describes it."""
+
+    def __init__(self, verdict: Verdict, reason: bytes, details: bytes) -> None:
+        super().__init__()
+        self._verdict = verdict
+        self._reason = reason
+        self._details = details
+
+    def outcome(self, session: SessionID | None, sequence: int) -> Outcome:
+        """Return the outcome of a request that has failed in this way."""
+        if not self._details:
+            return Outcome(session, sequence, self._verdict, self._reason)
+        return DetailedOutcome(session, sequence, self._verdict, self._reason, False, self._details)
 
 
 class RequestError(PaxosError):
@@ -456,6 +498,13 @@ class Sessions:
         if self._kept > self.limits.kept_bytes:
             self._evict()
         return outcome
+
+    def is_settled(self, id: SessionID | None, sequence: int) -> bool:
+        """Whether `apply` would not run this request, now or later."""
+        if id is None:
+            return False
+        session = self._sessions.get(id)
+        return session is None or sequence < session.first or sequence in session.answers
 
     def has_result(self, request: ClientRequest) -> bool:
         """Whether this request has been applied, and its result is still cached."""
@@ -645,6 +694,8 @@ def answered(
     """Run a command or query, and return its result or `CommandError` as an outcome."""
     try:
         answer = method(command)
+    except RecordedError as error:
+        return error.outcome(session, sequence)
     except CommandError as error:
         reason = _reason_of(error)
         max_bytes = max(limits.answer_bytes, 4 * MAX_REASON_LENGTH)  # 4 bytes per character

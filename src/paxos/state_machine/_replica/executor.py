@@ -16,7 +16,7 @@ from paxos._history.heap_checks import AMBIGUOUS, AmbiguousCommandError, is_ambi
 from paxos._history.rules import caches_large_results, has_revised_rules
 from paxos._history.running_rules import hosts_machines, runs_commands
 from paxos.codec._decision import MAX_VALUE_BYTES
-from paxos.errors import FaultError
+from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import Entry
 from paxos.state_machine._calls.composite import Composite, Fired, WithObjects
 from paxos.state_machine._calls.journals import follow_log, journal_of
@@ -26,15 +26,18 @@ from paxos.state_machine._calls.sessions import (
     ActivateVersion,
     ClientRequest,
     CloseSession,
+    ControlRequest,
     DetailedOutcome,
     Migrate,
     OpenSession,
     Origin,
     Outcome,
+    RecordPart,
     Request,
     SessionID,
     SessionLimits,
     Sessions,
+    StartRecords,
     Verdict,
     answered,
     decode_requests,
@@ -61,6 +64,9 @@ from paxos.state_machine._fenced_calls import is_for_objects
 from paxos.state_machine._fingerprints.checksums import Checksummer
 from paxos.state_machine._fingerprints.logged_calls import name_of_call, why_slow
 from paxos.state_machine._incidents import FailedTimer, Incidents
+from paxos.state_machine._once.applier import Applier, RecordListener
+from paxos.state_machine._once.recorded import recorded_of
+from paxos.state_machine._once.switch import Switch
 from paxos.state_machine._replica.snapshots import PartKind, Savepoint, SnapshotStream, chunks_of
 from paxos.state_machine._replica.tracing import RunningCall, Tracer
 from paxos.state_machine._trust import Trust
@@ -121,6 +127,8 @@ class Executor(Generic[M]):
         """`clock` only detects slow commands and queries."""
         self.machine = make()
         check_needs_no_objects(type(self.machine))
+        self.switch = Switch(self.machine)
+        self.on_record: RecordListener | None = None
         self.sessions = Sessions(limits)
         self.incidents = Incidents()
         self._follow_log()
@@ -196,6 +204,8 @@ class Executor(Generic[M]):
             self._slot = slot
             self._requests = decode_requests(commands)
         apply_once = self.sessions.apply
+        if self.switch.blueprint is not None:
+            apply_once = self._apply_beside_records
         run = self._run if self.tracer is None else self._run_traced
         is_cached = self._is_cached
         clock = self._clock
@@ -206,7 +216,7 @@ class Executor(Generic[M]):
             else:
                 outcome = self._apply_control(request)
             ended = clock()
-            if ended >= started + SLOW:
+            if ended >= started + SLOW and not isinstance(request, RecordPart):
                 call = _call_in(commands[len(outcomes)])
                 self._report_slow(self._where, "command", call, ended - started)
             started = ended
@@ -215,10 +225,33 @@ class Executor(Generic[M]):
                 break
         return len(outcomes) == len(commands) and self._run_timers(must_pause)
 
+    def _apply_beside_records(
+        self,
+        request: ClientRequest,
+        run: Callable[[bytes], bytes],
+        is_exempt: Callable[[bytes], bool] | None = None,
+    ) -> Outcome:
+        """Like `Sessions.apply`. But once the log has records, a call of the class never runs.
+
+        A leader proposes such a call only for its cached result. If there is none, an earlier
+        leader has left it behind, and its client must retry.
+        """
+        must_retry = (
+            not is_for_objects(request.command)
+            and recorded_of(self.machine) is not None
+            and not self.sessions.is_settled(request.session, request.sequence)
+        )
+        if must_retry:
+            return Outcome(request.session, request.sequence, Verdict.TOO_FAR_AHEAD)
+        return self.sessions.apply(request, run, is_exempt)
+
     def _run_timers(self, must_pause: Callable[[], bool] | None) -> bool:
         """Run the commands of the timers that are due. Return False after a pause."""
         machine: object = self.machine
         if not isinstance(machine, Composite):
+            return True
+        if self.switch.blueprint is not None and recorded_of(self.machine) is not None:
+            self.has_run_entry = True  # the leader runs them
             return True
         while (command := machine.take_due()) is not None:
             outcome = self._run_timer(command)
@@ -321,11 +354,13 @@ class Executor(Generic[M]):
         slot, place = self._position
         return f"slot {slot}, command {place}"
 
-    def _apply_control(
-        self, request: OpenSession | CloseSession | ActivateVersion | Migrate | str
-    ) -> Outcome:
+    def _apply_control(self, request: ControlRequest | str) -> Outcome:
         """Apply a request that contains no command for the machine."""
         match request:
+            case RecordPart():
+                return self._apply_record(request)
+            case StartRecords():
+                return self._start_records()
             case str():  # the result must not quote this error, whose text may change with msgspec
                 return NO_REQUEST
             case Migrate():
@@ -343,6 +378,27 @@ class Executor(Generic[M]):
                 return Outcome(None, number, Verdict.ACTIVATED)
             case _:
                 return self._activate(request)
+
+    def _start_records(self) -> Outcome:
+        try:
+            self.switch.start_records(self.machine)
+        except MisuseError as error:
+            self._failure = OutdatedError(str(error))
+            raise self._failure from None
+        return Outcome(None, 0, Verdict.ACTIVATED)
+
+    def _apply_record(self, part: RecordPart) -> Outcome:
+        """The outcome counts the steps that were looked at, which the log's digest then covers."""
+        recorded = recorded_of(self.machine)
+        if recorded is None:
+            return NO_REQUEST
+        try:
+            outcomes = Applier(recorded, self.sessions, self.incidents, self._slot).apply(part)
+        except BaseException as error:  # noqa: BLE001 - an interrupt also leaves half a change
+            self._fail(error)
+        if self.on_record is not None:
+            self.on_record(part, outcomes)
+        return Outcome(None, len(outcomes), Verdict.ANSWERED)
 
     def _is_cached(self, command: bytes) -> bool:
         """Whether a large result is cached anyway. Otherwise, a lost reply loses a popped value."""

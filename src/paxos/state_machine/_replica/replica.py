@@ -384,7 +384,7 @@ class Replica(Generic[M]):
             machine.active_version = description.active_version
             sessions = Sessions.of_parts(_session_parts(chunks), self.limits)
             follow_log(machine, sessions.origin, self._executor.incidents)
-            machine.restore(machine_parts(chunks))
+            self._executor.switch.restore(machine, machine_parts(chunks))
             checksummer = self._new_checksummer(machine)
             with stored.snapshots_of(machine, are_partial=description.is_partial):
                 stream = read_back(partial(stream_of, sessions, machine, checksummer))

@@ -1,0 +1,89 @@
+"""A leader's records that are not applied yet, each of which builds on the one before."""
+
+from collections import deque
+from typing import Final, NamedTuple
+
+from paxos._engine.once.evaluate import Conditions, Evaluate, Task
+from paxos.state_machine._calls.sessions import RecordPart, StepID
+from paxos.state_machine._evaluation.evaluator import Evaluator
+from paxos.state_machine._once.recorded import Recorded
+from paxos.state_machine._once.records import (
+    PART_BYTES,
+    Record,
+    Step,
+    encode_record,
+    step_after,
+)
+
+MAX_PROPOSED_BYTES: Final = 4 * PART_BYTES
+"""Further parts wait outside the log, so that a large record does not delay the shared objects."""
+
+
+class Proposed(NamedTuple):
+    """A record that is on its way through the log."""
+
+    first: StepID
+    tasks: list[Task]
+    steps: list[Step]
+
+    @property
+    def last(self) -> StepID:
+        """The ID of its last step."""
+        return step_after(self.first, len(self.steps) - 1)
+
+
+class Chain:
+    """Owns a fork of the state, which is ahead by these records."""
+
+    def __init__(self, recorded: Recorded, part_bytes: int) -> None:
+        self.recorded = recorded
+        self.records = deque[Proposed]()
+        """Oldest first."""
+
+        self.is_closed = False
+        """Whether the fork is lost to an abandoned job. The records so far can still be applied."""
+
+        self._fork = recorded.tree.fork()
+        self._evaluator = Evaluator(recorded.blueprint)
+        self._last = recorded.last
+        self._unix_time = 0
+        self._part_bytes = part_bytes
+        self._unsent = deque[bytes]()
+        self._sent_sizes = deque[int]()
+        self._sent_bytes = 0
+
+    @property
+    def may_grow(self) -> bool:
+        """Whether to run more commands now."""
+        return not self._unsent and not self.is_closed
+
+    def new_job(self, tasks: list[Task], conditions: Conditions) -> Evaluate:
+        """Return the job that runs these tasks after all earlier ones."""
+        if self.records:  # the log has yet to record their time
+            conditions = conditions._replace(unix_time=max(conditions.unix_time, self._unix_time))
+        self._unix_time = conditions.unix_time
+        return Evaluate(self._fork, self._evaluator, tasks, conditions)
+
+    def add(self, proposed: Proposed) -> None:
+        """Append the steps of the latest job."""
+        record = Record(self._last, self._unix_time, proposed.steps)
+        self._unsent += encode_record(proposed.first, record, self._part_bytes)
+        self._last = proposed.last
+        self.records.append(proposed)
+
+    def take_commands(self) -> list[bytes]:
+        """Return the parts to append to the log now."""
+        commands: list[bytes] = []
+        while self._unsent and self._sent_bytes < MAX_PROPOSED_BYTES:
+            command = self._unsent.popleft()
+            self._sent_sizes.append(len(command))
+            self._sent_bytes += len(command)
+            commands.append(command)
+        return commands
+
+    def applied(self, part: RecordPart) -> Proposed | None:
+        """Take note of a part that was applied. Return the oldest record, if that has ended it."""
+        if not self._sent_sizes or part.first != self.records[0].first:
+            return None
+        self._sent_bytes -= self._sent_sizes.popleft()
+        return self.records.popleft() if part.index == part.count - 1 else None

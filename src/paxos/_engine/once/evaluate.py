@@ -1,0 +1,178 @@
+"""The job that runs commands on the leader's fork of the state. A world runs it on a thread."""
+
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Final, NamedTuple, override
+
+from msgspec import Struct
+
+from paxos._engine.events import CodeJob
+from paxos.codec._decision import MAX_VALUE_BYTES
+from paxos.errors import MisuseError
+from paxos.state_machine._calls.error_outcomes import outcome_of_error
+from paxos.state_machine._calls.sessions import Verdict
+from paxos.state_machine._errors import MachineError
+from paxos.state_machine._evaluation.evaluator import Context, Evaluation, Evaluator
+from paxos.state_machine._once.host import Surroundings
+from paxos.state_machine._once.records import (
+    PART_BYTES,
+    Cause,
+    ClientCall,
+    JobPut,
+    NewCluster,
+    Step,
+    StoredEffect,
+    TimerCanceled,
+    TimerSet,
+)
+from paxos.state_machine._tree.tree import Tree
+from paxos.state_machine._typed.effects import EPOCH, CancelTimer, Effect, PutJob, SetTimer
+
+MAX_JOB_BYTES: Final = PART_BYTES // 2
+"""A job ends once its steps are this large, so that most records fit into one part."""
+
+_ANSWERED: Final = Verdict.ANSWERED
+
+
+class Task(Struct, gc=False):
+    """A command that has to run."""
+
+    cause: Cause
+    command: bytes
+    request: bytes = b""
+    """The request by which its clients wait, if it has any."""
+
+    was_proposed: bool = False
+    """Whether an earlier run is in the log, or on its way there."""
+
+
+class Run(NamedTuple):
+    """What has become of a task."""
+
+    step: Step | None
+    """None if it is not recorded: it would grow a full cluster, or the node cannot go on."""
+
+    error: BaseException | None = None
+
+
+class Conditions(NamedTuple):
+    """What the commands of a job run under."""
+
+    active_version: int
+    unix_time: int
+    """In milliseconds."""
+
+    surroundings: Surroundings
+    is_full: bool
+
+
+class Evaluate(CodeJob):
+    """Runs tasks in order. Only its own thread may touch the fork and the evaluator meanwhile."""
+
+    def __init__(
+        self, fork: Tree, evaluator: Evaluator, tasks: list[Task], conditions: Conditions
+    ) -> None:
+        self.tasks = tasks
+        self.conditions = conditions
+        self.runs: list[Run] = []
+        """One for each of the first tasks. A job may end before it has run them all."""
+
+        self.running: int | None = None
+        """The index of the task whose command is running right now."""
+
+        self.growth = 0
+        """About how many bytes the steps add to the state."""
+
+        self._fork = fork
+        self._evaluator = evaluator
+        self._bytes = 0
+
+    @override
+    def perform(self, must_stop: Callable[[], bool]) -> None:
+        conditions = self.conditions
+        now = EPOCH + timedelta(milliseconds=conditions.unix_time)
+        context = Context(conditions.active_version, now, self._check_effect)
+        for index, task in enumerate(self.tasks):
+            self.running = index
+            evaluation = self._evaluate(task, context)
+            run = self._run_of(task, evaluation)
+            self.running = None
+            self.runs.append(run)
+            if run.step is None:
+                if run.error is not None:
+                    return
+            else:
+                self._fork.apply(run.step.changes)
+            if self._bytes >= MAX_JOB_BYTES or must_stop():
+                return
+
+    def _evaluate(self, task: Task, context: Context) -> Evaluation:
+        if isinstance(task.cause, NewCluster):
+            return self._evaluator.new_cluster(self._fork.root, task.cause.position, context)
+        return self._evaluator.command(self._fork.root, task.command, context)
+
+    def _run_of(self, task: Task, evaluation: Evaluation) -> Run:
+        changes, result, error, raw_effects, growth, may_exceed = evaluation
+        if error is not None and not _may_record(task, error):
+            return Run(None, error)
+        if len(result) > MAX_VALUE_BYTES:
+            return failed_run(task, _too_large(result))
+        effects: tuple[StoredEffect, ...] = ()
+        if raw_effects:
+            effects = tuple(map(self._stored, raw_effects))
+            effect_bytes = sum(map(_size_of, raw_effects))
+            growth += effect_bytes
+            self._bytes += effect_bytes
+        is_exempt = may_exceed or not isinstance(task.cause, ClientCall)
+        if growth > 0 and self.conditions.is_full and not is_exempt:
+            return Run(None)
+        self.growth += growth
+        self._bytes += len(changes) + len(result)
+        if error is None:
+            return Run(Step(task.cause, _ANSWERED, result, changes, effects))
+        verdict, message, details = outcome_of_error(error)
+        return Run(Step(task.cause, verdict, message, changes, effects, details), error)
+
+    def _check_effect(self, effect: Effect) -> None:
+        if reason := self.conditions.surroundings.obstacles.get(effect.attribute):
+            raise MisuseError(reason)
+
+    def _stored(self, effect: Effect) -> StoredEffect:
+        match effect:
+            case SetTimer(attribute, key, delay_ms, call):
+                return TimerSet(attribute, key, delay_ms, call)
+            case CancelTimer(attribute, key):
+                return TimerCanceled(attribute, key)
+            case PutJob(attribute, job):
+                queue = self.conditions.surroundings.queues[attribute]
+                return JobPut(attribute, queue.kind, queue.stored_form(job))
+
+
+def failed_run(task: Task, error: BaseException) -> Run:
+    """Return the run of a task that fails with this error, and changes nothing."""
+    if not _may_record(task, error):
+        return Run(None, error)
+    verdict, message, details = outcome_of_error(error)
+    return Run(Step(task.cause, verdict, message, details=details), error)
+
+
+def _may_record(task: Task, error: BaseException) -> bool:
+    """Whether a failure is final. Otherwise, other code or another node must run the task."""
+    return not isinstance(error, MachineError) and not isinstance(task.cause, NewCluster)
+
+
+def _too_large(result: bytes) -> MisuseError:
+    return MisuseError(
+        f"the result has {len(result)} bytes, but the limit is {MAX_VALUE_BYTES}, so the command "
+        "was undone: return less, and read the rest in pages with a query"
+    )
+
+
+def _size_of(effect: Effect) -> int:
+    match effect:
+        case SetTimer():
+            return len(effect.key) + len(effect.payload)
+        case PutJob():
+            return len(effect.job)
+        case CancelTimer():
+            return 0

@@ -1,0 +1,265 @@
+"""Takes the calls of a class whose commands run once, from their admission to their replies.
+
+They have an `Admission` of their own, so that a slow command delays no shared object. It comes
+before the evaluation, because it may reorder or refuse calls, which would break a chain of records.
+"""
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final, NamedTuple
+
+from msgspec.structs import astuple
+
+from paxos._engine.calls.admission import Admission
+from paxos._engine.calls.requests import PendingRequests
+from paxos._engine.calls.waiting import WaitingClients
+from paxos._engine.capacity.quota import Denial, Quota
+from paxos._engine.events import Client, Outputs
+from paxos._engine.once.chain import Chain
+from paxos._engine.once.evaluate import Conditions, Evaluate, Task
+from paxos._engine.once.routing import Route, Routing
+from paxos._engine.once.runner import Runner
+from paxos._engine.pacing.budget import Clock
+from paxos._wire.rpc import Answered, ClusterFull, Declined, LogReply, Submit, Unclear
+from paxos.heartbeat import NEVER
+from paxos.log.log_node import LogMachine
+from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.sessions import ClientRequest, Outcome, RecordPart, decode_requests
+from paxos.state_machine._errors import words
+from paxos.state_machine._fenced_calls import is_for_objects, split_fences
+from paxos.state_machine._once.recorded import Recorded, recorded_of
+from paxos.state_machine._once.records import PART_BYTES, ClientCall, DueTimer, NewCluster
+from paxos.state_machine._replica.replica import executor_of
+
+MAX_TIMERS: Final = 256
+"""How many timers a job takes. The next ones wait until these are applied."""
+
+PART_OVERHEAD: Final = 256
+"""The maximum bytes that a part takes besides its data."""
+
+
+class Outlets(NamedTuple):
+    """What the pipeline needs from its service."""
+
+    append: Callable[[list[bytes]], None]
+    """Appends commands to the log."""
+
+    propose: Callable[[Client, Submit], None]
+    """Puts a call itself into the log, and replies once it is applied."""
+
+    refusal: Callable[[int], LogReply]
+    """Returns the reply to a call that was not applied, and may be retried."""
+
+    unix_time: Clock
+
+
+class Pipeline:
+    """Exists on each node whose class may run once, and works while that node leads."""
+
+    def __init__(
+        self,
+        machine: LogMachine[bytes],
+        requests: PendingRequests,
+        routing: Routing,
+        quota: Quota,
+        out: Outputs,
+        outlets: Outlets,
+        *,
+        max_pending: int,
+        max_command_seconds: float,
+    ) -> None:
+        self._machine = machine
+        self._requests = requests
+        self._routing = routing
+        self._quota = quota
+        self._out = out
+        self._outlets = outlets
+        self._clients = WaitingClients(out)
+        limits = machine.node.log.slots.limits
+        self.admission = Admission(
+            self._clients, outlets.refusal, batch_size=limits.batch, max_pending=max_pending
+        )
+        part_bytes = min(PART_BYTES, limits.batch_weight - PART_OVERHEAD)
+        self._runner = Runner(self, out, max_command_seconds, part_bytes)
+        executor_of(requests.replica).on_record = self._runner.on_part
+        self._answered = 0
+        self._held_until = NEVER
+        self._backlog_ends: int | None = None
+        """The slot below which an earlier record may still be chosen."""
+
+        self._denial: Denial | None = None
+        """What the quota said when the latest job began."""
+
+        self._has_hook_failed = False
+        """Whether `on_new_cluster` has. It then runs again only for a call."""
+
+    @property
+    def due(self) -> float:
+        """When `advance` must be called."""
+        batch_due = self.admission.batcher.due if self._held_until == NEVER else self._held_until
+        return min(batch_due, self.admission.expires_at, self._runner.due)
+
+    def offer(self, client: Client, call: Submit, now: float) -> bool:
+        """Take a request if it calls the user's class, unless that runs on every node."""
+        (request,) = decode_requests((call.request,))
+        if not isinstance(request, ClientRequest) or is_for_objects(request.command):
+            return False
+        if self._runner.chain is None and self._routing.route() is Route.PROPOSE:
+            return False
+        if not self.admission.offer(client, call, now):
+            self._out.replies.append((client, self._outlets.refusal(call.number)))
+        return True
+
+    def advance(self, now: float, *, leads: bool, held_until: float) -> None:
+        """Do what is possible now. New calls wait for a leader, unless `held_until` is `NEVER`."""
+        runner = self._runner
+        admission = self.admission
+        self._held_until = held_until
+        if runner.job is not None and now >= runner.due:
+            runner.abandon_job(runner.job, now)
+        if self._answered:
+            heartbeats = self._machine.node.heartbeats
+            round_trip = heartbeats.timeout + heartbeats.disk_lag
+            admission.applied(self._answered, now, max_round_trip=round_trip)
+            self._answered = 0
+        if held_until != NEVER:
+            admission.expire(now)
+        elif not leads:
+            self.give_up()
+        elif admission.has_commands:
+            for requests in admission.batches(now, in_flight=runner.is_busy):
+                self._admit(requests)
+        if leads:
+            self._lead(now)
+
+    def end_job(self, job: Evaluate, now: float) -> None:
+        """Take the results of a job. Raises `MachineError` if the node must stop."""
+        self._quota.headroom.admitted += max(job.growth, 0)
+        self._runner.end_job(job, now)
+
+    def on_refused(self, commands: Iterable[bytes]) -> None:
+        """Handle commands that the log has refused. Without a part, no later record can apply."""
+        if any(isinstance(request, RecordPart) for request in decode_requests(commands)):
+            self.give_up()
+
+    def give_up(self) -> None:
+        """Send all clients elsewhere, because this node cannot get their records chosen."""
+        self._backlog_ends = None
+        self._has_hook_failed = False
+        runner = self._runner
+        runner.start_over()
+        if not self._clients.count:
+            return
+        proposed = [task.request for task in runner.waiting if task.was_proposed]
+        runner.waiting.clear()
+        self.admission.interrupted()
+        self.admission.refuse_all()
+        self._clients.give_up(proposed, Unclear)
+        self._clients.give_up_all(self._outlets.refusal)
+
+    def _admit(self, requests: list[bytes]) -> None:
+        for data, request in zip(requests, decode_requests(requests), strict=True):
+            assert isinstance(request, ClientRequest)  # noqa: S101 - `offer` takes no other
+            fences, command = split_fences(request.command)
+            session, sequence, acknowledged_below, _ = astuple(request)
+            cause = ClientCall(session, sequence, acknowledged_below, fences)
+            self._runner.waiting.append(Task(cause, command, data))
+
+    def _lead(self, now: float) -> None:
+        runner = self._runner
+        recorded = recorded_of(self._requests.replica.machine)
+        chain = runner.chain
+        if chain is not None:
+            is_spent = chain.is_closed and not chain.records
+            if is_spent or chain.recorded is not recorded:  # a snapshot may have replaced it
+                runner.start_over()
+            elif commands := chain.take_commands():
+                self._outlets.append(commands)
+        if runner.job is not None:
+            return
+        if runner.chain is None:
+            self._begin_chain(recorded)
+        if runner.chain is not None and runner.chain.may_grow:
+            self._start_job(runner.chain, now)
+
+    def _begin_chain(self, recorded: Recorded | None) -> None:
+        """Fork the state, once this leader has applied all that earlier ones have left."""
+        log = self._machine.node.log
+        if self._backlog_ends is None and log.proposer.has_all_reports(log.slots):
+            self._backlog_ends = max(log.slots.end, log.proposer.next_slot)
+        if self._backlog_ends is None or self._requests.replica.applied_below < self._backlog_ends:
+            return
+        route = self._routing.route()
+        if route is Route.EVALUATE and recorded is not None:
+            self._runner.begin(recorded, log.ballot)
+        while route is Route.PROPOSE and self._runner.waiting:
+            self._forward(self._runner.waiting.popleft())
+
+    def _start_job(self, chain: Chain, now: float) -> None:
+        recorded = chain.recorded
+        if recorded.new_cluster_at is None:
+            tasks = self._take_calls() + self._due_timers(chain)
+        elif chain.records or (self._has_hook_failed and not self._runner.waiting):
+            return
+        else:
+            tasks = [Task(NewCluster(recorded.new_cluster_at), b"")]
+        if not tasks:
+            return
+        self._denial = self._quota.denial_of_growth()
+        conditions = Conditions(
+            own_machine(self._requests.replica.machine).active_version,
+            recorded.host.time_for_commands(self._outlets.unix_time),
+            recorded.host.surroundings(),
+            is_full=self._denial is not None,
+        )
+        self._runner.start_job(chain.new_job(tasks, conditions), now)
+
+    def _take_calls(self) -> list[Task]:
+        """Return the waiting calls, apart from those that their sessions would not run."""
+        waiting = self._runner.waiting
+        sessions = self._requests.sessions
+        tasks: list[Task] = []
+        while waiting:
+            task = waiting.popleft()
+            call = task.cause
+            if isinstance(call, ClientCall) and sessions.is_settled(call.session, call.sequence):
+                self._forward(task)  # only the log can tell a leader that a session has ended
+            else:
+                tasks.append(task)
+        return tasks
+
+    def _due_timers(self, chain: Chain) -> list[Task]:
+        timers = chain.recorded.host.due_timers(MAX_TIMERS)
+        # Timers come last in their job. Those that have run stay due until they are applied.
+        if timers and any(isinstance(each.tasks[-1].cause, DueTimer) for each in chain.records):
+            return []
+        return [Task(timer, timer.call) for timer in timers]
+
+    def _forward(self, task: Task) -> None:
+        for client, number in self._clients.pop(task.request):
+            self._outlets.propose(client, Submit(number, task.request))
+            self._answered += 1
+
+    def answer(self, task: Task, outcome: Outcome) -> None:
+        """Reply with the outcome that the log has given a task."""
+        for client, number in self._clients.pop(task.request):
+            self._out.replies.append((client, Answered(number, outcome)))
+            self._answered += 1
+
+    def refuse(self, task: Task, error: BaseException | None) -> None:
+        """Reply that a task was not recorded, because of this error, or else for lack of room."""
+        reply: Callable[[int], LogReply] = self._outlets.refusal
+        requests = [task.request]
+        if error is not None:
+            self._has_hook_failed = True
+            reason = (
+                "no command runs until on_new_cluster has succeeded. Fix it, and restart the "
+                f"nodes. It has raised {words(error):.800}"
+            )
+            reply = partial(Declined, reason=reason)
+            requests = [each.request for each in self._runner.waiting]
+            self._runner.waiting.clear()
+        elif self._denial is Denial.REFUSED:
+            reply = partial(ClusterFull, reason=self._quota.reason())
+        self._clients.give_up(requests, reply)
+        self._answered += len(requests)

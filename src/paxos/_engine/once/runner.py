@@ -1,0 +1,163 @@
+"""Runs the leader's tasks, one job at a time, and follows their records through the log."""
+
+from collections import deque
+from typing import Final, Protocol
+
+from paxos._engine.events import Abandon, Outputs
+from paxos._engine.once.bug_log import BugLog
+from paxos._engine.once.chain import Chain, Proposed
+from paxos._engine.once.evaluate import Evaluate, Run, Task, failed_run
+from paxos.errors import MisuseError
+from paxos.heartbeat import NEVER
+from paxos.messages import NO_PROPOSAL, ProposalID
+from paxos.state_machine._calls.sessions import Outcome, RecordPart, StepID, Verdict
+from paxos.state_machine._errors import MachineError, words
+from paxos.state_machine._fingerprints.logged_calls import name_of_call
+from paxos.state_machine._once.applier import StepOutcomes
+from paxos.state_machine._once.recorded import Recorded
+from paxos.state_machine._once.records import NewCluster, Step
+
+OVERTIME: Final = 0.1
+"""Seconds between two looks at an overdue job that is between two commands."""
+
+
+class Callers(Protocol):
+    """Those who wait for the tasks."""
+
+    def answer(self, task: Task, outcome: Outcome) -> None:
+        """Reply with the outcome that the log has given a task."""
+
+    def refuse(self, task: Task, error: BaseException | None) -> None:
+        """Reply that a task was not recorded, because of this error, or else for lack of room."""
+
+
+class Runner:
+    """The worker thread has at most one job, even across a change of the leader."""
+
+    def __init__(self, callers: Callers, out: Outputs, time_limit: float, part_bytes: int) -> None:
+        """`time_limit` is in seconds. `part_bytes` is the size of a record's parts."""
+        self.waiting = deque[Task]()
+        """The tasks that have yet to run, in order."""
+
+        self.chain: Chain | None = None
+        self.job: Evaluate | None = None
+        self.due = NEVER
+        """When the job is overdue."""
+
+        self._callers = callers
+        self._out = out
+        self._time_limit = time_limit
+        self._part_bytes = part_bytes
+        self._bugs = BugLog(out)
+        self._ballot = NO_PROPOSAL
+        self._next_number = 0
+        """The number of the next step. With the ballot, which no node reuses, it is unique."""
+
+        self._is_job_wanted = False
+        """False if the job runs on the fork of a chain that has ended."""
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a task is running, or its record is in flight."""
+        return self.job is not None or bool(self.chain and self.chain.records)
+
+    def begin(self, recorded: Recorded, ballot: ProposalID) -> None:
+        """Start a chain on the present state."""
+        self.chain = Chain(recorded, self._part_bytes)
+        self._ballot = ballot
+
+    def start_job(self, job: Evaluate, now: float) -> None:
+        """Have the world run a job of the present chain."""
+        self.job = job
+        self._is_job_wanted = True
+        self.due = now + self._time_limit
+        self._out.jobs.append(self.job)
+
+    def end_job(self, job: Evaluate, now: float) -> None:
+        """Record the runs of a job that has ended. Raises `MachineError` to stop the node."""
+        if job is self.job:  # otherwise, it was abandoned
+            self._record(job, job.runs, now)
+
+    def abandon_job(self, job: Evaluate, now: float) -> None:
+        """Fail the command that has run out of time. Its thread may still be running."""
+        index = job.running
+        if index is None:
+            self.due = now + OVERTIME
+            return
+        self._out.jobs.append(Abandon(job))
+        task = job.tasks[index]
+        error = MisuseError(
+            f"{_name_of(task)} has run for more than {self._time_limit:g} s, and was undone: do "
+            "less work in one command, or raise max_command_seconds under [limits] in cluster.toml"
+        )
+        if self.chain is not None and self._is_job_wanted:
+            self.chain.is_closed = True
+        self._record(job, [*job.runs[:index], failed_run(task, error)], now)
+
+    def _record(self, job: Evaluate, runs: list[Run], now: float) -> None:
+        self.job = None
+        self.due = NEVER
+        chain = self.chain
+        if chain is None or not self._is_job_wanted:
+            return
+        self._run_next(job.tasks[len(runs) :])
+        tasks: list[Task] = []
+        steps: list[Step] = []
+        for task, (step, error) in zip(job.tasks, runs, strict=False):
+            if error is not None:
+                self._report(task, error, now)
+            if step is None:
+                self._callers.refuse(task, error)
+                continue
+            task.was_proposed = True
+            tasks.append(task)
+            steps.append(step)
+        if steps:
+            first = StepID(self._ballot.number, self._ballot.node_id, self._next_number)
+            self._next_number += len(steps)
+            chain.add(Proposed(first, tasks, steps))
+
+    def _report(self, task: Task, error: BaseException, now: float) -> None:
+        if isinstance(error, MachineError):
+            raise MachineError(
+                f"{_name_of(task)}: {words(error)}. This node is stopping, and the next leader "
+                "runs the call. Fix the cause, and restart it"
+            ) from error
+        self._bugs.record(_name_of(task), error, now)
+
+    def on_part(self, part: RecordPart, outcomes: StepOutcomes) -> None:
+        """Answer the callers of a record that was applied, and run its void steps again."""
+        chain = self.chain
+        proposed = None if chain is None else chain.applied(part)
+        if chain is None or proposed is None:
+            return
+        void: list[Task] = []
+        for task, step, outcome in zip(proposed.tasks, proposed.steps, outcomes, strict=False):
+            if outcome is None:
+                void.append(task)
+            elif outcome.verdict is Verdict.TOO_LARGE and not outcome.repeated:  # send it once
+                whole = Outcome(outcome.session, outcome.sequence, Verdict.ANSWERED, step.answer)
+                self._callers.answer(task, whole)
+            else:
+                self._callers.answer(task, outcome)
+        if chain.recorded.last != proposed.last:
+            void += proposed.tasks[len(outcomes) :]
+            self.start_over()
+        self._run_next(void)
+
+    def start_over(self) -> None:
+        """End the chain, and run all its tasks again."""
+        if self.job is not None and self._is_job_wanted:
+            self._run_next(self.job.tasks)
+        self._is_job_wanted = False
+        while self.chain is not None and self.chain.records:
+            self._run_next(self.chain.records.pop().tasks)
+        self.chain = None
+
+    def _run_next(self, tasks: list[Task]) -> None:
+        """Put calls first in line. A timer stays due, and so gets a new task, behind the calls."""
+        self.waiting.extendleft(task for task in reversed(tasks) if task.request)
+
+
+def _name_of(task: Task) -> str:
+    return "on_new_cluster" if isinstance(task.cause, NewCluster) else name_of_call(task.command)

@@ -1,0 +1,122 @@
+"""Connects the records of a user's class with the timers, queues and locks of the objects."""
+
+from collections.abc import Callable, Iterable, Mapping
+from itertools import islice
+from typing import override
+
+from paxos.objects._machine.calls import LATEST_TIME
+from paxos.objects._machine.failed_calls import timer_text
+from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.state import SAFE_DEFAULTS, Timer
+from paxos.objects._machine.timers import CALL
+from paxos.objects._node.effect_host import change, queues_of, why_not_put
+from paxos.state_machine._fenced_calls import Fences
+from paxos.state_machine._once.host import RecordHost, Surroundings
+from paxos.state_machine._once.records import (
+    DueTimer,
+    JobPut,
+    StoredEffect,
+    TimerCanceled,
+    TimerSet,
+)
+from paxos.state_machine._typed.effects import effect_attributes
+
+
+class ObjectsHost(RecordHost):
+    """The host of a machine that runs beside the shared objects."""
+
+    def __init__(self, objects: Objects, cls: type) -> None:
+        self._objects = objects
+        self._attributes = [attribute.name for attribute in effect_attributes(cls)]
+        self._queues = queues_of(cls)
+        self._has_timers = len(self._attributes) > len(self._queues)
+
+    @property
+    def _is_active(self) -> bool:
+        return self._objects.active_version >= SAFE_DEFAULTS
+
+    @override
+    def surroundings(self) -> Surroundings:
+        return Surroundings(self._queues, self._obstacles())
+
+    def _obstacles(self) -> Mapping[str, str]:
+        if not self._is_active:
+            reason = (
+                "Timers and Outbox need the shared objects, which this cluster has never used. "
+                "Start all its members with this class, and the leader activates them"
+            )
+            return dict.fromkeys(self._attributes, reason)
+        obstacles: dict[str, str] = {}
+        for name, queue in self._queues.items():
+            if reason := why_not_put(self._objects, name, queue.kind):
+                obstacles[name] = reason
+        return obstacles
+
+    @override
+    def time_for_commands(self, clock: Callable[[], float]) -> int:
+        if not self._has_timers:
+            return 0
+        unix_time = int(clock() * 1000)
+        return max(self._objects.unix_time, unix_time if unix_time <= LATEST_TIME else 0)
+
+    @override
+    def due_timers(self, limit: int) -> list[DueTimer]:
+        objects = self._objects
+        if not objects.due_calls or not self._is_active:
+            return []
+        due = islice(objects.due_calls, limit)
+        return [DueTimer(timer[1], timer[2], objects.calls[timer]) for timer in due]
+
+    @override
+    def unix_time(self) -> int:
+        return self._objects.unix_time
+
+    @override
+    def record_time(self, unix_time: int) -> None:
+        objects = self._objects
+        if objects.unix_time < unix_time <= LATEST_TIME and self._is_active:
+            change(objects, setattr, objects, "unix_time", unix_time)
+
+    @override
+    def check_fences(self, fences: Fences) -> None:
+        self._objects.check_fences(fences)
+
+    @override
+    def may_store(self, effects: Iterable[StoredEffect]) -> bool:
+        jobs = [effect for effect in effects if isinstance(effect, JobPut)]
+        is_refused = any(why_not_put(self._objects, job.queue, job.kind) for job in jobs)
+        return self._is_active and not is_refused
+
+    @override
+    def store(self, effects: Iterable[StoredEffect]) -> None:
+        for effect in effects:
+            change(self._objects, self._store_one, effect)
+
+    def _store_one(self, effect: StoredEffect) -> None:
+        match effect:
+            case TimerSet(attribute, key, delay_ms, call):
+                self._objects.set_call((CALL, attribute, key), delay_ms, call)
+            case TimerCanceled(attribute, key):
+                self._objects.cancel_call((CALL, attribute, key))
+            case JobPut(queue, kind, job):
+                self._objects.append(queue, kind, job)
+
+    @override
+    def end_timer(self, timer: DueTimer) -> bool:
+        objects = self._objects
+        stored = _stored(timer)
+        if stored not in objects.due_calls or objects.calls[stored] != timer.call:
+            return False
+        change(objects, objects.cancel_call, stored)
+        return True
+
+    @override
+    def keep_failed(self, timer: DueTimer, reason: bytes) -> str:
+        objects = self._objects
+        change(objects, objects.count_failed_call)
+        change(objects, objects.add_failed_call, _stored(timer), timer.call, reason)
+        return timer_text(_stored(timer))
+
+
+def _stored(timer: DueTimer) -> Timer:
+    return CALL, timer.attribute, timer.key

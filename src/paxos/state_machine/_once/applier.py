@@ -1,0 +1,138 @@
+"""Applies chosen records. Nothing here runs the user's code, so all nodes get the same state."""
+
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+from paxos.state_machine._calls.sessions import (
+    ClientRequest,
+    Outcome,
+    RecordedError,
+    RecordPart,
+    Sessions,
+    StepID,
+    Verdict,
+)
+from paxos.state_machine._fingerprints.logged_calls import name_of_call
+from paxos.state_machine._incidents import FailedTimer, Incidents
+from paxos.state_machine._once.recorded import Recorded
+from paxos.state_machine._once.records import (
+    ClientCall,
+    DueTimer,
+    Step,
+    decode_record,
+    step_after,
+)
+
+StepOutcomes: TypeAlias = list[Outcome | None]
+"""What the first steps of a record have given. The call of any other step must run again, and so
+must that of a step with None."""
+
+RecordListener: TypeAlias = Callable[[RecordPart, StepOutcomes], None]
+"""Learns of each part that is applied. Only the last part of a record has outcomes."""
+
+_ANSWERED: Final = Verdict.ANSWERED
+_DONE: Final = Outcome(None, 0, _ANSWERED)
+
+
+class Applier:
+    """Applies the part of a record that one slot holds."""
+
+    def __init__(
+        self, recorded: Recorded, sessions: Sessions, incidents: Incidents, slot: int
+    ) -> None:
+        self._recorded = recorded
+        self._host = recorded.host
+        self._sessions = sessions
+        self._incidents = incidents
+        self._slot = slot
+        self._has_taken_effect = False
+        """Whether the current step has."""
+
+    def apply(self, part: RecordPart) -> StepOutcomes:
+        """Apply a record, if this is its last part. Raises `MalformedError` for damaged data."""
+        recorded = self._recorded
+        data = self._complete(part)
+        if data is None:
+            return []
+        record = decode_record(data)
+        if not self._follows(record.base):
+            return []
+        self._host.record_time(record.unix_time)
+        outcomes: StepOutcomes = []
+        count = 0
+        for step in record.steps:
+            self._has_taken_effect = False
+            outcomes.append(self._apply_step(step))
+            if step.changes and not self._has_taken_effect:
+                break  # the later steps have seen these changes
+            count += 1
+        if count:
+            recorded.last = step_after(part.first, count - 1)
+        return outcomes
+
+    def _follows(self, base: StepID) -> bool:
+        """Whether a record was evaluated on the present state."""
+        return base == self._recorded.last
+
+    def _complete(self, part: RecordPart) -> bytes | None:
+        """Collect a part. Return the data of its record, if no part is missing."""
+        parts = self._recorded.parts
+        if part.index == 0:
+            parts.clear()  # a leader has not finished its record
+        elif part.index != len(parts) or part.first != parts[0].first:
+            return None
+        parts.append(part)
+        if len(parts) < part.count:
+            return None
+        data = b"".join([each.data for each in parts])
+        parts.clear()
+        return data
+
+    def _apply_step(self, step: Step) -> Outcome | None:
+        cause = step.cause
+        if step.effects and not self._host.may_store(step.effects):
+            return None
+        if isinstance(cause, ClientCall):
+            return self._apply_call(step, cause)
+        if isinstance(cause, DueTimer):
+            return self._apply_timer(step, cause)
+        if cause.position != self._recorded.new_cluster_at:
+            return None
+        self._recorded.new_cluster_at = None
+        self._take_effect(step)
+        return _DONE
+
+    def _apply_call(self, step: Step, call: ClientCall) -> Outcome:
+        """Let the session decide. It does not call `run` for a duplicate, or if it has ended."""
+
+        def run(_command: bytes) -> bytes:
+            if call.fences:
+                self._host.check_fences(call.fences)
+            self._take_effect(step)
+            if step.verdict is not _ANSWERED:
+                raise RecordedError(step.verdict, step.answer, step.details)
+            return step.answer
+
+        request = ClientRequest(call.session, call.sequence, call.acknowledged_below, b"")
+        return self._sessions.apply(request, run)
+
+    def _apply_timer(self, step: Step, timer: DueTimer) -> Outcome | None:
+        if not self._host.end_timer(timer):
+            return None
+        self._take_effect(step)
+        if step.verdict is not _ANSWERED:
+            name = self._host.keep_failed(timer, step.answer)
+            reason = step.answer.decode(errors="ignore")
+            failed = FailedTimer(name, name_of_call(timer.call), self._slot, reason)
+            self._incidents.record_failed_timer(failed, is_kept=True)
+        return _DONE
+
+    def _take_effect(self, step: Step) -> None:
+        self._has_taken_effect = True
+        recorded = self._recorded
+        if step.changes:
+            changes = recorded.tree.apply(step.changes)
+            if recorded.on_changes is not None:
+                recorded.on_changes(changes)
+        if step.effects:
+            self._host.store(step.effects)

@@ -1,0 +1,70 @@
+"""What records need from the shared objects, which are in a higher layer."""
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import NamedTuple
+
+from paxos.state_machine._fenced_calls import Fences
+from paxos.state_machine._once.records import DueTimer, StoredEffect
+
+
+class JobQueue(NamedTuple):
+    """What the workers of an outbox expect."""
+
+    kind: str
+    stored_form: Callable[[bytes], bytes]
+    """Gives the fields of an encoded job their stored names."""
+
+
+class Surroundings(NamedTuple):
+    """What a command may know about the shared objects. Another thread can read it."""
+
+    queues: Mapping[str, JobQueue]
+    """The queue of each outbox."""
+
+    obstacles: Mapping[str, str]
+    """For each attribute whose timers or jobs could not be stored now, the reason."""
+
+
+class RecordHost:
+    """The host of a machine without shared objects. The objects override each method."""
+
+    # For the leader.
+
+    def surroundings(self) -> Surroundings:
+        """Return what the next commands may assume."""
+        return Surroundings({}, {})
+
+    def time_for_commands(self, clock: Callable[[], float]) -> int:
+        """Return the result of `Timers.now` in milliseconds, given the leader's wall clock."""
+        return 0
+
+    def due_timers(self, limit: int) -> list[DueTimer]:
+        """Return the first timers that are due. They stay due until their steps are applied."""
+        return []
+
+    # For every node. None of these depends on the user's class.
+
+    def unix_time(self) -> int:
+        """Return the latest time that the log has recorded, in milliseconds, or 0."""
+        return 0
+
+    def record_time(self, unix_time: int) -> None:
+        """Record a time that a command has seen, so that no later one sees an earlier time."""
+
+    def check_fences(self, fences: Fences) -> None:
+        """Raise `CommandError` if one of these locks was lost."""
+
+    def may_store(self, effects: Iterable[StoredEffect]) -> bool:
+        """Whether the objects still allow these effects."""
+        return False
+
+    def store(self, effects: Iterable[StoredEffect]) -> None:
+        """Apply effects that `may_store` has accepted."""
+
+    def end_timer(self, timer: DueTimer) -> bool:
+        """Remove a timer. Return False if it was canceled or replaced since it was due."""
+        return False
+
+    def keep_failed(self, timer: DueTimer, reason: bytes) -> str:
+        """Keep a timer whose command has failed, for the operator. Return its name."""
+        return ""
