@@ -249,7 +249,8 @@ class Builder:
         owner = description.cls.__name__
         removed = removed_from(description.cls)
         names = [stored_name(each.encoded_name, each.annotation) for each in description.fields]
-        stored, added = self._schema.declare_fields(record.place, owner, names, removed)
+        hints = [(name, each.annotation) for name, each in zip(names, description.fields, strict=True)]
+        stored, added = self._schema.declare_fields(record.place, owner, hints, removed)
         steps = _steps_of(description, list(stored))
         given = type_arguments(record.annotation)
         fields: list[Field] = []

@@ -23,7 +23,7 @@ class Layout:
         schema = Schema(stored, cls.__name__, removed)
         builder = Builder(schema)
         names = {name: stored_name(name, hint) for name, hint in hints.items()}
-        schema.declare_fields("", cls.__name__, list(names.values()), removed)
+        schema.declare_fields("", cls.__name__, [(names[name], hint) for name, hint in hints.items()], removed)
 
         self.attributes: dict[str, tuple[Shape, Path]] = {}
         for name, hint in hints.items():

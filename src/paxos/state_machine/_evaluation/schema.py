@@ -8,8 +8,10 @@ such as `orders[key].lines[]`, which is made of stored names. Class names play n
 the tag of a struct, or in a union of records without tags.
 """
 
+import re
+from annotationlib import type_repr
 from collections.abc import Iterable, Set
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 from msgspec import Struct, field, msgpack
 
@@ -86,15 +88,16 @@ class Schema:
         self._lacked: list[tuple[str, str]] = []
         """The class and the name of each stored field that this code lacks without saying so."""
 
-        self._added: list[tuple[str, str]] = []
+        self._added: list[tuple[str, str, str]] = []
+        """The class, the name and the type of each new field."""
 
     def finish(self) -> bytes:
         """Return the extended schema, unless the code may have renamed or moved a field."""
         if self._lacked and self._added:
-            owners = {owner for owner, _ in self._added}
+            owners = {owner for owner, _, _ in self._added}
             owner, old = min(self._lacked, key=lambda lacked: lacked[0] not in owners)
-            new_owner, new = min(self._added, key=lambda added: added[0] != owner)
-            rename = f'If it is a rename, write `{new}: Annotated[..., StoredAs("{old}")]`. Else, '
+            new_owner, new, hint = min(self._added, key=lambda added: added[0] != owner)
+            rename = f'If it is a rename, write `{new}: Annotated[{hint}, StoredAs("{old}")]`. Else, '
             raise SchemaError(
                 f"the state has {owner}.{old}, which this code lacks, and {new_owner}.{new} is "
                 f"new. {rename if owner == new_owner else 'If the old data may go, '}"
@@ -109,9 +112,13 @@ class Schema:
         return name in self._removed and name not in self.stored.records.get("", ())
 
     def declare_fields(
-        self, place: str, owner: str, names: list[str], removed: Set[str]
+        self, place: str, owner: str, declared: list[tuple[str, Any]], removed: Set[str]
     ) -> tuple[dict[str, StoredField], set[str]]:
-        """Return all fields at a place, and the names of those that its stored records lack."""
+        """Return all fields at a place, and the names of those that its stored records lack.
+
+        `declared` has the stored name and the annotation of each field in this code.
+        """
+        names = [name for name, _ in declared]
         repeated = [name for name in names if names.count(name) > 1]
         if repeated:
             raise SchemaError(f"{owner} stores two fields as {repeated[0]!r}: change a StoredAs")
@@ -126,7 +133,7 @@ class Schema:
             fields[name] = StoredField(may_be_absent=is_known and bool(place))
         if not is_known:
             return fields, set()
-        self._added += [(owner, name) for name in added]
+        self._added += [(owner, name, _source_of(hint)) for name, hint in declared if name in added]
         return fields, set(added)
 
     def declare_kinds(self, place: str, kinds: list[str]) -> None:
@@ -172,6 +179,11 @@ class Schema:
         if key_format not in formats:
             formats.append(key_format)
         return len(formats) == 1
+
+
+def _source_of(annotation: Any) -> str:
+    """Format a type as it is usually written, without the names of modules."""
+    return re.sub(r"[\w<>]+\.(?=[\w<])", "", type_repr(annotation))
 
 
 def _either(kinds: Iterable[str]) -> str:
