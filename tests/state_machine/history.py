@@ -8,6 +8,8 @@ from __future__ import annotations
 import json
 import sys
 
+from msgspec.msgpack import encode
+
 from paxos.log.entries import NO_OP, Change, Commands, Configuration, Configurations, Entry, Member
 from paxos.state_machine._calls.sessions import (
     ActivateVersion,
@@ -22,9 +24,9 @@ from paxos.state_machine._replica.replica import Replica
 from paxos.state_machine._replica.snapshots import encode_description
 from state_machine.machines import Inventory, asking, opening, plain
 
-PUT = Inventory.put.call("bolt", 3).payload
-RESERVE = Inventory.reserve.call("bolt", 9).payload
-NOTE = Inventory.note.call("nut", "rusty").payload
+PUT = encode(["put", "bolt", 3])  # by position, as the release that wrote the fixture did
+RESERVE = encode(["reserve", "bolt", 9])
+NOTE = encode(["note", "nut", "rusty"])
 
 REQUESTS: dict[str, Request] = {
     "request": ClientRequest(SessionID(7, 3), 9, 4, PUT),

@@ -39,6 +39,7 @@ EMPTY = Cart()
 
 
 class Shop(TypedStateMachine):
+    runs_on_every_node = True
     version = 2
     stock: dict[str, int]
 
@@ -141,11 +142,17 @@ def echoing(annotation):
         return repr(value)
 
     echo.__annotations__ = {"value": annotation, "return": str}
-    return type("Machine", (TypedStateMachine,), {"echo": command(echo)})
+    return type(
+        "Machine", (TypedStateMachine,), {"runs_on_every_node": True, "echo": command(echo)}
+    )
 
 
 def holding(annotation):
-    return type("Machine", (TypedStateMachine,), {"__annotations__": {"value": annotation}})
+    return type(
+        "Machine",
+        (TypedStateMachine,),
+        {"runs_on_every_node": True, "__annotations__": {"value": annotation}},
+    )
 
 
 @pytest.mark.parametrize(("annotation", "wrap"), PLACES)

@@ -18,6 +18,8 @@ from state_machine.machines import apply_next, plain
 class Visits(TypedStateMachine):
     """Keeps what its subclasses forget to annotate."""
 
+    runs_on_every_node = True
+
     names, seen, last, tally, total = {}, set(), deque(), Counter(), 0
 
     def note(self, name):
@@ -113,6 +115,8 @@ TOTALS, answers = {}, 0
 class Careless(TypedStateMachine):
     """Keeps something beside its state."""
 
+    runs_on_every_node = True
+
     @command
     def add(self, name: str) -> None:
         TOTALS[name] = 1
@@ -138,6 +142,7 @@ def test_state_in_module_variables_causes_a_warning():
 
 def test_risky_code_in_a_command_causes_a_warning():
     class Queue(TypedStateMachine):
+        runs_on_every_node = True
         jobs: list[int]
 
         @command
@@ -183,6 +188,7 @@ def test_a_version_that_no_log_can_activate_causes_a_warning():
             """Do nothing."""
 
     class Later(TypedStateMachine):
+        runs_on_every_node = True
         version = 2
         names: Annotated[dict[str, int], Since(3)]
 
@@ -203,6 +209,7 @@ def test_a_machine_may_keep_a_constant_that_cannot_be_compared():
         __hash__ = None
 
     class Shop(TypedStateMachine):
+        runs_on_every_node = True
         TABLE: ClassVar = type("Table", (), {"kind": Column()})
 
     assert not [*warnings_of(Shop)]
@@ -210,6 +217,7 @@ def test_a_machine_may_keep_a_constant_that_cannot_be_compared():
 
 def test_a_machine_may_keep_a_call_as_a_constant():
     class Follower(TypedStateMachine):
+        runs_on_every_node = True
         FIRST: ClassVar = Careless.add.call("tea")
 
     assert not [*warnings_of(Follower)]
@@ -231,6 +239,8 @@ def test_state_made_in_init_is_refused_when_the_machine_is_made():
 
 class Allowed(TypedStateMachine):
     """Everything that works, and shall go on to work."""
+
+    runs_on_every_node = True
 
     PRICES = {"tea": 3}  # noqa: RUF012 - a constant
     EMPTY = {}  # noqa: RUF012 - a constant, filled below

@@ -34,7 +34,10 @@ def test_a_call_names_the_command_and_is_applied_like_the_method() -> None:
 
 
 def test_a_parameter_with_a_default_may_be_left_out() -> None:
-    assert Inventory.reserve.call("bolt").payload == Inventory.reserve.call("bolt", 1).payload
+    inventory = Inventory()
+    inventory.put("bolt", 3)
+    inventory.apply(Inventory.reserve.call("bolt").payload)
+    assert inventory.stock == {"bolt": 2}
 
 
 def test_a_query_is_called_like_a_command() -> None:

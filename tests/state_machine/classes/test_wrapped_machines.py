@@ -6,7 +6,6 @@ from heapq import heappush
 
 import pytest
 
-from paxos._engine.calls.tracked_queries import TrackedQueries
 from paxos._history.heap_checks import AmbiguousCommandError, without_heap_checks
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
@@ -137,18 +136,6 @@ async def test_a_node_gives_its_database_no_local_clock(tmp_path):
         async with server, loopback.client("A") as client:
             with pytest.raises(CommandError, match="failed with MisuseError"):
                 await client.call(Table.use_revised_rules.call())
-
-
-def test_a_watched_query_is_tracked():
-    replica = Replica(partial(Proxy, with_objects(Stock)))
-    tracked = TrackedQueries(lambda: replica.machine)
-    payload = Stock.count.call("tea").payload
-    _, topics = tracked.run(payload, partial(replica.machine.query, payload))
-    tracked.take_touched()
-    run(replica, Stock.add.call("milk"))
-    assert not set(topics) & set(tracked.take_touched())
-    run(replica, Stock.add.call("tea"))
-    assert set(topics) & set(tracked.take_touched())
 
 
 @pytest.mark.parametrize("make", [Stock, with_objects(Stock)])

@@ -14,10 +14,11 @@ from paxos.state_machine._replica.replica import Replica
 from state_machine.machines import apply_next, plain, restarted
 
 
-def code(job, newest):
+def code(job, newest, flag=None):
     """Make a queue of such jobs."""
 
     class Queue(TypedStateMachine):
+        runs_on_every_node = flag
         version: ClassVar[int] = newest
         jobs: dict[str, job]
         last: job | None = None
@@ -96,4 +97,4 @@ def test_a_field_without_a_default_is_refused():
         id: Annotated[str, Since(2)]
 
     with pytest.raises(MisuseError, match=r"Job\.id: give it a default"):
-        code(Job, 2)
+        code(Job, 2, flag=True)

@@ -47,11 +47,15 @@ def parameter(annotation: Any) -> None:
     def run(self: object, it: Any) -> None: ...
 
     run.__annotations__ = {"it": annotation, "return": None}
-    type("Machine", (TypedStateMachine,), {"run": command(run)})
+    type("Machine", (TypedStateMachine,), {"runs_on_every_node": True, "run": command(run)})
 
 
 def attribute(annotation: Any, **first: object) -> None:
-    type("Machine", (TypedStateMachine,), {"__annotations__": {"it": annotation}, **first})
+    type(
+        "Machine",
+        (TypedStateMachine,),
+        {"runs_on_every_node": True, "__annotations__": {"it": annotation}, **first},
+    )
 
 
 REFUSED: dict[str, tuple[Callable[[], object], str]] = {
@@ -69,7 +73,11 @@ REFUSED: dict[str, tuple[Callable[[], object], str]] = {
     "a first value without an encoding": (lambda: attribute(int, it=1 << 70), "does not fit"),
     "an unknown type": (lambda: attribute("Nowhere"), "cannot be resolved"),
     "a private name": (
-        lambda: type("M", (TypedStateMachine,), {"__annotations__": {"__it": int}, "__it": 1}),
+        lambda: type(
+            "M",
+            (TypedStateMachine,),
+            {"runs_on_every_node": True, "__annotations__": {"__it": int}, "__it": 1},
+        ),
         "start with __",
     ),
 }
@@ -124,11 +132,16 @@ def test_the_state_may_hold_aliased_and_generic_types(annotation: Any) -> None:
 @pytest.mark.parametrize("name", ["version", "_commands"])
 def test_a_name_that_is_taken_is_refused(name: str) -> None:
     with pytest.raises(MisuseError, match=f"{name} is reserved by TypedStateMachine"):
-        type("M", (TypedStateMachine,), {"__annotations__": {name: dict[str, int]}})
+        type(
+            "M",
+            (TypedStateMachine,),
+            {"runs_on_every_node": True, "__annotations__": {name: dict[str, int]}},
+        )
 
 
 def test_a_class_variable_is_not_state() -> None:
     class Machine(TypedStateMachine):
+        runs_on_every_node = True
         names: ClassVar[set[str]] = set()
         limit: ClassVar = 3
 
@@ -139,6 +152,8 @@ def test_a_parameter_without_an_annotation_is_refused() -> None:
     with pytest.raises(MisuseError, match=r"Machine\.run: annotate it,"):
 
         class Machine(TypedStateMachine):
+            runs_on_every_node = True
+
             @command
             def run(self, it) -> None: ...  # type: ignore[no-untyped-def]  # that is the point
 
@@ -147,6 +162,8 @@ def test_a_mutable_default_argument_is_refused() -> None:
     with pytest.raises(MisuseError, match=r"Machine\.run: .*mutable"):
 
         class Machine(TypedStateMachine):
+            runs_on_every_node = True
+
             @command
             def run(self, items: list[int] = [1]) -> None: ...  # noqa: B006 - that is the point
 
@@ -155,6 +172,8 @@ def test_a_missing_return_annotation_is_refused() -> None:
     with pytest.raises(MisuseError, match="annotate its return type"):
 
         class Machine(TypedStateMachine):
+            runs_on_every_node = True
+
             @query
             def run(self): ...  # type: ignore[no-untyped-def]  # that is the point
 
@@ -163,6 +182,8 @@ def test_a_set_as_return_type_is_refused() -> None:
     with pytest.raises(MisuseError, match="return type: a set has no order"):
 
         class Machine(TypedStateMachine):
+            runs_on_every_node = True
+
             @query
             def run(self) -> set[str]:
                 return set()
@@ -172,6 +193,8 @@ def test_variadic_parameters_are_refused() -> None:
     with pytest.raises(MisuseError, match=r"Machine\.run: make \*items.* a plain parameter"):
 
         class Machine(TypedStateMachine):
+            runs_on_every_node = True
+
             @command
             def run(self, *items: str) -> None: ...
 
@@ -182,12 +205,16 @@ def test_an_operation_that_is_async_is_refused(mark: Callable[..., Any]) -> None
     with pytest.raises(MisuseError, match=r"later: a .* cannot be async: do the work outside"):
 
         class Machine(TypedStateMachine):
+            runs_on_every_node = True
+
             @mark
             async def later(self) -> None: ...
 
 
 def test_a_plain_method_in_the_place_of_a_command_is_refused() -> None:
     class Machine(TypedStateMachine):
+        runs_on_every_node = True
+
         @command
         def run(self) -> None: ...
 
@@ -201,6 +228,8 @@ def test_a_second_name_for_a_command_is_refused() -> None:
     with pytest.raises(MisuseError, match="the function has a different name, run"):
 
         class Machine(TypedStateMachine):
+            runs_on_every_node = True
+
             @command
             def run(self) -> None: ...
 

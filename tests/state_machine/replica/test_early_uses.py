@@ -38,6 +38,7 @@ class Derived(Struct):
 
 
 class Plain(TypedStateMachine):
+    runs_on_every_node = True
     version = 2
     calls: int = 0
     rows: dict[int, Row]

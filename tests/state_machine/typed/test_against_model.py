@@ -241,7 +241,11 @@ def machine_class(types, first, commands):
 
     dump.__annotations__["return"] = tuple[*types.values()]
     methods = {"act": command(act), "peek": query(peek), "dump": query(dump)}
-    return type("Machine", (TypedStateMachine,), {"__annotations__": types, **first, **methods})
+    return type(
+        "Machine",
+        (TypedStateMachine,),
+        {"runs_on_every_node": True, "__annotations__": types, **first, **methods},
+    )
 
 
 class Model:

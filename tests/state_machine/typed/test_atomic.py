@@ -29,6 +29,7 @@ class Opaque(TypedDict):
 
 
 class Commands(TypedStateMachine):
+    runs_on_every_node = True
     timers: Timers
     mail: Outbox[int]
 

@@ -15,6 +15,7 @@ class Item(Struct, order=True):
 
 
 class Shelves(TypedStateMachine):
+    runs_on_every_node = True
     numbers: list[int]
     items: list[Item]
     buffers: list[bytearray]

@@ -111,6 +111,8 @@ FUNCTIONS = {
 
 
 class Converter(TypedStateMachine):
+    runs_on_every_node = True
+
     @command
     def in_command(self, function: str, kind: str) -> str:
         return repr(FUNCTIONS[function](getattr(self, kind)))

@@ -44,6 +44,7 @@ class Entry(TypedDict):
 
 
 class Large(TypedStateMachine):
+    runs_on_every_node = True
     numbers: dict[int, int]
     rows: list[int]
     jobs: dict[int, Job]
@@ -167,6 +168,7 @@ def test_a_snapshot_step_measures_only_the_values_that_fill_a_part(size, monkeyp
     monkeypatch.setattr(chunking, "PART_BYTES", 4000)
 
     class Shops(TypedStateMachine):
+        runs_on_every_node = True
         shops: dict[str, Shop]
 
     shop = Shop(pages=dict.fromkeys(range(size), bytes(900)))
@@ -180,6 +182,7 @@ def test_a_heap_of_records_may_change_while_a_snapshot_is_taken():
         due: int
 
     class Tasks(TypedStateMachine):
+        runs_on_every_node = True
         heap: list[Task]
 
     machine = fill(Tasks(), heap=[Task(1), Task(2)])

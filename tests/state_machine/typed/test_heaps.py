@@ -31,6 +31,7 @@ class Shelf(Struct):
 
 
 class Scheduler(TypedStateMachine):
+    runs_on_every_node = True
     jobs: list[Job]
     pairs: list[tuple[float, str]]
     named: dict[str, list[Job]]
@@ -125,6 +126,7 @@ helpers.postpone = reschedule
 
 
 class Indirect(TypedStateMachine):
+    runs_on_every_node = True
     jobs: list[Job]
 
     @staticmethod
@@ -158,6 +160,7 @@ def test_heapq_is_noticed_in_a_helper(name):
 
 def test_a_small_heap_is_normalized_in_full():
     class Times(TypedStateMachine):
+        runs_on_every_node = True
         times: list[float]
 
         @command
@@ -173,6 +176,7 @@ def test_a_small_heap_is_normalized_in_full():
 
 def test_a_normalized_item_is_tracked_like_any_other():
     class Rows(TypedStateMachine):
+        runs_on_every_node = True
         rows: list[list[float]]
 
         @command
@@ -249,6 +253,7 @@ def machine_with(heap_of, items, change):
     """Return a machine with this heap, whose command `run` calls `change`."""
 
     class Retries(TypedStateMachine):
+        runs_on_every_node = True
         heap: list[Retry]
         lane: Lane = Lane()
         lanes: dict[str, Lane] = {"a": Lane()}  # noqa: RUF012 - each machine gets a copy

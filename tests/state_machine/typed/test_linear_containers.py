@@ -19,6 +19,7 @@ class Row:
 
 
 class Table(TypedStateMachine):
+    runs_on_every_node = True
     rows: list[Row]
     keyed: dict[int, Row]
 

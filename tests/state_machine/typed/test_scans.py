@@ -1,7 +1,5 @@
-"""A query saves the records that it reads only if it may change them."""
+"""A query saves the records that it reads unless it promises to change none."""
 
-import os
-import time
 from dataclasses import dataclass
 from functools import cached_property
 from typing import TypedDict
@@ -10,6 +8,8 @@ import pytest
 
 from paxos.state_machine import CommandError, TypedStateMachine, command, query
 from paxos.state_machine._typed.shapes import RecordShape
+
+READ_ONLY = query(read_only=True)
 
 
 @dataclass
@@ -34,6 +34,7 @@ def total_of(order):
 
 
 class Shop(TypedStateMachine):
+    runs_on_every_node = True
     orders: dict[int, Order]
     history: list[Order]
     notes: list[Note]
@@ -61,15 +62,12 @@ def shop_with(read, mark=query):
 @pytest.mark.parametrize(
     ("read", "mark", "saves"),
     [
-        (lambda shop: sum(map(total_of, shop.orders.values())), query, False),
-        (lambda shop: [*shop.orders.items(), shop.orders[1], shop.orders.get(1)], query, False),
-        (lambda shop: [*shop.history, *reversed(shop.history), shop.history[:1]], query, False),
-        (lambda shop: shop.orders[1].total < time.time(), query, False),
-        (lambda shop: shop.orders[1].total < os.getpid(), query, True),
-        (lambda shop: shop.orders[1].total < os.getpid(), query(read_only=True), False),
+        (lambda shop: sum(map(total_of, shop.orders.values())), query, True),
+        (lambda shop: [*shop.orders.items(), shop.orders[1], shop.orders.get(1)], READ_ONLY, False),
+        (lambda shop: [*shop.history, *reversed(shop.history), shop.history[:1]], READ_ONLY, False),
     ],
 )
-def test_only_a_query_that_may_change_records_saves_them(monkeypatch, read, mark, saves):
+def test_only_a_read_only_query_saves_no_records(monkeypatch, read, mark, saves):
     shop, scan = shop_with(read, mark)
     saved = []
     monkeypatch.setattr(RecordShape, "visit", lambda _, record, *_place: saved.append(record))
@@ -97,14 +95,6 @@ def test_the_changes_of_a_query_are_undone(change):
     shop.query(scan)
     assert [*shop.snapshot()] == [*Shop().snapshot()]
     assert vars(shop.orders[1]) == {"total": 5, "tags": []}
-
-
-def test_a_query_is_undone_after_its_helper_has_been_replaced(monkeypatch):
-    shop, scan = shop_with(lambda shop: total_of(shop.orders[1]))
-    shop.query(scan)
-    monkeypatch.setitem(globals(), "total_of", Order.cancel)
-    shop.query(scan)
-    assert shop.orders[1].total == 5
 
 
 def test_a_command_is_undone_after_a_read_only_query_has_failed():

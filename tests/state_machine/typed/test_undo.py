@@ -39,6 +39,8 @@ class Person(Struct):
 class Everything(TypedStateMachine):
     """One attribute of each kind."""
 
+    runs_on_every_node = True
+
     numbers: dict[str, int]
     rows: list[int]
     jobs: dict[int, Job]
@@ -232,6 +234,7 @@ def test_an_int_used_as_a_float_key_is_converted() -> None:
     """Else all nodes end when the next snapshot is due."""
 
     class Times(TypedStateMachine):
+        runs_on_every_node = True
         events: dict[float, list[int]]
 
         @command

@@ -168,6 +168,7 @@ def test_a_generator_that_a_failed_command_has_left_open_changes_nothing_later()
     """Python runs its `finally` at some time, which differs between nodes."""
 
     class Stepping(TypedStateMachine):
+        runs_on_every_node = True
         steps: int = 0
 
         def each(self) -> Iterator[int]:
@@ -189,6 +190,7 @@ def test_a_generator_that_a_failed_command_has_left_open_changes_nothing_later()
 
 def test_a_slow_command_is_listed_by_its_name() -> None:
     class Counting(TypedStateMachine):
+        runs_on_every_node = True
         count: int = 0
 
         @command

@@ -220,6 +220,8 @@ class TypedStateMachine(StateMachine):
     def __init_subclass__(cls) -> None:
         """Read and validate the methods and annotations of a subclass."""
         super().__init_subclass__()
+        if isinstance(vars(cls).get("_declaration"), MachineMethod):
+            raise MisuseError(f"{cls.__qualname__}._declaration is reserved: use another name")
         cls._declaration = declaration_of(cls, TypedStateMachine)
         if not cls._is_inspected_late:
             cls._inspect_class()
@@ -390,6 +392,8 @@ def _checking_state(init: Callable[..., None]) -> Callable[..., None]:
             changes = changes_of(machine)
             if not machine._declaration.why_never_once:
                 others = vars(machine).keys() & other_attributes(machine)
+                if others and machine.runs_on_every_node is None:
+                    raise MisuseError(machine._declaration.ask_for_flag(machine))
                 changes.allow(others, may_assign=bool(machine.runs_on_every_node))
             changes.accept({})  # treat every attribute as unchecked
             changes.settle(vars(machine))

@@ -26,9 +26,9 @@ class Declaration:
         """Explain why a machine with `other_attributes` must set `runs_on_every_node`."""
         names = ", ".join(other_attributes(machine))
         return (
-            f"{type(machine).__name__} keeps {names} on its instance, which is not state. To store "
-            "it, annotate it in the class. Otherwise set `runs_on_every_node = False`, or True if "
-            "each node's copy must see every command"
+            f"{type(machine).__name__}: {names} is not annotated in the class, so it is not stored. "
+            "Annotate it, as in `names: dict[str, int]`. If it is not state, set "
+            "`runs_on_every_node = False`, or True if each node's copy must see every command"
         )
 
 

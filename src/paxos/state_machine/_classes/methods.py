@@ -512,15 +512,18 @@ class Operations:
     def __iter__(self) -> Iterator[AnyMethod]:
         return iter(self._methods)
 
-    def by_position(self, payload: bytes) -> bytes:
-        """Return a call as a classic class sends it. An invalid call stays as it is."""
+    def by_position(self, payload: bytes, version: int = NEWEST) -> bytes:
+        """Return a call as a classic class sends it. One that this version lacks stays as it is."""
         if payload[:1] != NAMED:
             return payload
         with suppress(*INVALID, KeyError):
             ((name, encoded),) = split_map(payload).items()
             method = self.by_name[name]
             method.resolve(may_run_once=True)
-            given = asdict(parameters_of(method).decode(encoded))
+            parameters = parameters_of(method)
+            given = asdict(parameters.decode(encoded))
+            if version < method.newest and not parameters.is_known(encoded, version):
+                return payload
             codec = method._arguments  # pyright: ignore[reportPrivateUsage] - same module
             return codec.encode_for_all(method.arguments(**given))
         return payload
@@ -533,7 +536,7 @@ class Operations:
         code, which does not know the command.
         """
         if payload[:1] == NAMED and self._accepts_names:
-            payload = self.by_position(payload)
+            payload = self.by_position(payload, active_version)
         try:
             arguments = self._decoder.decode(payload)
             operation, check_fields = self._by_arguments[type(arguments)]

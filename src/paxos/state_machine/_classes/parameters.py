@@ -4,6 +4,7 @@ Such a call is `{method: {parameter: value}}`, and has only the arguments that t
 """
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from copy import deepcopy
 from functools import partial
 from inspect import Parameter, signature
@@ -25,9 +26,9 @@ from paxos.state_machine._classes.codecs import (
     parts_of,
 )
 from paxos.state_machine._encoding.encoded import map_of
-from paxos.state_machine._encoding.schemas import check_parameter, hints_of
+from paxos.state_machine._encoding.schemas import check_parameter, classic_shape, hints_of
 from paxos.state_machine._errors import shown
-from paxos.state_machine._typed.versions import since_in
+from paxos.state_machine._typed.versions import VersionedCodec, since_in
 from paxos.state_machine._values.models import encode_any
 
 NAMED: Final = b"\x81"
@@ -68,6 +69,10 @@ class Parameters:
         self.newest = max(map(since_in, parts_of(self.struct)))
         """The newest version that a `Since` in the parameters names."""
 
+        self._since = {name: since_in(hints[name]) for name in self.names}
+        self._defaults = {parameter.name: parameter.default for parameter in parameters}
+        self._versioned = _versioned_codecs(hints, self.names) if self.newest > 1 else {}
+
     def encode(self, args: tuple[object, ...], kwargs: dict[str, object]) -> bytes:
         """Return the payload of a call. Raises one of `INVALID` for wrong arguments."""
         given = dict(zip(self._positional, args, strict=False))
@@ -75,6 +80,8 @@ class Parameters:
             raise TypeError("Extra positional arguments provided")
         if kwargs:
             given = self._with_keywords(given, kwargs)
+        if self.newest > 1:
+            given = {name: it for name, it in given.items() if not self._is_new_default(name, it)}
         try:
             return self.head + self._encode_checked(given)
         except INVALID:  # perhaps for a view of the state, whose copy is a real container
@@ -89,6 +96,10 @@ class Parameters:
                 raise TypeError(f"Unexpected keyword argument '{name}'")
         return given | {name: kwargs[name] for name in self.names if name in kwargs}
 
+    def _is_new_default(self, name: str, value: object) -> bool:
+        """Whether a parameter with `Since` has its default, so that older code can run the call."""
+        return self._since[name] > 1 and value == self._defaults[name]
+
     def _encode_checked(self, given: dict[str, object]) -> bytes:
         if not self._special:
             data = encode_any(given)
@@ -102,6 +113,8 @@ class Parameters:
         codec = self._special.get(name)
         if codec is None:
             return encode_any(value)
+        if name in self._versioned:
+            return self._versioned[name].encode_for_all(value)
         return codec.checked(value) if codec.has_models else codec.encode(value)
 
     def decode(self, data: bytes | Raw) -> Struct:
@@ -113,6 +126,14 @@ class Parameters:
                 if codec is not None and codec.has_records:
                     codec.check_fields(bytes(value), getattr(arguments, name))
         return arguments
+
+    def is_known(self, data: bytes | Raw, version: int) -> bool:
+        """Whether classic code of this version has every parameter and field in these arguments."""
+        for name, value in split_map(data).items():
+            codec = self._versioned.get(name)
+            if self._since[name] > version or (codec and not codec.is_known(bytes(value), version)):
+                return False
+        return True
 
     def version_needed_by(self, arguments: Struct) -> int:
         """Return the newest `Since` of a parameter or field that differs from its default."""
@@ -129,6 +150,15 @@ class Parameters:
                 f"{self._name} returned {shown(value)}, which does not fit its return type "
                 f"({error}): correct the value or the annotation"
             ) from error
+
+
+def _versioned_codecs(hints: dict[str, Any], names: list[str]) -> dict[str, VersionedCodec[Any]]:
+    """Return a codec for each parameter whose fields with `Since` can be left out."""
+    codecs: dict[str, VersionedCodec[Any]] = {}
+    for name in names:
+        with suppress(MisuseError):
+            codecs[name] = classic_shape(name, hints[name]).codec
+    return {name: codec for name, codec in codecs.items() if codec.newest > 1}
 
 
 def _field_of(parameter: Parameter, annotation: Any) -> tuple[Any, ...]:

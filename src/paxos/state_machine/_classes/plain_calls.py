@@ -31,10 +31,9 @@ def runs_once(machine: Any) -> bool:
     """Whether direct calls follow the rules of the leader, and not those of a classic machine."""
     if not machine._declaration.may_run_once or not is_plain(machine):
         return False
-    others = other_attributes(machine) if machine.runs_on_every_node is None else []
-    if vars(machine)[Changes.KEY].others.intersection(others):
-        raise MisuseError(machine._declaration.ask_for_flag(machine))
-    return not any(name not in vars(machine) for name in others)  # slots keep a class classic
+    if machine.runs_on_every_node is not None:
+        return True
+    return all(name in vars(machine) for name in other_attributes(machine))  # it has no slots
 
 
 def with_copies(

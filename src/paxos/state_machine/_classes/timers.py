@@ -44,7 +44,7 @@ class Timers(EffectHandle):
         Args:
             key: Identifies the timer within this attribute.
             seconds: The minimum delay, or a time with a time zone, which becomes the delay from
-                `now`. Time without a leader does not count.
+                `now`. Downtime counts.
             call: A command of this class, such as `Rentals.overdue.call(bike)`.
 
         Raises:

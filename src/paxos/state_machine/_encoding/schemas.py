@@ -427,11 +427,6 @@ def _types_below(found: inspect.Type, enclosing: tuple[int, ...]) -> Iterator[in
             yield from _types_below(child, (*enclosing, id(found)))
 
 
-def holds_opaque(annotation: Any) -> bool:
-    """Whether any part of this type is mutable in ways that cannot be tracked."""
-    return _holds(type_info(annotation), _is_opaque)
-
-
 def _holds(found: inspect.Type, test: Callable[[Any], bool]) -> bool:
     """Whether this type, or any type nested in it, satisfies the predicate."""
     return any(map(test, types_in(found)))
