@@ -1,0 +1,127 @@
+"""Which classes run once, and what a replica does with one that cannot be classic."""
+
+import inspect
+
+import pytest
+
+from paxos.errors import MisuseError
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import EmptyMachine
+from paxos.sqlite import SQLiteStateMachine
+from paxos.state_machine import MachineError, Replica, TypedStateMachine, command, query
+from paxos.state_machine._classes.key_values import KeyValues
+from paxos.state_machine._classes.mode import Mode, mode_of, why_classic, why_not_classic
+from paxos.state_machine._source.lint import warnings_of
+from state_machine.machines import Journal, apply_next, plain, restarted
+
+
+class Listed(TypedStateMachine):
+    machine_name = "Tags"
+    tags: list[str]
+
+    @command
+    def add(self, tag: str) -> None:
+        self.tags.append(tag)
+
+
+class Tags(TypedStateMachine):
+    tags: set[str]
+
+    @command
+    def add(self, tag: str) -> None:
+        self.tags.add(tag)
+
+    @query
+    def count(self) -> int:
+        return len(self.tags)
+
+
+class Slotted(Listed):
+    __slots__ = ("cache",)
+
+
+class Overriding(Listed):
+    def snapshot(self):
+        return super().snapshot()
+
+
+class Database(SQLiteStateMachine):
+    migrations = ("CREATE TABLE items (name TEXT)",)
+
+
+def flagged(base, flag, **members):
+    return type(base.__name__, (base,), {"runs_on_every_node": flag, **members})
+
+
+def set_cache(self):
+    self.cache = {}
+
+
+@pytest.mark.parametrize(
+    ("cls", "mode"),
+    [
+        (Listed, Mode.ONCE),
+        (Tags, Mode.ONCE),
+        (flagged(Listed, True), Mode.FLAGGED),
+        (flagged(Listed, True, __init__=set_cache), Mode.FLAGGED),
+        (flagged(Listed, False, __init__=set_cache), Mode.ONCE),
+        (Slotted, Mode.HAS_ATTRIBUTES),
+        (flagged(Slotted, False), Mode.ONCE),
+        (flagged(Overriding, False), Mode.ALWAYS_CLASSIC),
+        *[(cls, Mode.ALWAYS_CLASSIC) for cls in (Journal, Objects, KeyValues, EmptyMachine, Database)],
+    ],
+)
+def test_the_mode_of_a_class(cls, mode):
+    machine = cls()
+    assert mode_of(machine) is mode
+    assert bool(why_classic(machine)) == (mode is not Mode.ONCE)
+
+
+def test_an_attribute_that_is_not_state_needs_the_flag():
+    with pytest.raises(MisuseError, match=r"cache is not annotated.*runs_on_every_node"):
+        flagged(Listed, None, __init__=set_cache)()
+
+
+def test_a_classic_class_may_not_have_a_set():
+    with pytest.raises(MisuseError, match="a set has no order"):
+        flagged(Tags, True)
+
+
+def test_the_source_of_a_class_that_runs_once_is_not_read(monkeypatch):
+    monkeypatch.setattr(inspect, "getsourcelines", pytest.fail)
+
+    class Counting(TypedStateMachine):
+        calls = 0
+
+        @command
+        def add(self) -> None:
+            type(self).calls += 1
+
+    assert not [*warnings_of(Counting)]
+
+
+def test_a_replica_cannot_replay_a_call_of_a_class_with_a_set():
+    assert "Tags.tags" in why_not_classic(Tags)
+    with pytest.raises(MachineError, match=r"Tags\.tags.*the class that wrote this data"):
+        apply_next(Replica(Tags), plain(Listed.add.call("a").payload))
+
+
+def test_a_class_with_a_set_refuses_a_classic_snapshot_with_data():
+    old = Replica(Listed)
+    apply_next(old, plain(Listed.add.call("a").payload))
+    with pytest.raises(Exception, match="the class that wrote this data"):
+        restarted(old, Tags)
+
+
+@pytest.mark.parametrize("cls", [Listed, Tags])
+def test_a_class_with_a_set_loads_a_snapshot_without_data(cls):
+    call = Tags.count.call()
+    assert call.decode(restarted(Replica(cls), Tags).query(call.payload).value()) == 0
+
+
+def test_a_plain_instance_with_a_set_runs_encoded_calls_and_has_snapshots():
+    tags = Tags()
+    tags.apply(Tags.add.call("a").payload)
+    copy = Tags()
+    copy.restore(tags.snapshot())
+    assert copy.tags == {"a"}
