@@ -3,7 +3,9 @@
 import json
 import signal
 import sys
+from collections import Counter, deque
 
+import pydantic
 import pytest
 
 from deploy.test_manual import set_up_access
@@ -123,6 +125,30 @@ def test_a_mistake_is_reported_before_the_cluster_is_needed(words, message, caps
 )
 def test_the_constants_of_python_are_accepted_where_a_string_is_not(text, annotation, expected):
     assert _parse("flag", text, annotation) == expected
+
+
+class Order(pydantic.BaseModel):
+    item: str
+
+
+@pytest.mark.parametrize(
+    ("text", "annotation", "value"),
+    [
+        ("[1]", set[int], {1}),
+        ('{"1":2}', Counter[int], Counter({1: 2})),
+        ('[{"item":"tea"}]', deque[Order], deque([Order(item="tea")])),
+    ],
+)
+def test_ordinary_types_are_parsed_and_printed_as_json(text, annotation, value, capsys):
+    assert repr(_parse("value", text, annotation)) == repr(value)
+    _print_result(value, Output())
+    assert capsys.readouterr().out.strip() == text
+
+
+@pytest.mark.parametrize("annotation", [list[Order], deque[Order]])
+def test_an_unknown_field_of_a_model_is_refused(annotation):
+    with pytest.raises(MisuseError, match="color"):
+        _parse("value", '[{"item": "tea", "color": "red"}]', annotation)
 
 
 @pytest.mark.usefixtures("shop_file")

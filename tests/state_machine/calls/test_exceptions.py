@@ -3,7 +3,7 @@
 import asyncio
 import concurrent.futures
 import json
-import pickle
+import pickle  # noqa: TID251 - process pools use it
 from dataclasses import dataclass
 
 import pydantic
@@ -66,7 +66,11 @@ ERRORS = [
 ]
 
 
-@pytest.mark.parametrize("copy", [lambda error: error, lambda error: pickle.loads(pickle.dumps(error))])  # noqa: S301 - our own data
+def pickled(error):
+    return pickle.loads(pickle.dumps(error))  # noqa: S301 - our own data
+
+
+@pytest.mark.parametrize("copy", [lambda error: error, pickled])
 @pytest.mark.parametrize(("error", "attributes"), ERRORS, ids=repr)
 def test_the_caller_gets_the_class_the_message_and_the_attributes(error, attributes, copy):
     got = copy(received(error))
@@ -74,7 +78,9 @@ def test_the_caller_gets_the_class_the_message_and_the_attributes(error, attribu
     assert isinstance(got, CommandError)
     assert str(got) == str(error)
     assert type(error).__name__ in repr(got)
-    assert [getattr(got, name) for name in attributes] == [getattr(error, name) for name in attributes]
+    assert [getattr(got, name) for name in attributes] == [
+        getattr(error, name) for name in attributes
+    ]
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,6 @@
 """The calls of a class that may run once: arguments by name, of any ordinary type."""
 
-import pickle
+import pickle  # noqa: TID251 - process pools use it
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -194,7 +194,9 @@ NEWER = {"name": "a", "color": "red"}
 @pytest.mark.parametrize(("annotate", "wrap"), PLACES)
 def test_an_unknown_field_of_an_argument_fails_the_call(record, annotate, wrap):
     with pytest.raises(MalformedCommandError, match="color"):
-        decode_call(echoing(annotate(record)), "command", encode({"echo": {"value": wrap(NEWER)}}), 1)
+        decode_call(
+            echoing(annotate(record)), "command", encode({"echo": {"value": wrap(NEWER)}}), 1
+        )
 
 
 @pytest.mark.parametrize("record", RECORDS)

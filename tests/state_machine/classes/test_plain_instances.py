@@ -89,10 +89,10 @@ class Simple(TypedStateMachine):
 class Rich(Simple):
     seen: set[int]
     frozen: frozenset[int]
-    last: deque[int] = deque(maxlen=3)
+    last: deque[int] = deque(maxlen=3)  # noqa: RUF012 - each instance gets a copy
     waiting: deque[Item]
     counts: Counter[int]
-    sums: defaultdict[int, int] = defaultdict(lambda: 7)
+    sums: defaultdict[int, int] = defaultdict(lambda: 7)  # noqa: RUF012 - likewise
     lists: defaultdict[int, list[int]]
     order: OrderedDict[int, int]
     cache: OrderedDict[int, Item]
@@ -123,7 +123,9 @@ def shown(state):
     values = {name: deepcopy(getattr(state, name, None)) for name in NAMES}
     for group in (values["groups"] or {}).values():
         group.members = sorted(group.members)
-    return repr({name: sorted(it) if isinstance(it, set | frozenset) else it for name, it in values.items()})
+    return repr(
+        {name: sorted(it) if isinstance(it, set | frozenset) else it for name, it in values.items()}
+    )
 
 
 STEPS = [
@@ -245,7 +247,11 @@ def test_any_exception_undoes_a_command(cls, error):
     machine = cls()
     with pytest.raises(error):
         call(machine.run, failing(change_everything, error))
-    assert (shown(machine), machine.mail.recorded(), machine.timers.recorded()) == (shown(cls()), [], {})
+    assert (shown(machine), machine.mail.recorded(), machine.timers.recorded()) == (
+        shown(cls()),
+        [],
+        {},
+    )
 
 
 @BOTH
@@ -348,7 +354,13 @@ def test_a_query_leaves_no_key_in_a_defaultdict():
 
 def test_attributes_pass_for_their_declared_types():
     machine = Rich()
-    kinds = {"seen": set, "last": deque, "counts": Counter, "lists": defaultdict, "cache": OrderedDict}
+    kinds = {
+        "seen": set,
+        "last": deque,
+        "counts": Counter,
+        "lists": defaultdict,
+        "cache": OrderedDict,
+    }
     for name, kind in kinds.items():
         value = getattr(machine, name)
         assert isinstance(value, kind)

@@ -232,19 +232,20 @@ class TypedStateMachine(StateMachine):
     def _inspect_class(cls) -> None:
         """Read the attributes and methods of a machine. Raises `MisuseError` for invalid ones."""
         may_run_once = cls._declaration.may_run_once
-        operations = operations_of(cls, may_run_once=may_run_once)
         try:
             attributes = attributes_of(cls, TypedStateMachine)
             add_effect_attributes(cls, TypedStateMachine, classic_jobs)
-            for method in operations:
+            for method in operations_of(cls):
                 method.resolve()
         except MisuseError as error:
             if not may_run_once:
                 raise
             cls._declaration = replace(cls._declaration, why_not_classic=str(error))
-        if cls._declaration.why_not_classic:
             attributes = plain_attributes(cls, TypedStateMachine)
             add_effect_attributes(cls, TypedStateMachine, plain_jobs)
+        operations = operations_of(cls)
+        for method in operations:
+            method.for_class(cls)
         table = partial(
             Operations,
             has_positions=not cls._declaration.why_not_classic,

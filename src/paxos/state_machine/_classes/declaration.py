@@ -26,8 +26,8 @@ class Declaration:
         """Explain why a machine with `other_attributes` must set `runs_on_every_node`."""
         names = ", ".join(other_attributes(machine))
         return (
-            f"{type(machine).__name__}: {names} is not annotated in the class, so it is not stored. "
-            "Annotate it, as in `names: dict[str, int]`. If it is not state, set "
+            f"{type(machine).__name__}: {names} is not annotated in the class, so it is not "
+            "stored. Annotate it, as in `names: dict[str, int]`. If it is not state, set "
             "`runs_on_every_node = False`, or True if each node's copy must see every command"
         )
 

@@ -166,7 +166,7 @@ class MachineMethod(Generic[S, P, R]):
     def __get__(self, machine: S, owner: type) -> Callable[P, R]: ...
     def __get__(self, machine: S | None, owner: type) -> Self | Callable[P, R]:
         if machine is None:
-            return self._of_class(owner)
+            return self.for_class(owner)
         state = getattr(machine, "__dict__", {})
         if RUNNING in state:
             return MethodType(self._call_inner, machine)
@@ -184,14 +184,20 @@ class MachineMethod(Generic[S, P, R]):
             return isolated
         return self._in_transaction(machine, method, changes)
 
-    def _of_class(self, owner: type) -> Self:
-        """Return this method, or a copy if this class sends the other form of calls."""
+    def for_class(self, owner: type) -> Self:
+        """Return this method, or a copy if this class sends the other form of calls.
+
+        :meta private:
+        """
         declaration = getattr(owner, "_declaration", None)
         if declaration is None:
             return self
         if self._is_resolved and declaration.may_run_once == self._sends_names:
             return self
         self.resolve(may_run_once=declaration.may_run_once)
+        if not self._is_resolved:  # the first class to ask decides the form
+            self._sends_names = declaration.may_run_once
+            self._is_resolved = True
         if declaration.may_run_once == self._sends_names:
             return self
         if self._twin is None:
@@ -245,9 +251,6 @@ class MachineMethod(Generic[S, P, R]):
             self._has_names = True
         elif not may_run_once and not self._has_positions:
             self._resolve_positions()
-        if not self._is_resolved:
-            self._sends_names = may_run_once
-            self._is_resolved = True
 
     def _resolve_positions(self) -> None:
         arguments, answer = arguments_of(self.function)
@@ -560,8 +563,8 @@ def changes_of(machine: TypedStateMachine) -> Changes:
     return changes
 
 
-def operations_of(cls: type, *, may_run_once: bool) -> list[AnyMethod]:
-    """Return the commands and queries of a class and its bases, ready to be called."""
+def operations_of(cls: type) -> list[AnyMethod]:
+    """Return the methods of a class and its bases. Raises `MisuseError` if invalid."""
     operations: dict[str, AnyMethod] = {}
     for base in reversed(cls.__mro__):
         for name, member in vars(base).items():
@@ -582,5 +585,4 @@ def operations_of(cls: type, *, may_run_once: bool) -> list[AnyMethod]:
                 f"{cls.__qualname__}.{name}: a {operation.kind} cannot be async: do the work "
                 "outside, and pass its result as an argument"
             )
-        operation.resolve(may_run_once=may_run_once)
     return list(operations.values())

@@ -9,6 +9,7 @@ from paxos.errors import MisuseError
 from paxos.state_machine._classes.calls import decode_call, named
 from paxos.state_machine._classes.codecs import INVALID, Codec
 from paxos.state_machine._classes.methods import Call
+from paxos.state_machine._classes.plain_calls import runs_once
 from paxos.state_machine._errors import CommandError, shown
 from paxos.state_machine._typed.durations import milliseconds
 from paxos.state_machine._typed.effects import CancelTimer, EffectHandle, PutJob, SetTimer
@@ -56,8 +57,7 @@ class Timers(EffectHandle):
         encoded_key = _encode_key(key)
         delay_ms = milliseconds("seconds", self._delay_of(seconds), may_be_zero=True)
         try:
-            runs_once = self._running is not None or self._effects.journal.runs_once
-            payload = self._by_name(call) if runs_once else self._by_position(call)
+            payload = self._by_name(call) if self._runs_once() else self._by_position(call)
         except AttributeError, CommandError:
             owner = type(self._machine).__name__
             raise MisuseError(
@@ -67,6 +67,12 @@ class Timers(EffectHandle):
         if payload is not None:
             self._check_size("timer", len(encoded_key) + len(payload))
             self._record(SetTimer(self._name, encoded_key, delay_ms, payload, call))
+
+    def _runs_once(self) -> bool:
+        if self._running is not None:
+            return True
+        journal = self._effects.journal
+        return journal.runs_once if journal.is_open else runs_once(self._machine)
 
     def _delay_of(self, seconds: float | timedelta | datetime) -> float | timedelta:
         if not isinstance(seconds, datetime):
