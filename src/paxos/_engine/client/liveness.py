@@ -7,6 +7,7 @@ slow rather than dead. So the client probes it with a status request, which wait
 
 from typing import Final
 
+from paxos._engine.pacing.defaults import DEFAULT_QUERY_SECONDS, SILENCE_TIMEOUTS
 from paxos._engine.pacing.timeouts import for_round_trip
 from paxos.heartbeat import NEVER
 
@@ -18,6 +19,14 @@ ROUND_TRIPS_PER_TIMEOUT: Final = 3
 
 MAX_PROBED_TIMEOUTS: Final = 8
 """For how many timeouts probes alone can keep a client waiting, in case a reply was lost."""
+
+LIMIT_IN_WINDOWS: Final = MAX_GROWTH * SILENCE_TIMEOUTS
+"""No client waits more election timeouts than this for a silent node."""
+
+
+def query_limit(window: float, configured: float | None) -> float:
+    """Return how long a query may run, given the election timeout. All are in seconds."""
+    return configured or max(DEFAULT_QUERY_SECONDS, LIMIT_IN_WINDOWS * window)
 
 
 class Liveness:

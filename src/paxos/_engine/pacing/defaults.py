@@ -15,5 +15,8 @@ SILENCE_TIMEOUTS = 2.5
 By then, a hung leader has been replaced.
 """
 
+DEFAULT_QUERY_SECONDS = 5.0
+"""How long a query may run. No caller can raise it, because other queries wait meanwhile."""
+
 DEFAULT_COMMAND_SECONDS = 15.0
 """How long a command may run on the leader."""

@@ -4,17 +4,19 @@ Most jobs take microseconds, and waking the event loop afterward would cost more
 the event loop blocks for a moment first.
 """
 
+import _thread
 import asyncio
 import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from queue import SimpleQueue
 from time import perf_counter
 from typing import Final, NamedTuple, TypeAlias
 
 from paxos._engine.events import Abandon, CodeJob
-from paxos.runtime._driver.interrupts import raise_in_thread
+from paxos._forks import call_in_children
+from paxos.runtime._driver.abandoning import Abandoned, abandon_thread, forget_thread
+from paxos.runtime._process.native_threads import is_patched, stop_hub, unpatched
 from paxos.state_machine._errors import MachineError
 
 MAX_ABANDONED: Final = 100
@@ -22,6 +24,9 @@ MAX_ABANDONED: Final = 100
 
 INTERRUPT_INTERVAL: Final = 0.5
 """Seconds between two interrupts of an abandoned thread, whose code may catch them."""
+
+EXIT_TIMEOUT: Final = 0.1
+"""Seconds for which a stopping node waits for each thread to end."""
 
 SHORT_SWITCH_INTERVAL: Final = 0.0002
 """After each system call, the event loop waits this many seconds for a computing job's GIL.
@@ -40,15 +45,11 @@ class Pacing(NamedTuple):
     """When a job should end early, so that its first results do not wait for the rest."""
 
 
-class Abandoned(BaseException):
-    """Ends code that has run out of time. It passes through `except Exception`."""
-
-
 class _SwitchInterval:
     """Shortens the interpreter's switch interval while any job of this process is slow."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = _thread.RLock()  # gevent does not patch this kind
         self._slow_jobs = 0
         self._usual = 0.0
 
@@ -61,43 +62,90 @@ class _SwitchInterval:
 
     def restore(self) -> None:
         with self._lock:
+            if not self._slow_jobs:  # the job was that of the parent process
+                return
             self._slow_jobs -= 1
             if not self._slow_jobs:
                 sys.setswitchinterval(self._usual)
 
+    def reset_in_child(self) -> None:
+        self._lock = _thread.RLock()
+        if self._slow_jobs:
+            sys.setswitchinterval(self._usual)
+        self._slow_jobs = 0
+
 
 _switch_interval: Final = _SwitchInterval()
+call_in_children(_switch_interval.reset_in_child)
 
 
-class _Worker(threading.Thread):
-    """Runs one job at a time, until it is closed."""
+def _held_lock() -> _thread.LockType:
+    """Return a lock that one thread waits for, and another one releases."""
+    lock: _thread.LockType = unpatched("allocate_lock")()
+    lock.acquire()
+    return lock
+
+
+class _Worker:
+    """An OS thread that runs one job at a time, until it is closed."""
 
     def __init__(self, name: str, turn: float) -> None:
-        super().__init__(name=name, daemon=True)  # or an endless command would block the exit
-        self.jobs = SimpleQueue[CodeJob | None]()
         self.error: BaseException | None = None
         """What the latest job has raised."""
 
+        self.is_alive = True
         self._turn = turn
         self._turn_ends = 0.0
         self._is_closed = False
-        self._ended = threading.Lock()
-        self._ended.acquire()
-        self._handoff = threading.Lock()
+        self._job: CodeJob | None = None
+        self._ident: int | None = None
+        """The ID of the thread, while it may be interrupted."""
+
+        self._has_work = _held_lock()
+        self._ended = _held_lock()
+        self._exited = _held_lock()
+        self._handoff: _thread.LockType = unpatched("allocate_lock")()
         self._wake: Callable[[], object] | None = None
+        self._thread: threading.Thread | None = None
+        if is_patched():  # `threading` would start a greenlet, which shares the loop's thread
+            unpatched("start_new_thread")(self._run, ())
+        else:  # a daemon, or an endless command would block the exit
+            self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+            self._thread.start()
 
-    def run(self) -> None:
-        with suppress(Abandoned):
-            while (job := self.jobs.get()) is not None:
-                self._perform(job)
-                del job  # it refers to a state, which may be replaced before the next job
-                self._report_end()
+    def _run(self) -> None:
+        try:
+            with suppress(Abandoned):
+                self._serve()
+        finally:
+            forget_thread()
+            if self._thread is None:
+                stop_hub()
+            self.is_alive = False
+            self._exited.release()
 
-    def _perform(self, job: CodeJob) -> None:
+    def _serve(self) -> None:
+        ident: int = unpatched("get_ident")()
+        while not self._is_closed and self._has_work.acquire():
+            with self._handoff:
+                if self._is_closed:
+                    return
+                self._ident = ident
+            try:
+                self._perform()
+            finally:
+                with self._handoff:
+                    self._ident = None
+            self._report_end()
+
+    def _perform(self) -> None:
         self.error = None
         self._turn_ends = perf_counter() + self._turn
+        job = self._job
+        self._job = None  # it refers to a state, which may be replaced before the next job
         try:
-            job.perform(self._must_stop)
+            if job is not None:
+                job.perform(self._must_stop)
         except BaseException as error:  # noqa: BLE001 - the event loop handles it
             self.error = error
 
@@ -114,6 +162,10 @@ class _Worker(threading.Thread):
             with suppress(RuntimeError):  # the event loop is closed
                 wake()
 
+    def begin(self, job: CodeJob) -> None:
+        self._job = job
+        self._has_work.release()
+
     def wait(self, seconds: float, wake: Callable[[], object]) -> bool:
         """Return whether the job has ended in time. If not, this thread calls `wake` later."""
         if self._ended.acquire(timeout=seconds):
@@ -125,7 +177,20 @@ class _Worker(threading.Thread):
 
     def close(self) -> None:
         self._is_closed = True
-        self.jobs.put(None)
+        with suppress(RuntimeError):  # it has yet to take its job
+            self._has_work.release()
+
+    def interrupt(self) -> None:
+        """Raise `Abandoned` in the job, if it is still running."""
+        with self._handoff:
+            if self._ident is not None and self.is_alive:
+                abandon_thread(self._ident)
+
+    def join(self) -> None:
+        if self._thread is None:
+            self._exited.acquire(timeout=EXIT_TIMEOUT)
+        else:
+            self._thread.join(EXIT_TIMEOUT)
 
 
 class CodeThread:
@@ -148,13 +213,12 @@ class CodeThread:
         """Run a job, while no other one runs. `done` may be called before this returns."""
         if self._worker is None:
             self._worker = _Worker(self._name, self._pacing.turn)
-            self._worker.start()
         worker = self._worker
 
         def wake() -> None:
             self._loop.call_soon_threadsafe(self._end_slow_job, worker, job)
 
-        worker.jobs.put(job)
+        worker.begin(job)
         if worker.wait(self._pacing.patience, wake):
             self._done(job, worker.error)
         else:
@@ -172,6 +236,7 @@ class CodeThread:
         if job is not self._slow_job:
             return
         self._retire_worker()
+        self._keep_interrupting()
         if len(self._abandoned) >= MAX_ABANDONED:
             raise MachineError(
                 f"{MAX_ABANDONED} commands or queries have run out of time, and are still blocked: "
@@ -180,9 +245,13 @@ class CodeThread:
 
     def close(self) -> None:
         """End the thread, and interrupt its job."""
+        worker = self._worker
         self._retire_worker()
         if self._next_interrupt is not None:
             self._next_interrupt.cancel()
+        self._interrupt()
+        if worker is not None:
+            worker.join()
 
     def _retire_worker(self) -> None:
         worker = self._worker
@@ -193,25 +262,28 @@ class CodeThread:
         if self._slow_job is not None:
             self._slow_job = None
             _switch_interval.restore()
-            self._abandoned.append(worker)
-            self._interrupt()
+        self._abandoned.append(worker)
 
     def _interrupt(self) -> None:
+        self._abandoned = [worker for worker in self._abandoned if worker.is_alive]
+        for worker in self._abandoned:
+            worker.interrupt()
+
+    def _keep_interrupting(self) -> None:
         if self._next_interrupt is not None:
             self._next_interrupt.cancel()
-        self._abandoned = [worker for worker in self._abandoned if worker.is_alive()]
-        for worker in self._abandoned:
-            raise_in_thread(worker, Abandoned)
+        self._interrupt()
         if self._abandoned:
-            self._next_interrupt = self._loop.call_later(INTERRUPT_INTERVAL, self._interrupt)
+            later = self._loop.call_later(INTERRUPT_INTERVAL, self._keep_interrupting)
+            self._next_interrupt = later
 
 
 class CodeThreads:
     """The two threads of a node, so that commands and queries do not wait for each other."""
 
-    def __init__(self, pacing: Pacing, done: WhenDone) -> None:
-        self._commands = CodeThread("paxos commands", pacing, done)
-        self._queries = CodeThread("paxos queries", pacing, done)
+    def __init__(self, commands: Pacing, queries: Pacing, done: WhenDone) -> None:
+        self._commands = CodeThread("paxos commands", commands, done)
+        self._queries = CodeThread("paxos queries", queries, done)
 
     def work(self, task: CodeJob | Abandon) -> None:
         """Start or abandon a job."""

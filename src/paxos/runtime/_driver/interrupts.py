@@ -1,10 +1,9 @@
-"""Interrupts the user's code while it is running on another thread."""
+"""Interrupts a query that is running on another thread."""
 
 import sys
 from itertools import compress
 from operator import call, is_, itemgetter
 from pathlib import Path
-from threading import Thread
 from types import FrameType
 from typing import Final
 
@@ -63,15 +62,6 @@ def interrupt_query(thread: int) -> None:
     threads = compress([ctypes.c_ulong(thread)], map(is_, latest_frames, [frame]))
     raise_in = ctypes.pythonapi.PyThreadState_SetAsyncExc
     list(map(raise_in, threads, [ctypes.py_object(QueryTimeout)]))
-
-
-def raise_in_thread(thread: Thread, error: type[BaseException]) -> None:
-    """Raise an error in a thread, wherever it is. A call into C must return first."""
-    import ctypes  # noqa: PLC0415 - some builds of Python lack it
-
-    if thread.ident is not None:
-        raise_in = ctypes.pythonapi.PyThreadState_SetAsyncExc
-        raise_in(ctypes.c_ulong(thread.ident), ctypes.py_object(error))
 
 
 def _is_in_query(innermost: FrameType) -> bool:
