@@ -145,6 +145,8 @@ class Blocking(Generic[A]):
 class BlockingMaker(Blocking[M]):
     """Creates objects of one kind, as in `cluster.set[str]("seen")`."""
 
+    __iter__ = None  # or `in` would try `__getitem__` forever
+
     def __call__(self, name: Never) -> Never:
         """Raise `MisuseError`: type parameters are required."""
         self._inner(name)

@@ -404,7 +404,11 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
         self._inner = inner
         self._is_job = is_job
         self._is_exclusive: bool = getattr(inner, "is_exclusive", False)
-        self._entered = OpenEntries[_OpenBlock](getattr(inner, "usage", "..."))
+        self._usage: str = getattr(inner, "usage", "...")
+        self._entered = OpenEntries[_OpenBlock](self._usage)
+
+    def __bool__(self) -> Never:
+        raise TypeError(f"a context manager has no truth value: write `with {self._usage}:`")
 
     def __reduce__(self) -> tuple[Callable[[], ThreadBlock[T]], tuple[()]]:
         if self._remake is None:
@@ -440,6 +444,8 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
                 self._entered.add(entry)
             value: T = self._portal.enter(block.task)
             if self._is_exclusive:
+                thread = threading.current_thread()
+                entry.is_abandoned = lambda: not _is_alive(thread)
                 self._entered.add(entry)
             fence = value._fence if isinstance(value, HeldLock) else None  # pyright: ignore[reportPrivateUsage] - not for applications
             if isinstance(fence, Fence):
@@ -500,8 +506,7 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
     if not TYPE_CHECKING:  # a type checker reports this mistake itself
 
         def __getattr__(self, name: str) -> Never:
-            inner = vars(self).get("_inner")  # not `self._inner`, which could recurse
-            usage = getattr(inner, "usage", "...")
+            usage = vars(self).get("_usage", "...")  # not `self._usage`, which could recurse
             raise AttributeError(
                 f"{name!r} is not available outside the block: write `with {usage}:`"
             )

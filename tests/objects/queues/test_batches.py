@@ -258,6 +258,8 @@ def test_only_a_returned_item_is_marked_as_redelivered(how: str, retry: Retry | 
     batch = objects.take_many([Source(*JOBS, None)], False, 9, 1, 1)
     marks = {taken.item: taken.is_redelivery for taken in batch.items}
     assert marks == {b"returned": True, b"new": False}
+    for number in 1, 2:
+        objects.finish(1, number)
     assert objects.marks == {"jobs": QueueMarks()}
 
 

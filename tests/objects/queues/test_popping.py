@@ -1,4 +1,4 @@
-"""`pop` keeps an item that it cannot decode."""
+"""`pop` keeps an item that it does not return."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ import pytest
 from msgspec.msgpack import decode, encode
 
 from objects.direct import TIMEOUT, DirectCluster, without_nodes
-from paxos.objects import DecodeError, Queue, UnknownOutcomeError
+from objects.local import in_virtual_time
+from paxos.objects import DecodeError, MisuseError, Queue, UnknownOutcomeError
+from paxos.testing import AsyncLocalCluster
 
 JOBS = "jobs", "queue[int]"
 
@@ -64,3 +66,41 @@ async def test_a_removed_item_returns_after_a_long_outage(local: DirectCluster) 
     assert await queue.size() == 0
     await asyncio.sleep(outage)
     assert await queue.size() == 1
+
+
+@pytest.mark.parametrize("outage", ["client", "nodes"])
+@in_virtual_time
+async def test_an_item_is_either_returned_or_put_back_whenever_an_outage_begins(
+    outage: str,
+) -> None:
+    late_replies = 0
+    async with AsyncLocalCluster() as cluster, cluster.connect("worker") as worker:
+        for step in range(12):
+            jobs = worker.queue[int](f"jobs-{step}")
+            await jobs.put(7)
+            popping = asyncio.create_task(jobs.pop())
+            await asyncio.sleep(step * 0.0003)
+            if outage == "client":
+                cluster.cut("worker")
+            else:
+                await cluster.crash(*cluster.nodes)
+            await asyncio.sleep(15)
+            cluster.heal()
+            if outage == "nodes":
+                await cluster.start(*cluster.nodes)
+            (outcome,) = await asyncio.gather(popping, return_exceptions=True)
+            await asyncio.sleep(8)
+            assert await jobs.copy() == ([] if outcome == 7 else [7])
+            late_replies += isinstance(outcome, UnknownOutcomeError)
+    assert late_replies
+
+
+@without_nodes
+async def test_an_item_that_is_none_is_refused_and_kept(local: DirectCluster) -> None:
+    queue = local.queue[int | None]("jobs")
+    await queue.put(7)
+    await queue.put(None)
+    assert await queue.pop() == 7
+    with pytest.raises(MisuseError, match="is None, which `pop` returns for an empty queue"):
+        await queue.pop()
+    assert await queue.copy() == [None]

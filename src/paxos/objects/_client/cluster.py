@@ -74,6 +74,7 @@ class Maker:
     """Creates objects of one kind, as in `cluster.set[str]("seen")`."""
 
     kind: type[SharedObject]
+    __iter__ = None  # or `in` would try `__getitem__` forever
 
     def __init__(self, cluster: ObjectClient) -> None:
         self._cluster = cluster

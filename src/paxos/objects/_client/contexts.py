@@ -5,6 +5,7 @@ Forgetting `async with` raises an error that shows the correct usage.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import (
     AbstractAsyncContextManager,
@@ -45,6 +46,9 @@ class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
         self.is_exclusive = is_exclusive
         self._entered = OpenEntries[AsyncExitStack](usage)
 
+    def __bool__(self) -> Never:
+        raise TypeError(f"a context manager has no truth value: write `async with {self.usage}:`")
+
     def __reduce__(self) -> Never:
         raise MisuseError(f"`{self.usage}` cannot be passed to a child process: call it there")
 
@@ -58,6 +62,8 @@ class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
                 self._entered.add(entry)
             value = await block.enter_async_context(self._make())
             if self.is_exclusive:
+                if task := asyncio.current_task():
+                    entry.is_abandoned = task.done
                 self._entered.add(entry)
             entry.block = block
             return value

@@ -27,6 +27,9 @@ class Entry[B]:
         self.block: B | None = None
         """What the exit has to end, once it has been entered."""
 
+        self.is_abandoned: Callable[[], bool] = lambda: False
+        """For an exclusive lock, whether the task or thread that entered has ended."""
+
 
 class _Lookups(threading.local):
     latest: weakref.ref[Entry[Any]] | None = None
@@ -78,7 +81,9 @@ class OpenEntries[B]:
     def add(self, entry: Entry[B]) -> None:
         """Record an entry. Raises `MisuseError` if exits could be mixed up. Always remove it."""
         self._entries[entry] = None  # first, so that two threads cannot miss each other
-        if any(other is not entry and not other.is_paired for other in self.all()):
+        unpaired = [other for other in self.all() if other is not entry and not other.is_paired]
+        # An earlier entry of an exclusive lock has lost it, so ending that one first is safe.
+        if not all(other.is_abandoned() for other in unpaired):
             raise MisuseError(
                 "this context manager was entered without `with`, and has not been left, so a "
                 f"second exit could end the wrong block: get a new one for each `{self._usage}`"
@@ -89,8 +94,8 @@ class OpenEntries[B]:
         if entry.block is not None:
             return entry
         entered = [other for other in self.all() if other.block is not None]
-        candidates = [other for other in entered if not other.is_paired] or entered
-        return candidates[0] if len(candidates) == 1 else entry
+        only = entered[0] if len(entered) == 1 else entry
+        return next((other for other in entered if not other.is_paired), only)
 
     def remove(self, entry: Entry[B]) -> None:
         """Forget an entry. This is idempotent."""

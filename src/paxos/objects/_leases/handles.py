@@ -72,7 +72,7 @@ class ReceivedJob(Generic[V_co]):
         self._hold = hold
 
     def __repr__(self) -> str:
-        return f"<ReceivedJob {self.item!r:.100} of {self.queue!r}>"
+        return f"<ReceivedJob of {self.queue!r}>"  # no item, which may be secret
 
     def __reduce__(self) -> Never:
         raise MisuseError(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import AbstractAsyncContextManager, aclosing
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Never
 
 from paxos.objects._client.contexts import timed
 from paxos.objects._client.names import Named, lock_name
@@ -36,6 +36,9 @@ class ReadWriteLock(_NamedLock):
     arguments and errors as `ObjectCluster.lock`.
     """
 
+    def __bool__(self) -> Never:
+        raise TypeError("a read-write lock has no truth value: use its method `read` or `write`")
+
     def read(
         self, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
     ) -> AbstractAsyncContextManager[HeldLock]:
@@ -54,6 +57,9 @@ class Election(_NamedLock):
 
     The leader holds the lock of the same name, and can publish a note, such as its address.
     """
+
+    def __bool__(self) -> Never:
+        raise TypeError("an election has no truth value: call its method `leader`")
 
     def lead(
         self, note: str | None = None, *, timeout: Timeout = None, on_lost: OnLost = None

@@ -20,7 +20,7 @@ from paxos.objects._leases.lock_handle import Holding, LockLostError
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import digest_of
 from paxos.objects._queues.delivery import Consumer
-from paxos.objects._values.decoding import decode_item
+from paxos.objects._values.decoding import DecodeError, decode_item
 from paxos.runtime._errors import (
     ClusterFullError,
     OverloadedError,
@@ -33,6 +33,10 @@ from paxos.state_machine._errors import CommandError
 V = TypeVar("V")
 
 log = logging.getLogger("paxos.objects")
+
+
+class _NoneItemError(MisuseError):
+    """An item is None, so its caller could not tell that it has got one."""
 
 
 class Popper(Generic[V]):
@@ -55,14 +59,14 @@ class Popper(Generic[V]):
         deadline = now() + timeout
         popping = await self._remove_first(holding, timeout)
         data = popping.result()
-        self._is_draining = data is not None
+        self._is_draining = data is not None and not queue.coder.is_optional
         if data is None:
             return None
         try:
-            return decode_item(queue.shown_name, queue.coder, data)
+            return self._decode(data)
         except Exception as error:  # a validator may raise anything
             self._is_draining = False
-            if isinstance(error, MisuseError):
+            if isinstance(error, DecodeError):
                 queue.log_move(data, error)
             undoing = self._cluster.locks.in_background(self._undo(popping))
             await asyncio.wait([undoing], timeout=deadline - now())
@@ -101,15 +105,26 @@ class Popper(Generic[V]):
         if data is None:
             return False
         try:
-            decode_item(queue.shown_name, queue.coder, data)
-        except MisuseError as error:
+            self._decode(data)
+        except DecodeError as error:
             move = Objects.move_to_end.call(queue.name, queue.kind, digest_of(data))
             if await cluster.change(move, holding):
                 queue.log_move(data, error)
                 raise
+        except _NoneItemError:
+            raise
         except Exception:  # noqa: BLE001, S110 - it is raised once that item is removed
             pass
         return True
+
+    def _decode(self, data: bytes) -> V:
+        item: V | None = decode_item(self._queue.shown_name, self._queue.coder, data)
+        if item is None:
+            raise _NoneItemError(
+                f"the first item of {self._queue.name!r} is None, which `pop` returns for an empty "
+                "queue: use `take` or `receive`"
+            )
+        return item
 
     async def _undo(self, popping: Awaitable[bytes | None]) -> None:
         """Append the removed item again, however long the cluster is down or full."""

@@ -129,6 +129,7 @@ class Queue(SharedObject, Generic[V]):
 
         Raises:
             DecodeError: This client cannot decode the item. It is moved to the end of the queue.
+            MisuseError: The item is None, which would look like an empty queue. It is kept.
         """
         return await self._popper.pop(holding)
 
