@@ -15,9 +15,10 @@ import pytest
 
 from objects.direct import DirectCluster, without_nodes
 from objects.local import on_local_nodes
-from paxos import CommandError, TypedStateMachine, blocking, command, query
+from paxos import blocking
 from paxos.objects import LockLostError
 from paxos.sqlite import SQLiteStateMachine
+from paxos.state_machine import CommandError, TypedStateMachine, command, query
 from paxos.testing import AsyncLocalCluster, LocalCluster
 
 

@@ -192,7 +192,7 @@ def test_the_delay_of_a_release_may_be_zero_but_not_negative(node: LocalCluster)
         job.release(delay=-1)
     job.release(delay=0)
     assert queue.copy() == ["a"]
-    with pytest.raises(MisuseError, match="this job cannot be acknowledged: .* 'jobs'"):
+    with pytest.raises(MisuseError, match=r"this job cannot be acknowledged: .* 'jobs'"):
         job.ack()
 
 

@@ -25,6 +25,7 @@ APPENDS: Final = frozenset({"append", "append_later", "append_attempted"})
 PUTS: Final = frozenset({"put", "put_for", "put_keeping", "put_under"})
 SWAPS: Final = frozenset({"replace", "swap", "swap_for", "swap_keeping", "swap_under"})
 UPDATES: Final = frozenset({"add", "add_for", "increment", "set_ttl"})
+HITS: Final = frozenset({"hit_moving", "hit_sliding"})
 GUARDS: Final = frozenset({"guarded", "fenced", "while_leased"})
 TRANSACTIONS: Final = frozenset({"transact", "transact_4"})
 
@@ -80,9 +81,17 @@ def adds_data(objects: Objects, command: bytes, depth: int = 0) -> bool:
         return any(adds_data(objects, write, depth + 1) for write in arguments["writes"])
     if name in PUTS or name in SWAPS or name in UPDATES:
         return _enlarges_key(objects, name, arguments)
+    if name in HITS:
+        return _enlarges_window(objects, name, arguments)
     if name == "create":
         return arguments["name"] not in objects.objects
     return name in APPENDS
+
+
+def _enlarges_window(objects: Objects, command: str, arguments: dict[str, Any]) -> bool:
+    """A moving window grows with each hit, and a sliding one only with its first."""
+    stored = objects.objects.get(arguments["name"])
+    return command == "hit_moving" or stored is None or arguments["keys"][1] not in stored.entries
 
 
 def _enlarges_key(objects: Objects, command: str, arguments: dict[str, Any]) -> bool:
