@@ -37,6 +37,7 @@ from paxos.objects._leases.locks import LEASE_DURATION, Locks
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import RawChange, Watched
 from paxos.objects._node.combined import MARK, EmptyMachine, MachineWithObjects
+from paxos.objects._values.past_reads import PastReads
 from paxos.objects._waiting.waits import Waits
 from paxos.objects._waiting.watch import ChangePoller
 from paxos.runtime._client.inquiries import ONE_TRY_TIMEOUT
@@ -94,6 +95,7 @@ class ObjectClient:
         self._settings = settings
         self._session_ttl = session_ttl
         self._uses_reserve = False
+        self._past_reads = PastReads()
         if timeout is None:
             self.timeout = DEFAULT_TIMEOUT
         else:

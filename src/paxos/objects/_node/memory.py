@@ -22,7 +22,7 @@ CHANGE_BYTES: Final = 200
 LAPSED_KEY_BYTES: Final = 150
 
 APPENDS: Final = frozenset({"append", "append_later", "append_attempted"})
-PUTS: Final = frozenset({"put", "put_for", "put_keeping", "put_under"})
+PUTS: Final = frozenset({"put", "put_for", "put_keeping", "put_under", "put_fitting"})
 SWAPS: Final = frozenset({"replace", "swap", "swap_for", "swap_keeping", "swap_under"})
 UPDATES: Final = frozenset({"add", "add_for", "increment", "set_ttl"})
 HITS: Final = frozenset({"hit_moving", "hit_sliding"})
@@ -83,6 +83,9 @@ def adds_data(objects: Objects, command: bytes, depth: int = 0) -> bool:
         return _enlarges_key(objects, name, arguments)
     if name in HITS:
         return _enlarges_window(objects, name, arguments)
+    if name == "put_many":
+        writes = (arguments | {"key": key, "value": value} for key, value in arguments["entries"])
+        return any(_enlarges_key(objects, "put", write) for write in writes)
     if name == "create":
         return arguments["name"] not in objects.objects
     return name in APPENDS

@@ -11,7 +11,6 @@ from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.deadlines import NO_WAIT, OneTry, deadline_after
 from paxos.objects._leases.ephemeral_keys import Place
 from paxos.objects._leases.lock_handle import Holding
-from paxos.objects._machine.machine import Objects
 from paxos.objects._transactions.buffer import UNSUPPORTED, TransactionBuffer
 from paxos.objects._values.unknown_fields import UnknownFields
 from paxos.runtime._client.client_driver import answer_timeout
@@ -54,6 +53,8 @@ class Attempt:
         self._backoff = backoff
         self._draft = TransactionBuffer()
         self.unknown_fields = UnknownFields()
+        self._past_reads = cluster._past_reads  # pyright: ignore[reportPrivateUsage] - same package
+        self._settings = cluster._settings  # pyright: ignore[reportPrivateUsage] - same package
         self._written: dict[Place, bool] = {}
         """The changed keys, and whether all writes of each keep it ephemeral."""
 
@@ -143,25 +144,33 @@ class Attempt:
         """
         if holding is not None:
             raise MisuseError("pass `holding` to `transact`, not to a write of the transaction")
-        place = None if self._has_ended else self._draft.missing(call)
-        if place is not None:
-            await self._load(*place)
+        while not self._has_ended and (missing := self._draft.next_read(call)):
+            await self._load(missing)
         if self._has_ended:
             raise MisuseError("this transaction has ended: use its objects only in its function")
         return self._draft.run(call)
 
     read = change
 
-    async def _load(self, name: str, kind: str, key: bytes) -> None:
-        get = Objects.get.call(name, kind, key)
+    async def _load(self, get_many: Call[list[bytes | None]]) -> None:
         try:
             cluster = await self._timed()
-            value = await cluster.read(get, stale=self._has_read)
+            values = await cluster.read(get_many, stale=self._has_read)
         except CommandError:  # the client may have moved to a lagging node
             cluster = await self._timed()
-            value = await cluster.read(get)
-        self._draft.load(name, kind, key, value)
+            values = await cluster.read(get_many)
+        self._draft.load_page(get_many, values)
         self._has_read = True
+
+    async def read_for_library(self, call: Call[R]) -> R:
+        """Like `read`, but it does not count toward the transaction's limit."""
+        self._draft.exempt(call)
+        return await self.read(call)
+
+    async def read_outside(self, call: Call[R]) -> R:
+        """Run a query on the cluster. The commit does not validate its result."""
+        cluster = await self._timed()
+        return await cluster.read(call)
 
     async def overwrite(
         self,
