@@ -62,7 +62,7 @@ def test_a_released_job_cannot_be_acknowledged(local) -> None:
     jobs.put(7)
     job = jobs.receive()
     job.release()
-    with pytest.raises(MisuseError, match="returned to its queue"):
+    with pytest.raises(MisuseError, match="returned to the queue"):
         job.ack()
 
 

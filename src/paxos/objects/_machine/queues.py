@@ -22,6 +22,7 @@ from paxos.objects._machine.records import (
 )
 from paxos.objects._machine.state import (
     LARGEST,
+    SAFE_DEFAULTS,
     QueueMarks,
     Timer,
 )
@@ -110,7 +111,10 @@ class QueueStore(KeyStore, LockStore):
     def take_job(self, name: str, kind: str, retry: Retry, lease: int, number: int) -> int | None:
         """Check the type of the dead-letter queue, and then `take` an item."""
         self._check_dead_letters(retry, kind)
-        return self.take(name, kind, lease, number)
+        token = self.take(name, kind, lease, number)
+        if token is not None and self.active_version >= SAFE_DEFAULTS:
+            self.leases[lease].with_options[number] = None
+        return token
 
     @validates_first(since=5)
     @command(since=5)
@@ -193,7 +197,7 @@ class QueueStore(KeyStore, LockStore):
         """Return a taken item to the front of its queue, without counting the attempt."""
         self._refund_attempt(lease, number)
         taken = self._pop_taken(lease, number)
-        if taken is not None:  # `release` would count a failure
+        if taken is not None:  # `release` would count a failure, and might delay it
             self._put_back(taken)
         return self.release(lease, number)
 
@@ -335,11 +339,21 @@ class QueueStore(KeyStore, LockStore):
         """Return an item whose claim has ended without an acknowledgment or retry options."""
         if taken.queue not in self.objects:
             return
-        delay = default_backoff(self._count_failure(taken, taken.queue))
+        marks = self.marks.get(taken.queue)
+        delay = 0 if marks is None else default_backoff(marks.failures.get(taken.token, 0))
         if delay:
             self._append_again(taken, taken.queue, delay)
         else:
             self._put_back(taken)
+
+    def _record_outcome(self, lease: int, number: int) -> None:
+        """Count a failure if a claim without retry options ends while it has an item."""
+        found = self.leases[lease]
+        taken = found.taken.get(number)
+        if number in found.with_options:
+            del found.with_options[number]
+        elif taken is not None and taken.queue is not None and taken.retry is None:
+            self._count_failure(taken, taken.queue)
 
     def _count_failure(self, taken: Taken, name: str) -> int:
         """Record that a delivery has failed, and return how many have in all."""

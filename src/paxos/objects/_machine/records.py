@@ -168,6 +168,9 @@ class LockLease(Struct, forbid_unknown_fields=True):
     process: Annotated[tuple[str, int] | None, Since(3)] = None
     """The host name and process ID of the client, if it has reported them."""
 
+    with_options: Annotated[dict[int, None], Since(9)] = {}
+    """The numbers of the claims of `take_job`. Their items cannot fail before `attempt`."""
+
 
 class Claim(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A client's request for a lock, held or waiting, as `ObjectCluster.contenders` returns it.

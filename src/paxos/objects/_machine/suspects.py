@@ -125,6 +125,7 @@ class SuspectStore(QueueStore):
 
     def _record_stop(self, lease: int, number: int) -> None:
         """Undo `_record_start`, and wake the job that this claim has postponed."""
+        self._record_outcome(lease, number)
         successor = self.successors.get(lease, {}).get(number)
         if successor is not None and self._has_timer(successor):
             self._set_timer(successor, 0)
