@@ -75,6 +75,10 @@ class ClassReport(NamedTuple):
     index_sqlite: int = 0
     """The number of the node's release of SQLite, or 0 if the class has no full-text index."""
 
+    held_timers: int = 0
+    gap_seconds: float = 0.0
+    """The TTLs, delays and timers that wait for the confirmation of a gap, and its length."""
+
 
 class MemoryReport(NamedTuple):
     """The memory of a process and of its objects. 0 means unknown, or no limit."""

@@ -1,7 +1,8 @@
-"""`paxos timers`: lists, retries or discards failed timers, and resets the log's time of day."""
+"""`paxos timers`: lists, retries or discards failed timers, and corrects the log's time."""
 
 import argparse
 import re
+from datetime import timedelta
 
 from msgspec import msgpack
 
@@ -17,11 +18,13 @@ from paxos.state_machine._errors import UnknownCommandError
 
 def timers(options: argparse.Namespace, out: Output) -> Answer:
     """Run the action that the flags select."""
-    actions = [options.retry, options.discard, options.reset_clock]
+    actions = [options.retry, options.discard, options.reset_clock, options.confirm_gap]
     if actions.count(True) > 1:
-        raise MisuseError("give only one of --retry, --discard and --reset-clock")
+        raise MisuseError("give only one of --retry, --discard, --reset-clock and --confirm-gap")
     if options.key and options.reset_clock:
         raise MisuseError("--reset-clock takes no keys")
+    if options.key and options.confirm_gap:
+        raise MisuseError("--confirm-gap takes no keys")
     if options.discard and options.all == bool(options.key):
         raise MisuseError("either name the KEY of each timer to discard, or pass --all")
     return run_request(_run(read_log_cluster(options), options, out))
@@ -35,6 +38,8 @@ async def _run(cluster: Cluster, options: argparse.Namespace, out: Output) -> An
             seconds = await client.change(Objects.reset_time.call()) / 1000
             out.print(f"Moved now() back by {seconds:.0f} s, to the leader's time")
             return OK, {"seconds": seconds}
+        if options.confirm_gap:
+            return await _confirm_gap(client, out)
         if not options.retry and not options.discard:
             return OK, {"timers": await _list(client, keys, out)}
         action = Objects.retry_failed if options.retry else Objects.discard_failed
@@ -46,6 +51,17 @@ async def _run(cluster: Cluster, options: argparse.Namespace, out: Output) -> An
     if left:
         return FAILED, {"count": count, "timers": left, "error": f"failed again: {len(left)}"}
     return OK, {"count": count, "timers": left}
+
+
+async def _confirm_gap(client: ObjectClient, out: Output) -> Answer:
+    gap = await client.change(Objects.confirm_gap.call())
+    seconds = gap.milliseconds // 1000
+    if gap.timers:
+        length = timedelta(seconds=seconds)
+        out.print(f"Confirmed a gap of {length}. Released TTLs, delays and timers: {gap.timers}")
+    else:
+        out.print("No gap waits for a confirmation")
+    return OK, {"seconds": seconds, "count": gap.timers}
 
 
 async def _list(client: ObjectClient, keys: list[bytes] | None, out: Output) -> list[object]:

@@ -399,6 +399,7 @@ def _add_timers(commands: Subparsers) -> None:
     _add_flag(timers, "--discard", "forget them")
     _add_flag(timers, "--all", "with --discard, in place of keys: all failed timers")
     _add_flag(timers, "--reset-clock", "move now() back to the leader's time, after a wrong clock")
+    _add_flag(timers, "--confirm-gap", "expire and fire what a gap of over 7 days has put on hold")
     _add(timers, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration, default=10.0)
     _add_connection(timers)
 

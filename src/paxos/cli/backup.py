@@ -7,6 +7,7 @@ from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Any
 
+from paxos.cli._downtime import describe_overdue
 from paxos.cli._machine_class import load_for_node
 from paxos.cli._temporary import temporary_files
 from paxos.cli.output import OK, Answer, Output, name_of_file
@@ -15,6 +16,7 @@ from paxos.errors import MisuseError
 from paxos.runtime._backup.create import create_backup, machine_in, rescue
 from paxos.runtime._backup.format import (
     IMPORTED_CLUSTER,
+    BackupChunks,
     File,
     read_backup,
     read_if_sound,
@@ -22,6 +24,8 @@ from paxos.runtime._backup.format import (
 )
 from paxos.runtime._backup.keep import kept_of_other_clusters
 from paxos.runtime._backup.metadata import LogBackup
+from paxos.runtime._bootstrap.first_start import BOOTSTRAP_DIR
+from paxos.runtime._bootstrap.from_backup import BACKUP
 from paxos.runtime._bootstrap.restore import restore
 from paxos.runtime._config.cluster_file import read_cluster_file
 from paxos.runtime._message_network.settings import on_network
@@ -91,13 +95,17 @@ def restore_node(options: argparse.Namespace, out: Output) -> Answer:
     info = restore(file, cluster, node_id, data_dir)
     out.print(f"Restored {name_of_file(file)}: {_describe(info)}")
     out.print(f'Created data directory {data_dir} for node {node_id} of cluster "{cluster.name}"')
+    copy = Path(data_dir, BOOTSTRAP_DIR, BACKUP)  # `file` may be a pipe
+    lines, overdue = describe_overdue(info, BackupChunks(copy, info.size))
+    for line in lines:
+        out.print(line)
     if info.cluster != IMPORTED_CLUSTER:
         out.print(f'Stop all nodes of "{info.cluster}" first, or both clusters will accept writes')
     others = sorted(cluster.addresses.keys() - cluster.joining - {node_id})
     if others:
         out.print(f"Restore {', '.join(others)} from the same file, then start all nodes")
     _warn_of_kept_files(file, info, data_dir)
-    return OK, {"folder": str(data_dir), "backup": _as_json(info)}
+    return OK, {"folder": str(data_dir), "backup": _as_json(info), "overdue": overdue}
 
 
 def _warn_of_kept_files(file: File, restored: LogBackup, data_dir: Path) -> None:

@@ -138,11 +138,11 @@ def _check_time(operator):
 @action("timers")
 async def set_all_clocks_ahead(operator):
     """The log records a wrong time. The nodes say so, and `paxos timers --reset-clock` helps."""
-    for node in operator.members:
-        node.clock_offset += YEAR
-    await asyncio.sleep(COMPARISON_SECONDS)  # until they have told each other
-    await operator.clients.order("basic")
-    with operator.expecting(r"now\(\) is frozen"):
+    with operator.expecting(r"are on hold|now\(\) is frozen"):
+        for node in operator.members:
+            node.clock_offset += YEAR
+        await asyncio.sleep(COMPARISON_SECONDS)  # until they have told each other
+        await operator.clients.order("basic")
         for node in operator.members:
             node.clock_offset -= YEAR
             node.messages.clear()

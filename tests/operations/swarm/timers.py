@@ -9,6 +9,7 @@ from operations.swarm.app import Setting
 from operations.swarm.clients import ENDINGS, error_of
 from operations.swarm.faults import disturb, restart
 from operations.swarm.features import action
+from operations.swarm.operator import COMPARISON_SECONDS
 from paxos.cli import _timers
 from paxos.cli.output import Output
 from paxos.state_machine import CommandError
@@ -18,6 +19,8 @@ KEYS = (1, 2, 3, 4)
 
 DELAYS = (None, 0, 0, 0.05, 0.33, 0.33, 1.27, 2.6)
 """None cancels a timer."""
+
+MONTH = 30 * 86_400
 
 LATE_SECONDS = 0.3
 """No timer is later than this under one leader, with fast disks and a reliable network."""
@@ -68,7 +71,7 @@ async def set_alarms(operator):
 
 @action("timers alarms", weight=3)
 async def stop_during_alarm(operator):
-    """Time without a leader does not count."""
+    """Time without a leader counts."""
     clients = operator.clients
     setting = Setting(next(clients.numbers), KEYS[0], delay=9)
     await clients.call(clients.shop.arm.call([setting], [], "returns"))
@@ -78,15 +81,42 @@ async def stop_during_alarm(operator):
     await clients.close()
     await asyncio.sleep(downtime)
     await operator.start_cluster()
+    await operator.leader()
+    restarted_at = operator.site.now()
     await operator.until_timers_fire()
-    first_runs = operator.site.first_runs
-    seconds = first_runs["rang", setting.number] - first_runs["armed", setting.number]
-    assert seconds >= downtime + setting.delay, "wrong answer: a timer counts an outage"
+    late = operator.site.first_runs["rang", setting.number] - restarted_at
+    assert late < 3, "stuck: a timer does not count an outage"
+
+
+@action("timers alarms", weight=2)
+async def jump_over_alarm(operator):
+    """All clocks jump by a month. The timer waits until they are corrected, and is not early."""
+    clients = operator.clients
+    setting = Setting(next(clients.numbers), KEYS[0], delay=9)
+    await clients.call(clients.shop.arm.call([setting], [], "returns"))
+    with operator.expecting(r"are on hold|now\(\) is frozen"):
+        await operator.end(*operator.members)
+        for node in operator.members:
+            node.clock_offset += MONTH
+        await clients.close()
+        await operator.start_cluster()
+        await asyncio.sleep(2 * setting.delay)
+        first_runs = operator.site.first_runs
+        assert ("rang", setting.number) not in first_runs, "wrong answer: a gap fires a timer"
+        for node in operator.members:
+            node.clock_offset -= MONTH
+        await operator.until_timers_fire()
+        await asyncio.sleep(COMPARISON_SECONDS)  # until they have told each other
+        await operator.insist(lambda: paxos_timers(operator, reset_clock=True))
+        clients.ledger.clock_resets += 1
+        await clients.order("basic")
+        await operator.until_saved()
 
 
 async def paxos_timers(operator, *keys, retry=False, discard=False, reset_clock=False):
     """Run `paxos timers`, and return the keys that it lists."""
     options = Namespace(retry=retry, discard=discard, reset_clock=reset_clock, timeout=TIMEOUT)
+    options.confirm_gap = False
     options.key = list(map(str, keys))
     _, answer = await _timers._run(operator.settings(), options, Output(quiet=True))
     return sorted(int(timer["key"]) for timer in answer.get("timers", ()))

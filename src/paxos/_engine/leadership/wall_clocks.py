@@ -83,8 +83,8 @@ class MajorityClock:
         self._monotonic = monotonic
 
     def mark(self) -> float:
-        """Return the mean of this node's two clocks, which moves even if one stands still."""
-        return (self._clocks.own() + self._monotonic()) * 500  # in milliseconds
+        """Return the sum of this node's two clocks, which moves even if one stands still."""
+        return (self._clocks.own() + self._monotonic()) * 1000  # in milliseconds
 
     def read(self) -> Reading | None:
         """Return the majority's time, or None if too few clocks are known."""

@@ -6,6 +6,7 @@ from paxos._wire.rpc import LogStatus
 from paxos.cli.status import Described, Details
 from paxos.runtime._monitors.class_report import (
     describe_frozen_time,
+    describe_gap,
     describe_inactive,
     describe_mixed_sqlite,
 )
@@ -44,6 +45,9 @@ def class_findings(
         notices.append(f"failed timers: {failed}. To see and retry them, run `paxos timers`")
     if seconds := max(report.time_ahead_seconds for report in reports):
         notices.append(describe_frozen_time(seconds))
+    most_held = max(reports, key=lambda report: report.held_timers)
+    if most_held.held_timers:
+        problems.append(describe_gap(most_held.gap_seconds, most_held.held_timers))
     if mixed := describe_mixed_sqlite(by_member):
         notices.append(mixed)
     return notices, problems

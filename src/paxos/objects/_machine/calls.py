@@ -1,7 +1,7 @@
 """The state behind the `Timers` of a user's machine: pending commands, and the time of day.
 
-A timer counts log time, not the time of day, and never fires early. Only the leader's ticks advance
-log time (`objects._node.ticking`), so it stops without a leader. `timers` starts the countdown,
+A timer counts elapsed time, not `recorded_time`, and never fires early. The leader's ticks advance
+it (`objects._node.ticking`), and `downtime` adds what they miss. `timers` starts the countdown,
 rounds the deadline up to its bucket, and fires at most `max_removed` timers per tick.
 
 A tick only marks a command as due. `state_machine._replica.executor` runs it on every node at the

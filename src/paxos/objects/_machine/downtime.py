@@ -97,7 +97,9 @@ class DowntimeStore(TimerStore):
 
     def _close_starting_timers(self) -> None:
         """Give an epoch to the timers that were set since the clocks were last recorded."""
-        if not self.starting or len(self.epochs) >= 2 * MAX_EPOCHS:
+        if not self.starting:
+            return
+        if sum(epoch.last_timer > 0 for epoch in self.epochs.values()) >= MAX_EPOCHS:
             return
         newest, _ = next(reversed(self.starting.values()))
         if self._starting_epoch(newest) is None:

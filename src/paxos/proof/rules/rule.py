@@ -42,6 +42,7 @@ OUTCOMES = {
     "a write that was reported as not applied takes effect": "not-applied-is-final",
     "a lock stays taken after its block has ended": "claims-end-with-blocks",
     "a key expires early": "keys-expire",
+    "an expired key is read": "keys-expire",
     "a timer fires early or twice": "timers-fire-once",
     "an undone command leaves a job": "jobs-match-commands",
     "a watcher sees a state that never existed": "watches-follow",

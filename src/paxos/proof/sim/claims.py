@@ -183,7 +183,7 @@ OF_SHARED_OBJECTS = (
         "keys-expire",
         always=(
             "A key never expires before its TTL has passed on the fastest node clock, and it does "
-            "expire once the faults have ended."
+            "expire once the faults have ended. Downtime counts, but wrong wall clocks do not."
         ),
         source="paxos.objects._machine.timers: a timer never fires early",
         sometimes="A key expires.",

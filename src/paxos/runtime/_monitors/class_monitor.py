@@ -1,4 +1,4 @@
-"""Warns of what needs attention in a user's class: an inactive version, or a frozen time."""
+"""Warns of what needs attention in a user's class: an inactive version, or a wrong time."""
 
 import logging
 from typing import Any, Final
@@ -8,6 +8,7 @@ from paxos._wire.reports import ClassReport
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._monitors.class_report import (
     describe_frozen_time,
+    describe_gap,
     describe_inactive,
 )
 from paxos.runtime._monitors.clock_exchange import ClockExchange, timed_machine
@@ -31,6 +32,7 @@ class ClassMonitor:
         self._clocks = clocks
         self._warned_version = 1
         self._was_frozen = False
+        self._had_gap = False
         needs_time = isinstance(service.replica.machine, Composite)
         if needs_time or own_machine(service.replica.machine).version > 1:
             self._world.background.call_later(CHECK_INTERVAL, self._check)
@@ -39,12 +41,22 @@ class ClassMonitor:
         """Return what needs attention now."""
         timed = timed_machine(self._service)
         storage = scripted_storage_of(self._service.replica.machine)
+        gap_seconds, held_timers = self._unconfirmed_gap()
         return ClassReport(
             dropped=incidents_of(self._service.replica.machine).dropped,
             failed_timers=0 if timed is None else timed.count_kept_timers(),
             time_ahead_seconds=self._clocks.time_ahead(),
             index_sqlite=0 if storage is None else storage.index_release(),
+            held_timers=held_timers,
+            gap_seconds=gap_seconds,
         )
+
+    def _unconfirmed_gap(self) -> tuple[float, int]:
+        machine: object = self._service.replica.machine
+        if not isinstance(machine, Composite):
+            return 0.0, 0
+        gap = machine.objects.unconfirmed_gap()
+        return gap.milliseconds / 1000, gap.timers
 
     def _check(self) -> None:
         self._world.background.call_later(CHECK_INTERVAL, self._check)
@@ -54,6 +66,13 @@ class ClassMonitor:
         if not self._service.not_ready_reason(self._world.now()):
             self._check_version()
             self._check_recorded_time()
+            self._check_gap()
+
+    def _check_gap(self) -> None:
+        seconds, timers = self._unconfirmed_gap()
+        if timers and not self._had_gap:
+            log.error("%s", describe_gap(seconds, timers))
+        self._had_gap = bool(timers)
 
     def _check_recorded_time(self) -> None:
         seconds = self._clocks.time_ahead()

@@ -35,3 +35,12 @@ def describe_frozen_time(seconds: float) -> str:
         f"now() is frozen, because the time in the log is {timedelta(seconds=int(seconds))} "
         "ahead of the members' clocks: correct all clocks, and run `paxos timers --reset-clock`"
     )
+
+
+def describe_gap(seconds: float, timers: int) -> str:
+    """Say that a gap waits for its confirmation."""
+    return (
+        f"the clocks are {timedelta(seconds=int(seconds))} ahead of the log, so TTLs, delays and "
+        f"timers are on hold: {timers}. Their keys are hidden. If the clocks are wrong, correct "
+        "them. If that much time has passed, run `paxos timers --confirm-gap`"
+    )

@@ -488,5 +488,6 @@ def _is_from_leader(data: bytes) -> bool:
     """Whether a leader proposes such a request on its own, to record the origin or the time."""
     request = decode_request(data)
     if isinstance(request, ClientRequest) and request.command.startswith(MARK):
-        return request.command[2:].startswith(Objects.record_time.encoded_name)
+        names = Objects.record_time.encoded_name, Objects.record_clocks.encoded_name
+        return request.command[2:].startswith(names)
     return isinstance(request, ActivateVersion)

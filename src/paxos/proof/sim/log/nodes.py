@@ -6,7 +6,7 @@ The log service, the archive and the replica are the production classes.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import lru_cache, partial
 from hashlib import blake2b
 from typing import Any, NamedTuple, cast
@@ -18,6 +18,7 @@ from paxos._engine.access.authentication import Credentials, require_name
 from paxos._engine.capacity.headroom import Free
 from paxos._engine.cluster.identity import new_origin
 from paxos._engine.cluster.rollback_detection import PeerDisks
+from paxos._engine.leadership.wall_clocks import MajorityClock
 from paxos._engine.log_service import LogService
 from paxos._engine.pacing.defaults import LARGEST_COMMAND_BYTES
 from paxos._engine.peers.gate import IncarnationError
@@ -47,6 +48,7 @@ from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Applied, Arrive, CopyRefused, LoseNewest, TookOn
 from paxos.proof.sim.log.gates import Gates
 from paxos.proof.sim.log.key_value import KeyValueMachine, machine_of
+from paxos.proof.sim.log.wall_time import SimulatedWallClocks, WallTime
 from paxos.proof.sim.log.watched_machine import watched_machine
 from paxos.proof.sim.process import SimulatedProcess
 from paxos.proof.sim.server import NeverSentError, Nodes, Server
@@ -160,6 +162,7 @@ class LogNodes(Nodes):
         self._sent_from_copies: dict[int, tuple[int, AnyEnvelope]] = {}
         """The messages sent by nodes that run from stale copies, by `id()`."""
 
+        self.wall_time = WallTime()
         self.max_clients = MANY_CLIENTS
         """How many clients the connection limit leaves room for at each node."""
 
@@ -188,7 +191,7 @@ class LogNodes(Nodes):
 
     def open(self, identity: Identity, disk: SimulatedDisk) -> LogMemory:
         self._openings += 1
-        return LogMemory(self._own, identity, disk, self._openings, self._nonces)
+        return LogMemory(self._own, identity, disk, self._openings, self._nonces, self.wall_time)
 
     def leave(self, server: Server, envelope: AnyEnvelope) -> None:
         self._sent[_kind_of(envelope)].appendleft(envelope)
@@ -313,12 +316,14 @@ class LogMemory:
         disk: SimulatedDisk,
         run: int,
         nonces: set[float],
+        wall_time: WallTime,
     ) -> None:
         """Open a node's store. `run` is a unique number for the process that opens it.
 
         `nonces` collects the nonces of all processes of the cluster.
         """
         self._nonces = nonces
+        self._wall_time = wall_time
         self.cluster = cluster
         self.identity = identity
         self._run = run
@@ -430,6 +435,7 @@ class LogMemory:
         service_class: type[LogService[Any]] = (
             adaptive_class if cluster.features.adaptive else fixed_service(adaptive_class)
         )
+        self.clocks = self._new_clocks(lambda: service)
         service: LogService[Any] = service_class(
             watched_machine(breakage, node, now, emit),
             replica,
@@ -448,8 +454,18 @@ class LogMemory:
             idle_pace=bool(cluster.idle_pace),
             aligned_snapshots=cluster.features.aligned_snapshots,
             unix_time=lambda: self._unix_time(service._now),  # pyright: ignore[reportPrivateUsage] - the node's clock
+            clocks=self.clocks,
         )
         return service
+
+    def _new_clocks(self, service: Callable[[], LogService[Any]]) -> MajorityClock:
+        def members() -> Collection[str]:
+            return service().node.log.voters
+
+        node_id = self.identity.node_id
+        clocks = SimulatedWallClocks(self._wall_time, node_id, members)
+        majority_class = self.cluster.breakage.part(MajorityClock)
+        return majority_class(clocks, node_id, members, lambda: service()._now)  # pyright: ignore[reportPrivateUsage] - the node's clock
 
     def _unix_time(self, now: float) -> float:
         """Read a wall clock that may jump twice a second, in either direction, and ever further."""

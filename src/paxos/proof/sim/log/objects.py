@@ -1,11 +1,10 @@
 """The simulated counterpart of `ticking`: the leader submits commands that advance log time."""
 
-from collections import defaultdict
 from typing import Any
 
 from paxos.objects._node.ticking import TICK, Ticker
 from paxos.proof.sim.log.calls import Calls
-from paxos.proof.sim.log.nodes import service_of
+from paxos.proof.sim.log.nodes import service_of, store_of
 from paxos.proof.sim.plan import rng_for
 from paxos.proof.sim.run import Run
 
@@ -17,7 +16,7 @@ class Tickers:
         self._run = run
         self._calls = calls
         self._rng = rng_for(run.plan.seed, "ticks")
-        self._tickers = defaultdict[tuple[str, int], Ticker](run.plan.cluster.breakage.part(Ticker))
+        self._tickers = dict[tuple[str, int], Ticker]()
         """The ticker of each process, by node ID and the number of its start."""
 
     def begin(self) -> None:
@@ -34,7 +33,11 @@ class Tickers:
         service = service_of(run.stage.servers[node_id])
         if service is None:
             return
-        ticker = self._tickers[node_id, run.time.schedules[node_id].starts]
+        process = node_id, run.time.schedules[node_id].starts
+        if process not in self._tickers:
+            clocks = store_of(run.stage.servers[node_id]).clocks
+            self._tickers[process] = run.plan.cluster.breakage.part(Ticker)(clocks)
+        ticker = self._tickers[process]
         machine: Any = service.replica.machine
         now = run.stage.servers[node_id].now
         tick = ticker.poll(machine.objects, now(), leads=service.leads)

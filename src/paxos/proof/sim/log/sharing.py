@@ -17,6 +17,7 @@ from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.clients import SimulatedObjectClient
 from paxos.proof.sim.log.commands import Applied
+from paxos.proof.sim.log.downtime import Downtime
 from paxos.proof.sim.log.ephemeral import EphemeralKeys
 from paxos.proof.sim.log.ephemeral_counts import EphemeralCounts
 from paxos.proof.sim.log.ephemeral_swaps import EphemeralSwaps
@@ -60,6 +61,7 @@ EXTRA_ACTIVITIES: tuple[type[Activity], ...] = (
 """These run together, and in fewer runs, so that most runs keep a light load."""
 
 SHARE_WITH_EXTRAS = 0.25
+SHARE_WITH_DOWNTIME = 0.4
 
 WINDOWS_TO_LOCK = 80.0
 """The time limit for acquiring an uncontended lock, in election timeouts.
@@ -88,6 +90,13 @@ def has_extra_activities(plan: LogPlan) -> bool:
     return is_drawn and plan.overload is None
 
 
+def has_downtime(plan: LogPlan) -> bool:
+    """Whether the nodes have wall clocks. The other checkers of timers know only simulated time."""
+    is_drawn = rng_for(plan.seed, "has downtime").random() < SHARE_WITH_DOWNTIME
+    has_other_timers = has_extra_activities(plan) or plan.cluster.typed == WITH_TIMERS
+    return is_drawn and not has_other_timers and plan.overload is None
+
+
 def _applied_call(command: bytes, outcome: Outcome) -> AppliedCall:
     name, *arguments = msgpack.decode(command.removeprefix(MARK))
     return AppliedCall(name, arguments, outcome)
@@ -104,15 +113,20 @@ class SharedObjectsWorkload:
         """
         plan = calls.plan
         self._run = run
+        self._calls = calls
         self._sharing = sharing
         self._time = Tickers(run, calls)  # one ticker per node, and not the run's timeline
         self.checker = LockChecker(run.time, run.verdicts)
         self.activities: list[Activity] = []
         for activity_class in ACTIVITIES:
             rng = rng_for(plan.seed, activity_class.__name__)
-            if rng.random() < 0.5:
+            is_replaced = activity_class is ExpiringKeys and has_downtime(plan)
+            if rng.random() < 0.5 and not is_replaced:
                 activity = activity_class(run.time, run.verdicts, rng, is_short=plan.is_short)
                 self.activities.append(activity)
+        if has_downtime(plan):
+            downtime = Downtime(run.time, run.verdicts, rng_for(plan.seed, "downtime"))
+            self.activities.append(downtime)
         if has_extra_activities(plan):
             for activity_class in EXTRA_ACTIVITIES:
                 rng = rng_for(plan.seed, activity_class.__name__)
@@ -138,6 +152,9 @@ class SharedObjectsWorkload:
 
     def begin(self) -> None:
         """Start the tickers and the client processes."""
+        for activity in self.activities:
+            if isinstance(activity, Downtime):
+                activity.disturb(self._calls.nodes.wall_time, self._calls.plan)
         self._time.begin()
         for program in (*self.programs, self._idle_client):
             program.act()

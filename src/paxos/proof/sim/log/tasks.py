@@ -69,7 +69,8 @@ class Tasks(Activity):
         dead = [*entries_of(objects, DEAD).values()]
         self._check_places(dead)
         self._check_attempts(dead)
-        self._check_delays()
+        if not objects.epochs:  # the model has only log time, and no downtime
+            self._check_delays()
         if dead:
             self.verdicts.reach(self.claim)
 
