@@ -43,9 +43,10 @@ class HistoryStore(ObjectState):
         """Return the cursor for the next call, and one page of objects, backward as in `page`."""
         end, names = self._names_before(end, self.objects)
         sized: list[tuple[int, ObjectInfo]] = []
+        overdue = self._overdue_by_object()
         for name in names:
             stored = self.objects[name]
-            info = ObjectInfo(name, stored.kind, len(stored.entries))
+            info = ObjectInfo(name, stored.kind, len(stored.entries) - overdue[name])
             size = size_of(name + stored.kind, None, None)
             sized.append((size, info))
         page = self._page(sized)
@@ -68,7 +69,7 @@ class HistoryStore(ObjectState):
             number = stored.changed
             scanned, page = self._scan(stored.entries.items(), prefix)
             if scanned == len(stored.entries):  # an object that fits into one page needs no view
-                return Page(number, start=0, entries=page)
+                return Page(number, start=0, entries=self._without_overdue(name, page))
         else:
             stored = self.objects.get(name)
 
@@ -85,6 +86,7 @@ class HistoryStore(ObjectState):
         part = slice(start, start + self.page_items)
         candidates = zip(view.keys[part], view.values[part], strict=True)
         scanned, page = self._scan(candidates, prefix)
+        page = self._without_overdue(name, page)
         next_start = start + scanned
         if next_start < len(view.keys):
             return Page(number, next_start, page)
@@ -109,7 +111,7 @@ class HistoryStore(ObjectState):
         skipped = len(entries) - end
         remaining = islice(reversed(entries.items()), skipped, None)
         page = self._page((size_of("", *entry), entry) for entry in remaining)
-        return Page(self.last, start=end - len(page), entries=page)
+        return Page(self.last, end - len(page), self._without_overdue(name, page))
 
     @validates_first()
     @query
