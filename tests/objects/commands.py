@@ -52,6 +52,11 @@ def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
             timed.append(calls.delete_if_empty.call(queue, "queue"))
         if objects.active_version >= 6:
             timed.append(calls.record_time.call(objects.unix_time + rng.randrange(-500, 1000)))
+        if objects.active_version >= 9:
+            ttl = rng.choice([0, 1000])
+            timed.append(calls.put_fitting.call(name, "dict", key, b"", value, ttl, number == 1))
+            entries = [(key, value), (b"0", value)]
+            timed.append(calls.put_many.call(name, "dict", entries, ttl, number == 1))
         if objects.active_version >= 7:
             timed += [calls.record_time.call(objects.unix_time // 2), calls.reset_time.call()] * 2
         yield rng.choice(

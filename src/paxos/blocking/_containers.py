@@ -36,7 +36,8 @@ from paxos.objects._client.contexts import timed
 from paxos.objects._containers import base as async_base
 from paxos.objects._containers import counters, dicts, sets
 from paxos.objects._containers.changed import Changed
-from paxos.objects._leases.lock_handle import HeldLock
+from paxos.objects._containers.protocols import NoOperators
+from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._machine.records import QueueStats
 from paxos.objects._mirror.mapping import Mirror
 from paxos.objects._queues.job_list import JobInfo, JobState
@@ -81,26 +82,26 @@ class Named(Blocking[N]):
                 async_class = async_class[type_arguments]
             return async_class(self._cluster, self._name, **self._options)
 
+    def __bool__(self) -> bool:
+        return bool(self._inner)  # it raises
+
     @property
     def name(self) -> str:
         """The name of the object."""
         return self._inner.name
 
 
-class SharedObject(Named[async_base.SharedObject]):
+class SharedObject(NoOperators, Named[async_base.SharedObject]):
     """The base class of dicts, sets, counters and queues."""
 
     asynchronous = async_base.SharedObject
-
-    def __bool__(self) -> bool:
-        return bool(self._inner)  # it raises
 
     @property
     def kind(self) -> str:
         """The declared type, such as `dict[str, int]`. All clients must declare the same one."""
         return self._inner.kind
 
-    def delete(self, *, holding: HeldLock | None = None) -> bool:
+    def delete(self, *, holding: Holding = None) -> bool:
         """Delete the object and all its contents."""
         return self._wait(self._inner.delete(holding=holding))
 
@@ -138,6 +139,7 @@ class Counter(SharedObject):
     """A replicated 64-bit integer that starts at 0. Get one with `cluster.counter("hits")`."""
 
     asynchronous = counters.Counter
+    word = counters.Counter.word
     _inner: counters.Counter
 
     def add(
@@ -145,12 +147,12 @@ class Counter(SharedObject):
         amount: int = 1,
         *,
         ttl: float | timedelta | None = None,
-        holding: HeldLock | None = None,
+        holding: Holding = None,
     ) -> int:
         """Atomically add to the counter, and return its new value."""
         return self._wait(self._inner.add(amount, ttl=ttl, holding=holding))
 
-    def set_ttl(self, ttl: float | timedelta | None, *, holding: HeldLock | None = None) -> bool:
+    def set_ttl(self, ttl: float | timedelta | None, *, holding: Holding = None) -> bool:
         """Replace the TTL of the counter, and return whether the counter exists."""
         return self._wait(self._inner.set_ttl(ttl, holding=holding))
 
@@ -171,6 +173,7 @@ class DictMaker(BlockingMaker[async_cluster.DictMaker]):
     """The type of `cluster.dict`."""
 
     asynchronous = async_cluster.DictMaker
+    __iter__ = None  # or `in` would call `__getitem__` forever
 
     def __getitem__(self, types: tuple[type[K], type[V]]) -> Callable[[str], Dict[K, V]]:
         """Return a function that takes a name and returns the dict."""
@@ -186,6 +189,7 @@ class Dict(SharedObject, Generic[K, V]):
     """A replicated dict. Get one with `cluster.dict[str, int]("stock")`."""
 
     asynchronous = dicts.Dict
+    word = dicts.Dict.word
     _inner: dicts.Dict[K, V]
 
     @overload
@@ -210,7 +214,7 @@ class Dict(SharedObject, Generic[K, V]):
         value: V,
         *,
         ttl: float | timedelta | None = None,
-        holding: HeldLock | None = None,
+        holding: Holding = None,
         ephemeral: bool = False,
         keep_ttl: bool = False,
     ) -> None:
@@ -221,6 +225,17 @@ class Dict(SharedObject, Generic[K, V]):
             )
         )
 
+    def update(
+        self,
+        entries: Mapping[K, V] | Iterable[tuple[K, V]],
+        *,
+        ttl: float | timedelta | None = None,
+        holding: Holding = None,
+    ) -> None:
+        """Set many keys, as `set` does, but with up to 1,000 in each write."""
+        pairs = dicts.pairs_of(entries)  # a generator must run in the calling thread
+        self._wait(self._inner.update(pairs, ttl=ttl, holding=holding))
+
     def compare_and_set(
         self,
         key: K,
@@ -228,7 +243,7 @@ class Dict(SharedObject, Generic[K, V]):
         new: V | None,
         *,
         ttl: float | timedelta | None = None,
-        holding: HeldLock | None = None,
+        holding: Holding = None,
         ephemeral: bool = False,
         keep_ttl: bool = False,
         keep_unknown: bool = True,
@@ -255,7 +270,7 @@ class Dict(SharedObject, Generic[K, V]):
         *,
         ttl: float | timedelta | None = None,
         limit: None = None,
-        holding: HeldLock | None = None,
+        holding: Holding = None,
     ) -> int: ...
 
     @overload
@@ -266,7 +281,7 @@ class Dict(SharedObject, Generic[K, V]):
         *,
         ttl: float | timedelta | None = None,
         limit: int,
-        holding: HeldLock | None = None,
+        holding: Holding = None,
     ) -> int | None: ...
 
     def increment(
@@ -276,14 +291,12 @@ class Dict(SharedObject, Generic[K, V]):
         *,
         ttl: float | timedelta | None = None,
         limit: int | None = None,
-        holding: HeldLock | None = None,
+        holding: Holding = None,
     ) -> int | None:
         """Atomically add to the value of a key, and return its new value."""
         return self._wait(self._inner.increment(key, amount, ttl=ttl, limit=limit, holding=holding))
 
-    def set_ttl(
-        self, key: K, ttl: float | timedelta | None, *, holding: HeldLock | None = None
-    ) -> bool:
+    def set_ttl(self, key: K, ttl: float | timedelta | None, *, holding: Holding = None) -> bool:
         """Replace the TTL of a key without changing its value, and return whether it exists."""
         return self._wait(self._inner.set_ttl(key, ttl, holding=holding))
 
@@ -292,14 +305,12 @@ class Dict(SharedObject, Generic[K, V]):
         return self._wait(self._inner.ttl(key))
 
     @overload
-    def pop(self, key: K, default: None = None, *, holding: HeldLock | None = None) -> V | None: ...
+    def pop(self, key: K, default: None = None, *, holding: Holding = None) -> V | None: ...
 
     @overload
-    def pop(self, key: K, default: D, *, holding: HeldLock | None = None) -> V | D: ...
+    def pop(self, key: K, default: D, *, holding: Holding = None) -> V | D: ...
 
-    def pop(
-        self, key: K, default: D | None = None, *, holding: HeldLock | None = None
-    ) -> V | D | None:
+    def pop(self, key: K, default: D | None = None, *, holding: Holding = None) -> V | D | None:
         """Remove a key, and return its value."""
         return self._wait(self._inner.pop(key, default, holding=holding))
 
@@ -335,7 +346,7 @@ class Dict(SharedObject, Generic[K, V]):
     def mirror(self, *, prefix: str | bytes | None = None, wait: Timeout = None) -> Mirror[K, V]:
         """Return a read-only, local copy that is complete, and stays current."""
         follower = self._wait(self._inner._start_follower(prefix, wait))
-        return Mirror(self.name, self._inner._coders, follower, ForkCheck(self._portal, follower))
+        return self._inner._mirror_of(follower, ForkCheck(self._portal, follower))
 
     def wait_for_change(
         self, seen: Mapping[K, V | None], *, timeout: Timeout = None
@@ -348,6 +359,7 @@ class SetMaker(BlockingMaker[async_cluster.SetMaker]):
     """The type of `cluster.set`."""
 
     asynchronous = async_cluster.SetMaker
+    __iter__ = None  # or `in` would call `__getitem__` forever
 
     def __getitem__(self, item: type[V]) -> Callable[[str], Set[V]]:
         """Return a function that takes a name and returns the set."""
@@ -363,6 +375,7 @@ class Set(SharedObject, Generic[V]):
     """A replicated set. Get one with `cluster.set[str]("seen")`."""
 
     asynchronous = sets.Set
+    word = sets.Set.word
     _inner: sets.Set[V]
 
     def add(
@@ -370,15 +383,13 @@ class Set(SharedObject, Generic[V]):
         item: V,
         *,
         ttl: float | timedelta | None = None,
-        holding: HeldLock | None = None,
+        holding: Holding = None,
         keep_ttl: bool = False,
     ) -> bool:
         """Add an item."""
         return self._wait(self._inner.add(item, ttl=ttl, holding=holding, keep_ttl=keep_ttl))
 
-    def set_ttl(
-        self, item: V, ttl: float | timedelta | None, *, holding: HeldLock | None = None
-    ) -> bool:
+    def set_ttl(self, item: V, ttl: float | timedelta | None, *, holding: Holding = None) -> bool:
         """Replace the TTL of an item, and return whether it is in the set."""
         return self._wait(self._inner.set_ttl(item, ttl, holding=holding))
 
@@ -386,7 +397,7 @@ class Set(SharedObject, Generic[V]):
         """Return the seconds until an item expires, or None if it is permanent or missing."""
         return self._wait(self._inner.ttl(item))
 
-    def discard(self, item: V, *, holding: HeldLock | None = None) -> bool:
+    def discard(self, item: V, *, holding: Holding = None) -> bool:
         """Remove an item, if it is present."""
         return self._wait(self._inner.discard(item, holding=holding))
 
@@ -421,6 +432,7 @@ class QueueMaker(BlockingMaker[async_cluster.QueueMaker]):
     """The type of `cluster.queue`."""
 
     asynchronous = async_cluster.QueueMaker
+    __iter__ = None  # or `in` would call `__getitem__` forever
 
     def __getitem__(self, item: type[V]) -> async_cluster.QueueFactory[Queue[V]]:
         """Return a function that takes a name and options, and returns the queue."""
@@ -436,6 +448,7 @@ class Queue(SharedObject, Generic[V]):
     """A replicated first-in, first-out queue. Get one with `cluster.queue[str]("jobs")`."""
 
     asynchronous = AsyncQueue
+    word = AsyncQueue.word
     _inner: AsyncQueue[V]
 
     def __init__(
@@ -446,12 +459,12 @@ class Queue(SharedObject, Generic[V]):
         self._options = options
 
     def put(
-        self, item: V, *, delay: float | timedelta | None = None, holding: HeldLock | None = None
+        self, item: V, *, delay: float | timedelta | None = None, holding: Holding = None
     ) -> None:
         """Append an item."""
         self._wait(self._inner.put(item, delay=delay, holding=holding))
 
-    def pop(self, *, holding: HeldLock | None = None) -> V | None:
+    def pop(self, *, holding: Holding = None) -> V | None:
         """Remove and return the first item, or return None if the queue is empty."""
         return self._wait(self._inner.pop(holding=holding))
 
@@ -485,7 +498,7 @@ class Queue(SharedObject, Generic[V]):
         """Return the items with their states: those in progress, the ready and the delayed ones."""
         return self._copy(partial(self._inner.jobs, state), on_error)
 
-    def cancel(self, job: JobInfo[V] | str, *, holding: HeldLock | None = None) -> bool:
+    def cancel(self, job: JobInfo[V] | str, *, holding: Holding = None) -> bool:
         """Remove a ready or delayed job."""
         return self._wait(self._inner.cancel(job, holding=holding))
 
@@ -501,7 +514,8 @@ class Queue(SharedObject, Generic[V]):
 def unwrap_queues(queues: Iterable[Queue[V]]) -> list[AsyncQueue[V]]:
     """Return the asynchronous queues for `receive`. Raises `MisuseError` for anything else."""
     usage = '`receive` takes a list of queues, as in [cluster.queue[str]("jobs")]'
-    if not isinstance(cast("object", queues), Iterable):
+    given = cast("object", queues)
+    if not isinstance(given, Iterable) or isinstance(given, SharedObject):
         raise MisuseError(f"{usage}, not {queues!r:.100}")
     unwrapped: list[AsyncQueue[V]] = []
     for queue in queues:

@@ -31,7 +31,7 @@ from paxos.objects._client.client import ObjectClient
 from paxos.objects._containers.base import SharedObject
 from paxos.objects._machine.machine import Objects
 from paxos.objects._queues.job_list import cancel_call, move_items, read_claims, read_jobs
-from paxos.state_machine._values.serializers import Coder
+from paxos.objects._values.stored_coder import StoredCoder
 
 _SCALARS = str, int, float, bool, bytes
 _CONTAINERS = list, dict, tuple, set, frozenset
@@ -96,20 +96,20 @@ class Untyped(SharedObject):
         self.sort = kind.partition("[")[0]
         """The type without its parameters, such as "dict"."""
 
-        self._coder_at: dict[int, Coder[Any]] = {}
+        self._coder_at: dict[int, StoredCoder[Any]] = {}
 
-    def coder(self, position: int) -> Coder[Any]:
+    def coder(self, position: int) -> StoredCoder[Any]:
         """Return the coder of a type parameter. Raises `MisuseError` if it involves a class."""
         if position not in self._coder_at:
             self._coder_at[position] = self._new_coder(position)
         return self._coder_at[position]
 
-    def _new_coder(self, position: int) -> Coder[Any]:
+    def _new_coder(self, position: int) -> StoredCoder[Any]:
         try:
             declaration = cast("ast.Subscript", ast.parse(self.kind, mode="eval").body)
             in_brackets = declaration.slice
             parameters = in_brackets.elts if isinstance(in_brackets, ast.Tuple) else [in_brackets]
-            return Coder(_type_of(parameters[position]))
+            return StoredCoder(_type_of(parameters[position]))
         except AttributeError, LookupError, SyntaxError, TypeError, ValueError:
             limit = f"the shell builds values only from {', '.join(TYPES)}: use Python"
             raise MisuseError(f"{self.name!r} is a {self.kind}, but {limit}") from None
@@ -138,7 +138,7 @@ def _type_of(node: ast.expr) -> Any:
             return TYPES[ast.unparse(node)]
 
 
-def _parse(coder: Coder[Any], text: str, name: str) -> Any:
+def _parse(coder: StoredCoder[Any], text: str, name: str) -> Any:
     return parse_json(name, text, coder._decoder.type, coder.kind)
 
 

@@ -158,7 +158,8 @@ async def test_a_node_reports_its_largest_objects_and_warns_once(caplog):
 NEVER_REFUSED = """
     remove delete pop_first take take_job take_many attempt finish refund return_later cancel move
     move_to_end delete_if_empty put_again tick elapse elapse_after open_lease end_lease renew claim
-    claim_as release identify record_time reset_time retry_failed discard_failed
+    claim_as release identify record_time reset_time retry_failed discard_failed elapse_at
+    record_clocks confirm_gap end_delays_early
 """
 KEY = "keys", "dict", b"key"
 NEW_KEY = "keys", "dict", b"new"
@@ -166,6 +167,11 @@ GROWING = Objects.put.call(*NEW_KEY, b"")
 SHRINKING = Objects.remove.call(*KEY)
 CALLS: list[tuple[Any, Any]] = [
     (Objects.put.call(*KEY, b"longer"), Objects.put.call(*KEY, b"equal")),
+    (Objects.put_fitting.call(*KEY, b"", b"longer", 0, False), SHRINKING),
+    (
+        Objects.put_many.call(*KEY[:2], [(b"key", b"equal"), (b"new", b"")], 0, False),
+        Objects.put_many.call(*KEY[:2], [(b"key", b"equal")], 0, False),
+    ),
     (Objects.put_for.call(*KEY, b"", 5), SHRINKING),
     (Objects.put_keeping.call(*KEY, b"", 5), Objects.put_keeping.call(*KEY, b"", 0)),
     (Objects.put_under.call(*NEW_KEY, b"", 1, []), Objects.put_under.call(*NEW_KEY, b"", 2, [1])),
@@ -183,6 +189,12 @@ CALLS: list[tuple[Any, Any]] = [
     (Objects.append_later.call("jobs", "queue", b"", 5), SHRINKING),
     (Objects.append_attempted.call("jobs", "queue", b"", 1, 5), SHRINKING),
     (Objects.guarded.call("a", 1, GROWING.payload), Objects.guarded.call("a", 1, b"invalid")),
+    (Objects.fenced.call([], GROWING.payload), Objects.fenced.call([], SHRINKING.payload)),
+    (Objects.hit_moving.call(*KEY, 0, 5, [1], 5), SHRINKING),
+    (
+        Objects.hit_sliding.call(*KEY[:2], (b"key", b"new"), 0.5, 5, [1], 5),
+        Objects.hit_sliding.call(*KEY[:2], (b"old", b"key"), 0.5, 5, [1], 5),
+    ),
     (Objects.while_leased.call([], GROWING.payload), SHRINKING),
     (Objects.transact.call({}, [GROWING.payload]), Objects.transact.call({}, [SHRINKING.payload])),
     (Objects.transact_4.call({}, [SHRINKING.payload, GROWING.payload]), SHRINKING),

@@ -80,7 +80,8 @@ def test_a_key_that_cannot_be_collected_is_reported_with_its_object(
     node.dict[NewJob, int]("tries").set(NewJob("sms"), 1)
     node.set[NewJob]("done").add(NewJob("sms"))
     for shared in (node.dict[declared, int]("tries"), node.set[declared]("done")):
-        message = f"'{shared.name}', key {{'by': 'sms'}}: .*{reason}"
+        what = "key {'by': 'sms'}" if shared.name == "tries" else "an item"
+        message = f"'{shared.name}', {what}: .*{reason}"
         with pytest.raises(DecodeError, match=message):
             shared.copy()
         with pytest.raises(DecodeError, match=message):

@@ -17,6 +17,8 @@ from paxos.objects._transactions.buffer import MAX_OPERATIONS, TransactionBuffer
 from paxos.testing import LocalCluster
 
 NOT_IN_A_TRANSACTION = """
+    put_fitting put_many fenced elapse_at record_clocks confirm_gap end_delays_early hit_moving
+    hit_sliding
     create delete delete_if_empty put_under swap_under put_again guarded while_leased transact
     transact_4 append_attempted pop_first take take_job take_many attempt finish refund return_later
     cancel move move_to_end open_lease end_lease renew claim claim_as release identify tick elapse
@@ -186,6 +188,7 @@ def test_a_write_that_would_lose_fields_is_retried_if_its_read_is_outdated(
             node.dict[str, OldAccount]("accounts").set("a", OldAccount(2))
 
     accounts = node.dict[str, NewAccount]("accounts")
+    accounts.delete()  # the reads of earlier tests would make the `set` above keep the field
     accounts.set("a", NewAccount(1, "unknown"))
     node.transact(rename)
     assert accounts.copy() == {"b": NewAccount(20)}

@@ -47,7 +47,9 @@ def test_a_key_that_has_no_plain_form_is_reported_as_bytes(data):
 def test_an_unhashable_key_is_refused_only_where_it_is_hashed():
     lists, data = Coder(list[int]), msgpack.encode([1])
     assert decode_key("stock", lists, data) == [1]
-    with pytest.raises(DecodeError, match=r"\[1\] cannot be a dict key .*unhashable.*frozen"):
+    with pytest.raises(
+        DecodeError, match=r"\[1\]: this list cannot be a dict key .*unhashable.*frozen"
+    ):
         decode_key("stock", lists, data, is_hashed=True)
 
 

@@ -73,7 +73,7 @@ def test_each_of_two_equal_records_has_to_be_written_again():
     write(unknown, b"a", Old(5))
     unknown.check()
     write(unknown, b"renamed", Old(5))
-    with pytest.raises(MisuseError, match=r"^'accounts' has a record .* `compare_and_set"):
+    with pytest.raises(MisuseError, match=r"^'accounts' has a record .* `__paxos_removed__`"):
         unknown.check()
 
 
@@ -149,12 +149,12 @@ def test_a_tag_is_not_an_unknown_field(record):
         rewritten(lambda it: list[it], [new(1, "a")], lambda _: [old(2)], classes)
 
 
-def test_a_default_that_was_omitted_stays_omitted():
+def test_a_default_is_not_omitted_beside_an_unknown_field():
     old, new = (Coder(cls) for cls in structs(omit_defaults=True))
     unknown, data = UnknownFields(), new.encode({"cents": 1, "note": "a"})
     zero = old.decode(old.encode({}))
     written = unknown.swap("accounts", b"a", old, data, old.encode(zero), zero)
-    assert Coder(Any).decode(written) == {"note": "a"}
+    assert Coder(Any).decode(written) == {"cents": 0, "note": "a"}
 
 
 def test_an_unset_field_stays_unset():
@@ -210,11 +210,12 @@ CART = [NotedLine("tea", 1, "green"), NotedLine("milk", 1, "oat"), NotedLine("ja
 @pytest.mark.parametrize("declare", [lambda it: list[it], lambda it: tuple[it, ...]])
 @pytest.mark.parametrize("position", range(3))
 @pytest.mark.parametrize("keep", [lambda it: it, replace], ids=["same neighbors", "copies"])
-def test_the_only_changed_item_of_a_list_is_matched_by_position(declare, position, keep):
+def test_a_changed_copy_in_a_list_is_never_matched_by_position(declare, position, keep):
     def change(lines):
         return [replace(it, count=2) if it is lines[position] else keep(it) for it in lines]
 
-    assert list(rewritten(declare, CART, change, (Line, NotedLine))) == change(CART)
+    with pytest.raises(MisuseError, match="cannot be matched"):
+        rewritten(declare, CART, change, (Line, NotedLine))
 
 
 @pytest.mark.parametrize(
@@ -228,6 +229,6 @@ def test_the_only_changed_item_of_a_list_is_matched_by_position(declare, positio
     ],
     ids=["unrelated", "common count", "shifted", "two changes", "shorter"],
 )
-def test_a_position_does_not_match_if_it_could_belong_to_another_item(change):
+def test_a_new_item_in_place_of_one_with_unknown_fields_is_refused(change):
     with pytest.raises(MisuseError, match="cannot be matched"):
         rewritten(lambda it: list[it], CART, change, (Line, NotedLine))

@@ -5,22 +5,27 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing
 from functools import partial
-from typing import Any, ClassVar, Final, NoReturn, TypeVar, cast, get_args
+from typing import Any, Final, TypeVar, cast, get_args
 
 from paxos.errors import FaultError, MisuseError
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.contexts import timed
-from paxos.objects._client.deadlines import no_change_error
+from paxos.objects._client.deadlines import no_change_error, now
 from paxos.objects._client.names import Named, stored_text
 from paxos.objects._containers.lifetimes import lifetime_of
-from paxos.objects._leases.lock_handle import HeldLock
+from paxos.objects._containers.protocols import NoOperators
+from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import Watched
 from paxos.objects._node.combined import MARK
-from paxos.objects._waiting.reader import RETRY_DELAY, Entries, ObjectReader, Step, batches
+from paxos.objects._transactions.driver import Attempt
+from paxos.objects._values.key_classes import why_keys_are_missed
+from paxos.objects._values.past_reads import PastReads
+from paxos.objects._values.stored_coder import StoredCoder, stored_coder_for
+from paxos.objects._waiting.reader import RETRY_DELAY, Entries, ObjectReader, Step, Steps, batches
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._typed.cached import cached_property
-from paxos.state_machine._values.serializers import Coder, Timeout, check_seconds, coder_for
+from paxos.state_machine._values.serializers import Timeout, check_seconds
 
 R = TypeVar("R")
 Prefix = str | bytes | None
@@ -31,14 +36,8 @@ HEADER_BYTES: Final = 5
 log = logging.getLogger("paxos.objects")
 
 
-class SharedObject(Named):
+class SharedObject(Named, NoOperators):
     """The base class of dicts, sets, counters and queues."""
-
-    word: ClassVar[str]
-    """The name of the type without its parameters, such as "dict".
-
-    :meta private:
-    """
 
     def __init__(self, cluster: ObjectClient, name: str) -> None:
         """Refer to the object with this name. Its first write creates it."""
@@ -48,10 +47,6 @@ class SharedObject(Named):
     def __repr__(self) -> str:
         return f"<{self.kind} {self.name!r}>"
 
-    def __bool__(self) -> NoReturn:
-        method = "get" if self.word == "counter" else "size"
-        raise TypeError(f"{self!r} has no truth value: call its method `{method}`")
-
     @cached_property
     def kind(self) -> str:
         """The declared type, such as `dict[str, int]`. All clients must declare the same one."""
@@ -59,28 +54,35 @@ class SharedObject(Named):
         return f"{self.word}[{parameters}]" if parameters else self.word
 
     @cached_property
-    def _coders(self) -> tuple[Coder[Any], ...]:
+    def _coders(self) -> tuple[StoredCoder[Any], ...]:
         """A coder for each type parameter, as in `Dict[str, int](cluster, name)`."""
         types = get_args(getattr(self, "__orig_class__", None))
         parameters = getattr(self, "__parameters__", ())
         if len(types) != len(parameters):
             example = f"{type(self).__name__}[...](cluster, {self.name!r})"
             raise MisuseError(f"type parameters are required, as in {example}")
-        return tuple(map(coder_for, types))
+        return tuple(map(stored_coder_for, types))
 
-    async def delete(self, *, holding: HeldLock | None = None) -> bool:
+    @cached_property
+    def _past_reads(self) -> PastReads:
+        return self._cluster._past_reads  # pyright: ignore[reportPrivateUsage] - same package
+
+    async def delete(self, *, holding: Holding = None) -> bool:
         """Delete the object and all its contents.
 
         Afterward, the name can be reused with any type.
 
         Args:
-            holding: Write only if this lock is still held.
+            holding: The lock that fences the write, or False for none. By default, the enclosing
+                blocks fence it.
 
         Returns:
             Whether the object existed.
         """
         call = Objects.delete.call(self._name, self.kind)
-        return await self._write(call, holding, removes=True)
+        has_existed = await self._write(call, holding, removes=True)
+        self._past_reads.note_deletion(self._name)
+        return has_existed
 
     async def size(self, *, stale: bool = False) -> int:
         """Return the number of items.
@@ -93,7 +95,7 @@ class SharedObject(Named):
     def _write(
         self,
         call: Call[R],
-        holding: HeldLock | None,
+        holding: Holding,
         key: bytes | None = None,
         *,
         removes: bool = False,
@@ -111,22 +113,63 @@ class SharedObject(Named):
         )
 
     async def _stored_key(
-        self, key: object, *, to_store: bool = False, stale: bool = False
+        self, key: object, *, to_store: bool = False, stale: bool = False, is_checked: bool = False
     ) -> bytes:
         """Return the bytes under which a key is stored. Equal keys have the same bytes.
 
-        Old data may have a key in the form it was given. Such an entry is not moved.
+        Old data may have a key in the form it was given. Such an entry is not moved. Unless the key
+        is `to_store`, call `_confirm_missing` if it is not found. With `is_checked`, the caller
+        has found no reason why keys are missed.
         """
         coder = self._coders[0]
         given = coder.encode(key, to_store=to_store, is_key=True)
+        if coder.is_exact:
+            return given
         canonical = coder.canonical(given)
         if given != canonical and await self._get(given, stale=stale) is not None:
             return given
+        if to_store and coder.classes and not is_checked:
+            await self._check_write_of(canonical)
         return canonical
 
-    async def _set_ttl(self, key: bytes, ttl: object, holding: HeldLock | None) -> bool:
+    async def _check_write_of(self, key: bytes) -> None:
+        """Raise `MisuseError` if a write might add a key that equals a stored one."""
+        if self._past_reads.do_keys_fit(self._name, self._coders[0], now()):
+            return
+        reason = await self._why_keys_are_missed()
+        if reason and await self._get(key) is None:
+            raise MisuseError(reason)
+
+    async def _confirm_missing(self, *, stale: bool = False) -> None:
+        """Raise `MisuseError` if a key that was not found may be stored in another form."""
+        if self._has_record_keys and (reason := await self._why_keys_are_missed(stale=stale)):
+            raise MisuseError(reason)
+
+    @property
+    def _has_record_keys(self) -> bool:
+        return bool(self._coders and self._coders[0].classes)
+
+    async def _why_keys_are_missed(self, *, stale: bool = False) -> str:
+        coder = self._coders[0]
+        call = Objects.sample_keys.call(self._name, self.kind)
+        cluster = cast("ObjectClient | Attempt", self._cluster)
+        if isinstance(cluster, Attempt):
+            samples = await cluster.read_outside(call)
+        else:
+            samples = await cluster.read(call, stale=stale)
+        self._past_reads.forget_keys_fit(self._name)
+        if reason := why_keys_are_missed(coder, samples):
+            return f"{self.name!r}: {reason}"
+        if samples:  # an empty object may get its first key from other code
+            self._past_reads.note_keys_fit(self._name, coder, now())
+        return ""
+
+    async def _set_ttl(self, key: bytes, ttl: object, holding: Holding) -> bool:
         call = Objects.set_ttl.call(self._name, self.kind, key, lifetime_of(ttl).ttl)
-        return await self._write(call, holding, key)
+        exists = await self._write(call, holding, key)
+        if not exists:
+            await self._confirm_missing()
+        return exists
 
     async def _ask_about(
         self,
@@ -155,7 +198,18 @@ class SharedObject(Named):
     async def _time_left(self, key: bytes) -> float | None:
         call = Objects.time_left.call(self._name, self.kind, key)
         milliseconds = await self._cluster.read(call)
-        return None if milliseconds is None else milliseconds / 1000
+        if milliseconds is not None:
+            return milliseconds / 1000
+        if self._has_record_keys:
+            await self._find(key)  # it may be missing, and not permanent
+        return None
+
+    async def _find(self, key: bytes, *, stale: bool = False) -> bytes | None:
+        """Like `_get`, but make sure that a key which is not found is missing."""
+        data = await self._get(key, stale=stale)
+        if data is None:
+            await self._confirm_missing(stale=stale)
+        return data
 
     async def _get(self, key: bytes, *, stale: bool = False) -> bytes | None:
         return await self._cluster.read(Objects.get.call(self._name, self.kind, key), stale=stale)
@@ -175,14 +229,17 @@ class SharedObject(Named):
 
     async def _read(self, prefix: Prefix = None, *, stale: bool = False) -> Entries:
         """Return a consistent copy of all entries, or of those whose keys have a prefix."""
-        steps = self._reader(prefix).copy()
+        return await self._run(self._reader(prefix).copy(), stale=stale)
+
+    async def _run(self, steps: Steps[R], *, stale: bool = False) -> R:
+        """Perform all steps of a reader, and return its result."""
         result = None
         while True:
             try:
                 step = steps.send(result)
             except StopIteration as end:
-                entries: Entries = end.value
-                return entries
+                outcome: R = end.value
+                return outcome
             result = await self._perform(step, stale=stale)
 
     async def _updates(self, prefix: Prefix = None, timeout: Timeout = None) -> AsyncGenerator[Any]:

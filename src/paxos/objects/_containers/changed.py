@@ -1,6 +1,6 @@
 """What the watch of a dict or a set yields."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 K = TypeVar("K")
@@ -14,7 +14,9 @@ class Changed(Generic[K, V]):
     Attributes:
         key: The key of a dict, or the item of a set.
         value: The new value, which is True for a set. None if the key was removed.
+        is_removed: Whether the key was removed, for a dict in which None can also be a value.
     """
 
     key: K
     value: V | None
+    is_removed: bool = field(default=False, kw_only=True, compare=False, repr=False)

@@ -8,7 +8,7 @@ from typing import ClassVar
 
 from paxos.objects._containers.base import SharedObject
 from paxos.objects._containers.lifetimes import lifetime_of
-from paxos.objects._leases.lock_handle import HeldLock
+from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import ONLY
 from paxos.state_machine._values.serializers import Coder, Timeout
@@ -25,7 +25,7 @@ class Counter(SharedObject):
         amount: int = 1,
         *,
         ttl: float | timedelta | None = None,
-        holding: HeldLock | None = None,
+        holding: Holding = None,
     ) -> int:
         """Atomically add to the counter, and return its new value.
 
@@ -35,7 +35,8 @@ class Counter(SharedObject):
             amount: What to add. It may be negative.
             ttl: If the counter has no TTL, delete it after this many seconds. An existing TTL is
                 always kept, so the counter covers a fixed window.
-            holding: Write only if this lock is still held.
+            holding: The lock that fences the write, or False for none. By default, the enclosing
+                blocks fence it.
 
         Raises:
             CommandError: The new value would not fit into 64 bits.
@@ -46,14 +47,13 @@ class Counter(SharedObject):
             call = Objects.add_for.call(self._name, self.kind, amount, lifetime_of(ttl).ttl)
         return await self._cluster.change(call, holding)
 
-    async def set_ttl(
-        self, ttl: float | timedelta | None, *, holding: HeldLock | None = None
-    ) -> bool:
+    async def set_ttl(self, ttl: float | timedelta | None, *, holding: Holding = None) -> bool:
         """Replace the TTL of the counter, and return whether the counter exists.
 
         Args:
             ttl: Delete the counter after this many seconds. None makes it permanent.
-            holding: Write only if this lock is still held.
+            holding: The lock that fences the write, or False for none. By default, the enclosing
+                blocks fence it.
         """
         return await self._set_ttl(ONLY, ttl, holding)
 

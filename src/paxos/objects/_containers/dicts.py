@@ -1,27 +1,47 @@
-"""Replicated dicts. The other containers can also be imported from here."""
+"""Replicated dicts."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sized,
+)
 from datetime import timedelta
 from functools import partial
-from typing import Any, ClassVar, Generic, TypeVar, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    ClassVar,
+    Final,
+    Generic,
+    NamedTuple,
+    NoReturn,
+    TypeVar,
+    cast,
+    overload,
+)
 
 from msgspec.inspect import BoolType, BytesType, IntType, StrType
 from msgspec.msgpack import encode
 
 from paxos.errors import MisuseError
 from paxos.objects._client.deadlines import no_change_error, one_deadline, waiting_for_change
-from paxos.objects._containers.base import SharedObject, paced
+from paxos.objects._client.fences import unfenced
+from paxos.objects._containers.base import HEADER_BYTES, SharedObject, first_that_fit, paced
 from paxos.objects._containers.changed import Changed
 from paxos.objects._containers.lifetimes import PERMANENT, Lifetime, lifetime_of
 from paxos.objects._leases.ephemeral_keys import KeyWrite
-from paxos.objects._leases.lock_handle import HeldLock
+from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.state import digest_of, fingerprint
+from paxos.objects._machine.state import LARGEST, digest_of, fingerprint
 from paxos.objects._mirror.follower import Follower
 from paxos.objects._mirror.mapping import Mirror
-from paxos.objects._transactions.driver import unknown_fields_of
+from paxos.objects._transactions.driver import Attempt, unknown_fields_of
 from paxos.objects._values.decoding import (
     DecodeError,
     OnError,
@@ -30,6 +50,8 @@ from paxos.objects._values.decoding import (
     readable,
     report,
 )
+from paxos.objects._values.past_reads import PastRead
+from paxos.objects._values.stored_coder import StoredCoder
 from paxos.objects._values.unknown_fields import UnknownFields, differs_only_in_defaults
 from paxos.objects._waiting.waits import Subject
 from paxos.runtime._errors import UnreachableError
@@ -37,7 +59,7 @@ from paxos.state_machine._classes.application import Call
 from paxos.state_machine._typed.cached import cached_property
 from paxos.state_machine._typed.durations import milliseconds
 from paxos.state_machine._values.equality import are_equal
-from paxos.state_machine._values.serializers import Coder, Timeout, check_integer, check_seconds
+from paxos.state_machine._values.serializers import Timeout, check_integer, check_seconds
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -45,6 +67,9 @@ D = TypeVar("D")
 
 ALWAYS_READABLE = (BoolType(), BytesType(), IntType(), StrType())
 """The types without constraints whose values every client can decode."""
+
+NIL: Final = encode(None)
+NOT_PAIRS: Final = "`update` takes a mapping, or pairs of a key and a value"
 
 
 class Dict(SharedObject, Generic[K, V]):
@@ -75,18 +100,43 @@ class Dict(SharedObject, Generic[K, V]):
         stored_key = await self._stored_key(key, stale=stale)
         data = await self._get(stored_key, stale=stale)
         if data is None:
+            await self._confirm_missing(stale=stale)
             return default
-        value = decode_value(self.name, key, self._value, data)
-        # A transaction remembers the fields that this code does not know, to write them back.
+        return self._value_read(key, stored_key, data)
+
+    def _value_read(self, key: K, stored_key: bytes, data: bytes, *, is_removed: bool = False) -> V:
+        """Decode a value for the caller, and remember the fields that this code does not know."""
+        if not self._value.has_records:
+            return decode_value(self.name, key, self._value, data)
+        value = self._decode(key, stored_key, data)
         if unknown_fields := unknown_fields_of(self._cluster):
             unknown_fields.read(self._name, stored_key, self._value, data, value)
+            if not is_removed:
+                self._note_read(stored_key)
+        else:
+            self._past_reads.note_value(self._name, stored_key, self._value, data, value)
         return value
+
+    def _value_scanned(self, key: K, stored_key: bytes, data: bytes) -> V:
+        """Like `_value_read`, but cheaper, because it remembers only the key."""
+        value = self._decode(key, stored_key, data)
+        self._note_read(stored_key)
+        return value
+
+    def _decode(self, key: K, stored_key: bytes, data: bytes) -> V:
+        try:
+            return decode_value(self.name, key, self._value, data)
+        except DecodeError:
+            self._past_reads.note_failure(self._name, stored_key, self._value)
+            raise
+
+    def _note_read(self, stored_key: bytes) -> None:
+        self._past_reads.note_key(self._name, stored_key, self._value)
 
     async def get_many(self, keys: Iterable[K], *, stale: bool = False) -> dict[K, V]:
         """Return those of these keys that exist, with their values, in the order of `keys`.
 
-        Up to 1,000 keys with 200 kB of keys and 400 kB of values are read in one request, at one
-        point in time. More are read in several requests.
+        The values are from one point in time, however many there are.
 
         Args:
             keys: The keys to look up.
@@ -97,20 +147,21 @@ class Dict(SharedObject, Generic[K, V]):
         """
         wanted = _distinct(keys)
         stored_keys = [await self._stored_key(key, stale=stale) async for key in paced(wanted)]
-        unknown_fields = unknown_fields_of(self._cluster)
-        if unknown_fields:  # only in a transaction, which reads one key at a time
-            encoded_values = [await self._get(stored_key) for stored_key in stored_keys]
-        else:
-            encoded_values = await self._ask_about(Objects.get_many.call, stored_keys, stale=stale)
+        found = await self._get_many(stored_keys, stale=stale)
+        if None in found:
+            await self._confirm_missing(stale=stale)
         values: dict[K, V] = {}
-        async for key, stored_key, data in paced(
-            zip(wanted, stored_keys, encoded_values, strict=True)
-        ):
+        async for key, stored_key, data in paced(zip(wanted, stored_keys, found, strict=True)):
             if data is not None:
-                values[key] = decode_value(self.name, key, self._value, data)
-                if unknown_fields:
-                    unknown_fields.read(self._name, stored_key, self._value, data, values[key])
+                values[key] = self._value_read(key, stored_key, data)
         return values
+
+    async def _get_many(self, keys: list[bytes], *, stale: bool = False) -> list[bytes | None]:
+        if unknown_fields_of(self._cluster):  # a transaction validates its reads
+            return await self._ask_about(Objects.get_many.call, keys)
+        room = self._room_in(Objects.values_since.call(self._name, self.kind, [], LARGEST))
+        steps = self._reader(None).get_many(keys, partial(first_that_fit, room=room))
+        return await self._run(steps, stale=stale)
 
     @one_deadline
     async def set(
@@ -119,20 +170,21 @@ class Dict(SharedObject, Generic[K, V]):
         value: V,
         *,
         ttl: float | timedelta | None = None,
-        holding: HeldLock | None = None,
+        holding: Holding = None,
         ephemeral: bool = False,
         keep_ttl: bool = False,
     ) -> None:
         """Set a key to a value.
 
-        This replaces the whole value. Only in a transaction that has read the key does it keep the
-        fields that this code does not know.
+        If this client has read the key, the stored fields that this code does not know are kept.
+        Otherwise, the whole value is replaced.
 
         Args:
             key: The key to set.
             value: Its new value.
             ttl: Remove the key after this many seconds. Without it, any earlier TTL is cleared.
-            holding: Write only if this lock is still held.
+            holding: The lock that fences the write, or False for none. By default, the enclosing
+                blocks fence it.
             ephemeral: Remove the key when this client closes, or shortly after its lease expires.
                 A client that reconnects sets the key again, unless another client has set
                 it in the meantime. Cannot be combined with `ttl`, `keep_ttl` or `holding`.
@@ -140,13 +192,19 @@ class Dict(SharedObject, Generic[K, V]):
                 ephemeral key stays ephemeral.
 
         Raises:
-            MisuseError: The key or the value is too large, or would not be read back intact.
+            MisuseError: The key or the value is too large, or would not be read back intact. Or
+                a record with unknown fields would be lost, as when an item of a list is replaced.
         """
         lifetime = lifetime_of(ttl, holding, ephemeral=ephemeral, keep_ttl=keep_ttl)
         data = self._value.encode(value)
         stored_key = await self._stored_key(key, to_store=True)
         if unknown_fields := unknown_fields_of(self._cluster):  # only in a transaction
+            await self._recall_in_transaction(unknown_fields, stored_key)
             data = unknown_fields.write(self._name, stored_key, self._value, data, value)
+        elif self._value.classes and await self._set_if_read(
+            stored_key, data, value, holding, lifetime
+        ):
+            return
         entry = (self._name, self.kind, stored_key, data)
         if lifetime.is_ephemeral:
             await self._cluster.locks.write_key(KeyWrite(*entry))
@@ -159,6 +217,137 @@ class Dict(SharedObject, Generic[K, V]):
             call = Objects.put_for.call(*entry, lifetime.ttl)
         await self._write(call, holding, stored_key, keeps_ttl=lifetime.keeps_ttl, sized_as=put)
 
+    async def _set_if_read(
+        self, key: bytes, data: bytes, value: V, holding: Holding, lifetime: Lifetime
+    ) -> bool:
+        """Set a key, and keep its unknown fields. Return False if a plain write is to do it."""
+        read = self._past_reads.find(self._name, key, self._value)
+        if read is None:
+            return False
+        if read.tree is None and not lifetime.is_ephemeral:
+            call = Objects.put_fitting.call(
+                self._name, self.kind, key, read.digest, data, lifetime.ttl, lifetime.keeps_ttl
+            )
+            put = Objects.put.call(self._name, self.kind, key, data)
+            if await self._write(call, holding, key, keeps_ttl=lifetime.keeps_ttl, sized_as=put):
+                self._past_reads.note_digest(self._name, key, self._value, data)
+                return True
+        current = await self._get(key) if read.tree is None else read.tree.data
+        is_assumed = read.tree is not None
+        while True:
+            try:
+                merged = self._merged(key, current, read, data, value)
+            except MisuseError:
+                if not is_assumed:
+                    raise
+                is_assumed = False  # refuse only what would lose fields that are still stored
+                current = await self._get(key)
+                continue
+            if merged is None and lifetime.is_ephemeral:
+                return False
+            if await self._set_if_unchanged(key, current, merged or data, holding, lifetime):
+                self._past_reads.note_value(self._name, key, self._value, merged or data, value)
+                return True
+            current = await self._get(key)
+
+    async def _set_if_unchanged(
+        self, key: bytes, before: bytes | None, after: bytes, holding: Holding, lifetime: Lifetime
+    ) -> bool:
+        """Like `_replace`, but as for `set`, writing the same value is a change too."""
+        if before != after or lifetime != PERMANENT:
+            return await self._replace(key, before, after, holding, lifetime)
+        put = Objects.put.call(self._name, self.kind, key, after)
+        reads = {self._name: (self.kind, {key: fingerprint(before)})}
+        call = Objects.transact.call(reads, [put.payload])
+        return await self._write(call, holding, key, sized_as=put)
+
+    def _merged(
+        self, key: bytes, current: bytes | None, read: PastRead, data: bytes, value: V
+    ) -> bytes | None:
+        """Return `data` with the unknown fields of the stored value, or None if it has none."""
+        unknown_fields = UnknownFields()
+        if not self._recall(unknown_fields, key, current, read):
+            return None
+        merged = unknown_fields.write(self._name, key, self._value, data, value)
+        unknown_fields.check()
+        return merged
+
+    def _recall(
+        self, unknown_fields: UnknownFields, key: bytes, current: bytes | None, read: PastRead
+    ) -> bool:
+        """Tell `unknown_fields` of an earlier read. Return whether there are fields to keep."""
+        if current is None:
+            if read.tree is not None:  # only the very records that were read get theirs back
+                unknown_fields.recognize(read.tree)
+            return read.tree is not None
+        if not self._value.has_unknown_fields(current):
+            return False
+        decode_value(self.name, self._key.decode(key), self._value, current)  # only to check it
+        unknown_fields.recall(self._name, key, self._value, current, read.tree)
+        return True
+
+    async def _recall_in_transaction(self, unknown_fields: UnknownFields, key: bytes) -> None:
+        """If this client has read a key before the transaction, make the transaction read it."""
+        if not self._value.classes or unknown_fields.has_seen(self._name, key):
+            return
+        read = self._past_reads.find(self._name, key, self._value)
+        if read is not None:
+            get = Objects.get.call(self._name, self.kind, key)
+            current = await cast("Attempt", self._cluster).read_for_library(get)
+            if current is not None:
+                self._recall(unknown_fields, key, current, read)
+
+    async def update(
+        self,
+        entries: Mapping[K, V] | Iterable[tuple[K, V]],
+        *,
+        ttl: float | timedelta | None = None,
+        holding: Holding = None,
+    ) -> None:
+        """Set many keys, as `set` does, but with up to 1,000 in each write.
+
+        Outside a transaction, this is not atomic: after an error, some keys may be set. A key or
+        value of the wrong type or size is refused before any is written.
+
+        Args:
+            entries: The keys and their new values, as a mapping or as pairs.
+            ttl: Remove each key after this many seconds. Without it, any earlier TTL is cleared.
+            holding: The lock that fences the writes, or False for none. By default, the enclosing
+                blocks fence them.
+        """
+        pairs = pairs_of(entries)
+        lifetime = lifetime_of(ttl)
+        if unknown_fields_of(self._cluster):  # a transaction buffers its writes
+            for key, value in pairs:
+                await self.set(key, value, ttl=ttl, holding=holding)
+            return
+        room = self._room_in(Objects.put.call(self._name, self.kind, b"", b"")) - 2 * HEADER_BYTES
+        keys_fit = bool(self._key.classes) and not await self._why_keys_are_missed()
+        writes: dict[bytes, _Write[K, V]] = {}
+        async for key, value in paced(pairs):
+            data = self._value.encode(value)
+            stored_key = await self._stored_key(key, to_store=True, is_checked=keys_fit)
+            if len(stored_key) + len(data) > room:
+                self._cluster.check_size(Objects.put.call(self._name, self.kind, stored_key, data))
+            writes[stored_key] = _Write(key, value, stored_key, data)
+        for batch in _batches_of(writes.values(), room // 2):  # the rest is for the fences
+            for skipped in await self._put_many(batch, lifetime.ttl, holding):
+                await self.set(skipped.key, skipped.value, ttl=ttl, holding=holding)
+
+    async def _put_many(
+        self, batch: list[_Write[K, V]], ttl: int, holding: Holding
+    ) -> list[_Write[K, V]]:
+        """Set keys in one command. Return the writes that may need to keep unknown fields."""
+        entries = [(write.stored_key, write.data) for write in batch]
+        must_fit = bool(self._value.classes) and any(
+            self._past_reads.find(self._name, key, self._value) for key, _ in entries
+        )
+        call = Objects.put_many.call(self._name, self.kind, entries, ttl, must_fit)
+        put = Objects.put.call(self._name, self.kind, *entries[0])
+        places = [(self._name, key) for key, _ in entries]
+        skipped = await self._cluster.overwrite(call, holding, places, removes=False, sized_as=put)
+        return [batch[index] for index in skipped]
+
     @one_deadline
     async def compare_and_set(
         self,
@@ -167,7 +356,7 @@ class Dict(SharedObject, Generic[K, V]):
         new: V | None,
         *,
         ttl: float | timedelta | None = None,
-        holding: HeldLock | None = None,
+        holding: Holding = None,
         ephemeral: bool = False,
         keep_ttl: bool = False,
         keep_unknown: bool = True,
@@ -179,7 +368,8 @@ class Dict(SharedObject, Generic[K, V]):
             old: The expected value, or None if the key must be missing.
             new: The new value, or None to remove the key.
             ttl: If the key is changed, remove it after this many seconds, as in `set`.
-            holding: Write only if this lock is still held.
+            holding: The lock that fences the write, or False for none. By default, the enclosing
+                blocks fence it.
             ephemeral: If the key is changed, make it ephemeral, as in `set`.
             keep_ttl: Keep the TTL that the key has. `ttl` then applies only if it has none. An
                 ephemeral key stays ephemeral.
@@ -192,18 +382,18 @@ class Dict(SharedObject, Generic[K, V]):
         Raises:
             MisuseError: A record with unknown fields cannot be matched with a record in `new`,
                 as when an item of a list is replaced. Or `old` or `new` is None, but the values are
-                declared as optional. The key was not changed.
+                declared as optional, or the key has the value None. The key was not changed.
         """
         lifetime = lifetime_of(ttl, holding, ephemeral=ephemeral, keep_ttl=keep_ttl)
-        if old is None or new is None:
-            self._refuse_optional_values()
-        if new is None and (lifetime.ttl or lifetime.is_ephemeral):
-            raise MisuseError("`new` is None, which removes the key: omit `ttl` and `ephemeral`")
+        self._check_use_of_none(old, new, lifetime)
         old_data = None if old is None else self._value.encode(old, to_store=False)
         new_data = None if new is None else self._value.encode(new)
         stored_key = await self._stored_key(key, to_store=new is not None)
+        if old is None and new is None:
+            await self._find(stored_key)  # only to make sure that it is not missed
         if unknown_fields := unknown_fields_of(self._cluster):  # only in a transaction
-            current = await self._get(stored_key)
+            current = await self._find(stored_key)
+            self._check_not_none(old, current)
             if not self._matches(current, old_data, old):
                 current = old_data  # the write fails, but its options are still checked
             elif keep_unknown:
@@ -218,9 +408,11 @@ class Dict(SharedObject, Generic[K, V]):
         expected = old_data
         written = new_data
         while not await self._replace(stored_key, expected, written, holding, lifetime):
-            if old_data is None or self._value.is_exact:  # no other bytes can match
+            can_match = old_data is not None and not self._value.is_exact  # with other bytes
+            if not (can_match or self._value.holds_none or self._key.classes):
                 return False
-            expected = await self._get(stored_key)
+            expected = await self._find(stored_key)
+            self._check_not_none(old, expected)
             if expected is None or not self._matches(expected, old_data, old):
                 return False
             if keep_unknown and new_data is not None:
@@ -238,7 +430,7 @@ class Dict(SharedObject, Generic[K, V]):
         *,
         ttl: float | timedelta | None = None,
         limit: None = None,
-        holding: HeldLock | None = None,
+        holding: Holding = None,
     ) -> int: ...
     @overload
     async def increment(
@@ -248,7 +440,7 @@ class Dict(SharedObject, Generic[K, V]):
         *,
         ttl: float | timedelta | None = None,
         limit: int,
-        holding: HeldLock | None = None,
+        holding: Holding = None,
     ) -> int | None: ...
     @one_deadline
     async def increment(
@@ -258,7 +450,7 @@ class Dict(SharedObject, Generic[K, V]):
         *,
         ttl: float | timedelta | None = None,
         limit: int | None = None,
-        holding: HeldLock | None = None,
+        holding: Holding = None,
     ) -> int | None:
         """Atomically add to the value of a key, and return its new value.
 
@@ -273,7 +465,8 @@ class Dict(SharedObject, Generic[K, V]):
                 kept, so the key counts within a fixed window.
             limit: If a positive `amount` would take the value above this, change nothing, and
                 return None.
-            holding: Write only if this lock is still held.
+            holding: The lock that fences the write, or False for none. By default, the enclosing
+                blocks fence it.
 
         Raises:
             CommandError: The new value would not fit into 64 bits.
@@ -296,7 +489,7 @@ class Dict(SharedObject, Generic[K, V]):
 
     @one_deadline
     async def set_ttl(
-        self, key: K, ttl: float | timedelta | None, *, holding: HeldLock | None = None
+        self, key: K, ttl: float | timedelta | None, *, holding: Holding = None
     ) -> bool:
         """Replace the TTL of a key without changing its value, and return whether it exists.
 
@@ -305,7 +498,8 @@ class Dict(SharedObject, Generic[K, V]):
         Args:
             key: The key to change.
             ttl: Remove the key after this many seconds. None makes it permanent.
-            holding: Write only if this lock is still held.
+            holding: The lock that fences the write, or False for none. By default, the enclosing
+                blocks fence it.
         """
         stored_key = await self._stored_key(key)
         return await self._set_ttl(stored_key, ttl, holding)
@@ -339,7 +533,7 @@ class Dict(SharedObject, Generic[K, V]):
         stored_key: bytes,
         before: bytes | None,
         after: bytes | None,
-        holding: HeldLock | None,
+        holding: Holding,
         lifetime: Lifetime,
     ) -> bool:
         """Change a key from exactly `before` to `after`, and return whether it had `before`.
@@ -372,21 +566,20 @@ class Dict(SharedObject, Generic[K, V]):
         return await self._write(call, holding, stored_key, removes=after is None, sized_as=put)
 
     @overload
-    async def pop(
-        self, key: K, default: None = None, *, holding: HeldLock | None = None
-    ) -> V | None: ...
+    async def pop(self, key: K, default: None = None, *, holding: Holding = None) -> V | None: ...
     @overload
-    async def pop(self, key: K, default: D, *, holding: HeldLock | None = None) -> V | D: ...
+    async def pop(self, key: K, default: D, *, holding: Holding = None) -> V | D: ...
     @one_deadline
     async def pop(
-        self, key: K, default: D | None = None, *, holding: HeldLock | None = None
+        self, key: K, default: D | None = None, *, holding: Holding = None
     ) -> V | D | None:
         """Remove a key, and return its value.
 
         Args:
             key: The key to remove.
             default: What to return if the key is missing.
-            holding: Write only if this lock is still held.
+            holding: The lock that fences the write, or False for none. By default, the enclosing
+                blocks fence it.
 
         Raises:
             DecodeError: This client cannot decode the value. The entry stays in the dict.
@@ -396,21 +589,22 @@ class Dict(SharedObject, Generic[K, V]):
             # Fail before the removal, because putting an entry back loses its TTL or owner.
             data = await self._get(stored_key)
             if data:
-                decode_value(self.name, key, self._value, data)
+                self._decode(key, stored_key, data)
 
         call = Objects.remove.call(self._name, self.kind, stored_key)
         data = await self._write(call, holding, stored_key, removes=True)
         if data is None:
+            await self._confirm_missing()
             return default
         try:
-            value = decode_value(self.name, key, self._value, data)
+            value = self._value_read(key, stored_key, data, is_removed=True)
         except DecodeError:
             # Put the entry back, provided that the key is still missing (None).
             restore = Objects.replace.call(self._name, self.kind, stored_key, None, data)
-            await self._cluster.change(restore, sized_as=call, timeout=self._cluster.timeout)
+            with unfenced():
+                await self._cluster.change(restore, sized_as=call, timeout=self._cluster.timeout)
             raise
         if unknown_fields := unknown_fields_of(self._cluster):  # only in a transaction
-            unknown_fields.read(self._name, stored_key, self._value, data, value)
             unknown_fields.remove(self._name, stored_key)
         return value
 
@@ -431,7 +625,7 @@ class Dict(SharedObject, Generic[K, V]):
         async for stored_key, data in paced(entries.items()):
             try:
                 key = decode_key(self.name, self._key, stored_key, is_hashed=True)
-                contents[key] = decode_value(self.name, key, self._value, data)
+                contents[key] = self._value_scanned(key, stored_key, data)
             except DecodeError as error:
                 report(error, on_error)
         return contents
@@ -440,15 +634,31 @@ class Dict(SharedObject, Generic[K, V]):
         async for key in paced(await self._keys()):
             yield key
 
-    def _refuse_optional_values(self) -> None:
-        if self._value.is_optional:
-            raise MisuseError(
-                f"in a {self.kind}, None could mean a value or a missing key: use a transaction, "
-                "with `get(key, default)`, `set` and `pop`"
-            )
+    if not TYPE_CHECKING:
+
+        def keys(self) -> NoReturn:
+            """Raise `TypeError`, so that `dict` and `**` name the method to call."""
+            raise TypeError(f"{self!r} is not a Python dict: call its method `copy`")
+
+    def _check_use_of_none(self, old: V | None, new: V | None, lifetime: Lifetime) -> None:
+        if self._value.is_optional and (old is None or new is None):
+            raise self._ambiguous_none()
+        if new is None and (lifetime.ttl or lifetime.is_ephemeral):
+            raise MisuseError("`new` is None, which removes the key: omit `ttl` and `ephemeral`")
+
+    def _ambiguous_none(self) -> MisuseError:
+        return MisuseError(
+            f"in a {self.kind}, None could mean a value or a missing key: use a transaction, "
+            "with `get(key, default)`, `set` and `pop`"
+        )
+
+    def _check_not_none(self, expected: V | None, found: bytes | None) -> None:
+        """Raise `MisuseError` if None stands for a missing key, but the key has the value None."""
+        if expected is None and found == NIL:
+            raise self._ambiguous_none()
 
     async def _has_key(self, key: K) -> bool:
-        return await self._get(await self._stored_key(key)) is not None
+        return await self._find(await self._stored_key(key)) is not None
 
     async def _keys(self) -> dict[K, None]:
         """Return the keys at one point in time, without decoding any value."""
@@ -499,7 +709,12 @@ class Dict(SharedObject, Generic[K, V]):
                 an outage raises that error here.
         """
         follower = await self._start_follower(prefix, wait)
-        return Mirror(self.name, self._coders, follower)
+        return self._mirror_of(follower)
+
+    def _mirror_of(
+        self, follower: Follower, before_read: Callable[[], None] = lambda: None
+    ) -> Mirror[K, V]:
+        return Mirror(self.name, self._coders, follower, self._note_read, before_read)
 
     async def _start_follower(self, prefix: str | bytes | None, wait: Timeout) -> Follower:
         follower = Follower(self.name, self._cluster, partial(self._reader, prefix), self._perform)
@@ -524,8 +739,13 @@ class Dict(SharedObject, Generic[K, V]):
 
         Raises:
             FaultError: The cluster did not respond. You can call this again.
+            MisuseError: A value in `seen` is None, but the values are declared as optional.
         """
         seen = dict(seen)  # another task may change it meanwhile
+        if self._value.is_optional and any(value is None for value in seen.values()):
+            raise MisuseError(
+                f"in a {self.kind}, None could mean a value or a missing key: use `watch`"
+            )
         seconds = check_seconds(timeout, is_strict=True)
         waits = self._cluster.waits
         await waits.pace()
@@ -544,6 +764,8 @@ class Dict(SharedObject, Generic[K, V]):
             None if value is None else self._value.encode(value, to_store=False)
             for value in seen.values()
         ]
+        if self._key.classes and None in await self._get_many(stored_keys):
+            await self._confirm_missing()
         call = Objects.get_many.call(self._name, self.kind, stored_keys)
         known = encode(expected)
         while True:
@@ -552,12 +774,12 @@ class Dict(SharedObject, Generic[K, V]):
                 page = call.decode(known)
             else:
                 page = await self._cluster.read(call)
-            omitted_keys = stored_keys[len(page) :]  # a new value may have overfilled the page
-            found = page + await self._ask_about(Objects.get_many.call, omitted_keys)
-            changes = self._differences(seen, expected, found)
+            is_partial = len(page) < len(stored_keys)  # a new value may have overfilled the page
+            found = await self._get_many(stored_keys) if is_partial else page
+            changes = self._differences(seen, stored_keys, expected, found)
             if changes:
                 return changes
-            if omitted_keys:
+            if is_partial:
                 raise MisuseError("`seen` is too large for one request: use `watch` instead")
             if not may_wait:
                 raise no_change_error(0)
@@ -568,33 +790,75 @@ class Dict(SharedObject, Generic[K, V]):
         return await self._cluster.waits.poll_keys(call, known, subjects)
 
     def _differences(
-        self, seen: Mapping[K, V | None], expected: list[bytes | None], found: list[bytes | None]
+        self,
+        seen: Mapping[K, V | None],
+        stored_keys: list[bytes],
+        expected: list[bytes | None],
+        found: list[bytes | None],
     ) -> dict[K, V | None]:
         """Decode the `found` values that differ from `seen`, whose encodings are `expected`."""
         changes: dict[K, V | None] = {}
-        for key, old_data, data in zip(seen, expected, found, strict=True):
-            if self._matches(data, old_data, seen[key]):
-                continue
-            changes[key] = None if data is None else decode_value(self.name, key, self._value, data)
+        for key, stored_key, old, data in zip(seen, stored_keys, expected, found, strict=True):
+            self._check_not_none(seen[key], data)
+            if not self._matches(data, old, seen[key]):
+                changes[key] = None if data is None else self._value_read(key, stored_key, data)
         return changes
 
     def _change(self, key: bytes, value: bytes | None) -> Changed[K, V] | DecodeError:
         try:
             decoded_key = decode_key(self.name, self._key, key)
             if value is None:
-                return Changed(decoded_key, None)
-            decoded_value = decode_value(self.name, decoded_key, self._value, value)
-            return Changed(decoded_key, decoded_value)
+                return Changed(decoded_key, None, is_removed=True)
+            return Changed(decoded_key, self._value_scanned(decoded_key, key, value))
         except DecodeError as error:
             return error
 
     @cached_property
-    def _key(self) -> Coder[K]:
+    def _key(self) -> StoredCoder[K]:
         return self._coders[0]
 
     @cached_property
-    def _value(self) -> Coder[V]:
+    def _value(self) -> StoredCoder[V]:
         return self._coders[1]
+
+
+class _Write(NamedTuple, Generic[K, V]):
+    """One entry of an `update`."""
+
+    key: K
+    value: V
+    stored_key: bytes
+    data: bytes
+
+
+def _batches_of(writes: Iterable[_Write[K, V]], max_bytes: int) -> Iterator[list[_Write[K, V]]]:
+    """Yield lists of at most a page of writes and `max_bytes`. Only a single write is larger."""
+    batch: list[_Write[K, V]] = []
+    room = max_bytes
+    for write in writes:
+        size = len(write.stored_key) + len(write.data) + 3 * HEADER_BYTES
+        if batch and (size > room or len(batch) == Objects.page_items):
+            yield batch
+            batch = []
+            room = max_bytes
+        batch.append(write)
+        room -= size
+    if batch:
+        yield batch
+
+
+def pairs_of(entries: Mapping[K, V] | Iterable[tuple[K, V]]) -> list[tuple[K, V]]:
+    """Return the argument of `update` as a list. Raises `MisuseError` if it has no pairs."""
+    given: Any = entries
+    if isinstance(cast("object", entries), Mapping):
+        return list(given.items())
+    if not isinstance(cast("object", entries), Iterable):
+        raise MisuseError(NOT_PAIRS)
+    items: list[Any] = list(given)
+    for item in items:
+        if not isinstance(item, tuple | list) or len(cast("Sized", item)) != len(("key", "value")):
+            raise MisuseError(NOT_PAIRS)
+    return items
 
 
 def _distinct(keys: Iterable[K]) -> list[K]:

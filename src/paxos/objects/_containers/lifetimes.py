@@ -24,6 +24,7 @@ def lifetime_of(
 ) -> Lifetime:
     """Check the arguments of a write. Raises `MisuseError` if they contradict each other."""
     if ephemeral:
+        holding = None if holding is False else holding
         for name, value in (("holding", holding), ("ttl", ttl), ("keep_ttl", keep_ttl or None)):
             if value is not None:
                 raise MisuseError(f"pass `ephemeral` or `{name}`, but not both")

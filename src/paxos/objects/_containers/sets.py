@@ -10,10 +10,10 @@ from paxos.objects._client.deadlines import one_deadline
 from paxos.objects._containers.base import SharedObject, paced
 from paxos.objects._containers.changed import Changed
 from paxos.objects._containers.lifetimes import PERMANENT, lifetime_of
-from paxos.objects._leases.lock_handle import HeldLock
+from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._machine.keys import THERE
 from paxos.objects._machine.machine import Objects
-from paxos.objects._values.decoding import DecodeError, OnError, decode_key, readable, report
+from paxos.objects._values.decoding import DecodeError, OnError, decode_member, readable, report
 from paxos.state_machine._typed.cached import cached_property
 from paxos.state_machine._values.serializers import Coder, Timeout
 
@@ -34,7 +34,7 @@ class Set(SharedObject, Generic[V]):
         item: V,
         *,
         ttl: float | timedelta | None = None,
-        holding: HeldLock | None = None,
+        holding: Holding = None,
         keep_ttl: bool = False,
     ) -> bool:
         """Add an item.
@@ -43,7 +43,8 @@ class Set(SharedObject, Generic[V]):
             item: The item to add.
             ttl: Remove the item after this many seconds. Adding an item that is already in the set
                 replaces its TTL, or clears it if this is None.
-            holding: Write only if this lock is still held.
+            holding: The lock that fences the write, or False for none. By default, the enclosing
+                blocks fence it.
             keep_ttl: Keep the TTL that the item has. `ttl` then applies only if it has none.
 
         Returns:
@@ -61,14 +62,15 @@ class Set(SharedObject, Generic[V]):
 
     @one_deadline
     async def set_ttl(
-        self, item: V, ttl: float | timedelta | None, *, holding: HeldLock | None = None
+        self, item: V, ttl: float | timedelta | None, *, holding: Holding = None
     ) -> bool:
         """Replace the TTL of an item, and return whether it is in the set.
 
         Args:
             item: The item to change. Unlike `add`, this never adds it.
             ttl: Remove the item after this many seconds. None makes it permanent.
-            holding: Write only if this lock is still held.
+            holding: The lock that fences the write, or False for none. By default, the enclosing
+                blocks fence it.
         """
         return await self._set_ttl(await self._stored_key(item), ttl, holding)
 
@@ -81,18 +83,22 @@ class Set(SharedObject, Generic[V]):
         return await self._time_left(await self._stored_key(item))
 
     @one_deadline
-    async def discard(self, item: V, *, holding: HeldLock | None = None) -> bool:
+    async def discard(self, item: V, *, holding: Holding = None) -> bool:
         """Remove an item, if it is present.
 
         Args:
             item: The item to remove.
-            holding: Write only if this lock is still held.
+            holding: The lock that fences the write, or False for none. By default, the enclosing
+                blocks fence it.
 
         Returns:
             Whether the item was present.
         """
         call = Objects.remove.call(self._name, self.kind, await self._stored_key(item))
-        return await self._cluster.change(call, holding) is not None
+        was_present = await self._cluster.change(call, holding) is not None
+        if not was_present:
+            await self._confirm_missing()
+        return was_present
 
     @one_deadline
     async def contains(self, item: V, *, stale: bool = False) -> bool:
@@ -102,7 +108,7 @@ class Set(SharedObject, Generic[V]):
             item: The item to look up.
             stale: Allow a result that misses recent writes. This needs no quorum.
         """
-        return await self._get(await self._stored_key(item, stale=stale), stale=stale) is not None
+        return await self._find(await self._stored_key(item, stale=stale), stale=stale) is not None
 
     async def copy(
         self, *, prefix: str | bytes | None = None, stale: bool = False, on_error: OnError = None
@@ -120,7 +126,7 @@ class Set(SharedObject, Generic[V]):
         items = set[V]()
         async for key in paced(entries):
             try:
-                items.add(decode_key(self.name, self._item, key, is_hashed=True))
+                items.add(decode_member(self.name, self._item, key, is_hashed=True))
             except DecodeError as error:
                 report(error, on_error)
         return items
@@ -154,9 +160,10 @@ class Set(SharedObject, Generic[V]):
 
     def _change(self, key: bytes, value: bytes | None) -> Changed[V, bool] | DecodeError:
         try:
-            return Changed(decode_key(self.name, self._item, key), None if value is None else True)
+            item = decode_member(self.name, self._item, key)
         except DecodeError as error:
             return error
+        return Changed(item, None, is_removed=True) if value is None else Changed(item, True)
 
     @cached_property
     def _item(self) -> Coder[V]:

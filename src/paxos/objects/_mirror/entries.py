@@ -5,6 +5,9 @@ changes become visible in one `dict.update`. The keys are bytes, so that runs no
 neither another thread nor a fork can interrupt it.
 """
 
+from contextlib import suppress
+from itertools import islice
+
 from paxos.objects._machine.records import RawChange
 
 
@@ -61,6 +64,13 @@ class LocalEntries:
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if it is missing."""
         return self._entries.get(key)
+
+    def some_keys(self, count: int) -> list[bytes]:
+        """Return this many of the oldest keys, and of the newest."""
+        entries = self._entries
+        while True:
+            with suppress(RuntimeError):  # the other thread has changed the size
+                return [*islice(entries, count), *islice(reversed(entries), count)]
 
     def size(self) -> int:
         """Return the number of keys."""

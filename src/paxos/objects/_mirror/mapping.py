@@ -5,10 +5,12 @@ from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from typing import Any, TypeVar
 
 from paxos.errors import MisuseError
+from paxos.objects._machine.many_keys import SAMPLES
 from paxos.objects._mirror.entries import LocalEntries
 from paxos.objects._mirror.follower import Follower
 from paxos.objects._values.decoding import DecodeError, OnError, decode_key, decode_value, report
-from paxos.state_machine._values.serializers import Coder
+from paxos.objects._values.key_classes import why_keys_are_missed
+from paxos.objects._values.stored_coder import StoredCoder
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -28,15 +30,17 @@ class Mirror(Mapping[K, V]):
     def __init__(
         self,
         name: str,
-        coders: tuple[Coder[Any], ...],
+        coders: tuple[StoredCoder[Any], ...],
         follower: Follower,
+        note_read: Callable[[bytes], None],
         before_read: Callable[[], None] = lambda: None,
     ) -> None:
         """Show the entries of `follower`. Only `Dict.mirror` calls this."""
         self._name = name
-        self._key: Coder[K] = coders[0]
-        self._value: Coder[V] = coders[1]
+        self._key: StoredCoder[K] = coders[0]
+        self._value: StoredCoder[V] = coders[1]
         self._follower = follower
+        self._note_read = note_read
         self._before_read = before_read
         weakref.finalize(self, follower.stop).atexit = False
 
@@ -54,10 +58,13 @@ class Mirror(Mapping[K, V]):
         return self._follower.is_connected
 
     def __getitem__(self, key: K) -> V:
-        data = self._find(key)
-        if data is None:
+        found = self._find(key)
+        if found is None:
             raise KeyError(key)
-        return decode_value(self._name, key, self._value, data)
+        stored_key, data = found
+        value = decode_value(self._name, key, self._value, data)
+        self._note_read(stored_key)
+        return value
 
     def __contains__(self, key: object) -> bool:
         return self._find(key) is not None
@@ -81,6 +88,7 @@ class Mirror(Mapping[K, V]):
             try:
                 key = decode_key(self._name, self._key, stored_key, is_hashed=True)
                 contents[key] = decode_value(self._name, key, self._value, data)
+                self._note_read(stored_key)
             except DecodeError as error:
                 report(error, on_error)
         return contents
@@ -98,12 +106,20 @@ class Mirror(Mapping[K, V]):
         self._follower.check_loaded()
         return self._follower.entries
 
-    def _find(self, key: Any) -> bytes | None:
-        """Return the encoded value of a key. As in any mapping, one of another type is missing."""
+    def _find(self, key: Any) -> tuple[bytes, bytes] | None:
+        """Return an encoded entry. As in any mapping, a key of another type is missing."""
         entries = self._entries()
         try:
             given = self._key.encode(key, to_store=False, is_key=True)
         except MisuseError:
             return None
         # Old data may have a key in the form it was given.
-        return entries.get(given) or entries.get(self._key.canonical(given))
+        stored_key = given if entries.get(given) else self._key.canonical(given)
+        data = entries.get(stored_key)
+        if data is not None:
+            return stored_key, data
+        if self._key.classes:
+            reason = why_keys_are_missed(self._key, entries.some_keys(SAMPLES))
+            if reason:
+                raise MisuseError(f"{self._name!r}: {reason}")
+        return None

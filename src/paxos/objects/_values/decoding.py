@@ -9,6 +9,7 @@ from msgspec import msgpack
 
 from paxos.codec._decision import UNREADABLE
 from paxos.errors import MisuseError
+from paxos.objects._values.stored_coder import UndeclaredChangeError
 from paxos.state_machine._values.serializers import Coder
 
 T = TypeVar("T")
@@ -41,18 +42,29 @@ def decode_value(name: str, key: object, coder: Coder[T], data: bytes) -> T:
     try:
         return coder.decode(data)
     except MisuseError as error:
-        message = f"{name!r}, key {key!r:.200}: {error}. Upgrade this client, or overwrite the key"
+        message = f"{name!r}, key {key!r:.200}: {error}"
+        if not isinstance(error, UndeclaredChangeError):
+            message += ". Upgrade this client, or overwrite the key"
         raise DecodeError(message, name, key, data) from error.__cause__
 
 
 def decode_key(name: str, coder: Coder[T], data: bytes, *, is_hashed: bool = False) -> T:
-    """Decode a dict's key or a set's item. If it `is_hashed`, check that it can be."""
+    """Decode a dict's key. If it `is_hashed`, check that it can be."""
     try:
         return coder.decode_key(data) if is_hashed else coder.decode(data)
     except MisuseError as error:
         key = _without_type(data)
         message = f"{name!r}, key {key!r:.200}: {error}"
         raise DecodeError(message, name, key, data) from error.__cause__
+
+
+def decode_member(name: str, coder: Coder[T], data: bytes, *, is_hashed: bool = False) -> T:
+    """Like `decode_key`, for an item of a set."""
+    try:
+        return coder.decode_key(data) if is_hashed else coder.decode(data)
+    except MisuseError as error:
+        message = f"{name!r}, an item: {error}"  # its contents may be secret
+        raise DecodeError(message, name, _without_type(data), data) from error.__cause__
 
 
 def decode_item(name: str, coder: Coder[T], data: bytes) -> T:

@@ -10,7 +10,10 @@ from functools import lru_cache
 from inspect import isfunction
 from typing import Any, Final
 
+from msgspec import UNSET
+
 from paxos.errors import MisuseError
+from paxos.objects._values.layouts import name_of
 from paxos.objects._values.stored_coder import StoredCoder
 from paxos.state_machine._encoding import encoded
 
@@ -51,6 +54,11 @@ def _may_ignore_fields(cls: Any) -> bool:
 
 
 def _has_current_fields(coder: StoredCoder[Any], stored: bytes) -> bool:
+    for record, missing, _ in coder.differences(stored):
+        # A decoded dataclass takes a missing default from its class, and is encoded without it.
+        defaults = [getattr(record.cls, name_of(slot), None) for slot in missing]
+        if is_dataclass(record.cls) and any(default is not UNSET for default in defaults):
+            return False
     try:
         key = coder.decode(stored)
         if coder.is_encoding_of(stored, key):

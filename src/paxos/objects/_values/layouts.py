@@ -7,9 +7,10 @@ the encoded form, and finds the records whose fields differ from those of their 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, fields, is_dataclass
 from itertools import repeat
-from typing import Any, Literal, NamedTuple, get_args, get_type_hints, is_typeddict
+from typing import Any, Literal, NamedTuple, get_args, get_type_hints
 
 from msgspec import inspect, msgpack
 
@@ -120,10 +121,11 @@ class _Union(Layout):
 
     def _member(self, data: bytes, is_stored: bool) -> Layout:
         def misfit(member: Layout) -> tuple[bool, int, bool]:
-            is_record = isinstance(member, RecordLayout)
             found = member.differences(data, is_stored=is_stored)
             count = sum(len(each.missing) + len(each.unknown) for each in found)
-            return is_record and not member.has_tags(data, is_stored), count, not is_record
+            if isinstance(member, RecordLayout):
+                return not member.has_tags(data, is_stored), count, False
+            return False, count, True
 
         candidates = [member for member in self.members if member.accepts(data)]
         if len(candidates) == 1:
@@ -250,7 +252,7 @@ class LayoutBuilder:
         if isinstance(info, Record):
             return self._of_record(info, in_model)
         if isinstance(info, inspect.CustomType):
-            return self._of_parts(info.cls)
+            return self._of_annotation(info.cls)
 
         def inner(part: inspect.Type) -> Layout:
             return self.of_type(part, in_model=in_model)
@@ -298,13 +300,6 @@ class LayoutBuilder:
     # Within a model, where there are types that msgspec cannot describe.
 
     def _of_annotation(self, annotation: Any) -> Layout:
-        try:
-            info = type_info(annotation)
-        except TypeError, NameError, NotImplementedError:
-            return self._of_parts(annotation)
-        return self.of_type(info, in_model=True)
-
-    def _of_parts(self, annotation: Any) -> Layout:
         annotation = plain_type(annotation)
         members = members_of(annotation)
         if len(members) > 1:
@@ -316,8 +311,13 @@ class LayoutBuilder:
             return self._built[cls]
         if is_model_class(cls):
             return self._of_model(cls)
-        if is_dataclass(cls) or is_typeddict(cls):
+        has_hints = is_dataclass(cls) or hasattr(cls, "__required_keys__")
+        if has_hints and cls is annotation:
             return self._of_hints(cls)
+        if has_hints or hasattr(cls, "_fields"):  # a generic record, or a named tuple
+            with suppress(TypeError, NameError, NotImplementedError):
+                return self.of_type(type_info(annotation), in_model=True)
+            return OPAQUE
         return self._of_collection(cls, get_args(annotation))
 
     def _of_collection(self, cls: type, arguments: tuple[Any, ...]) -> Layout:

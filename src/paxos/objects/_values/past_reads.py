@@ -5,6 +5,7 @@ more keys count as read than were: keeping a field is safer than dropping it.
 """
 
 from collections import OrderedDict
+from itertools import count
 from typing import Any, Final, NamedTuple
 
 from paxos.objects._machine.state import digest_of
@@ -39,14 +40,27 @@ class PastRead(NamedTuple):
     """The value with the Python objects that the caller got, if it had unknown fields."""
 
 
+class _Read(NamedTuple):
+    owner: int
+    """The hash of the dict's name and of the classes that have read it."""
+
+    number: int
+    digest: bytes | None
+    """None if the value could not be decoded."""
+
+
 class PastReads:
     """The reads of one client. Mirrors call `note_key` from any thread."""
 
     def __init__(self) -> None:
-        self._digests: OrderedDict[int, tuple[int, bytes | None]] = OrderedDict()
-        """The dict and the digest of each key, oldest first. None means a failed read."""
+        self._order = count()
+        self._reads: OrderedDict[int, _Read] = OrderedDict()
+        self._whole_objects: dict[int, int] = {}
+        """The dicts with forgotten keys, each with the number of the latest such read."""
 
-        self._whole_objects = set[int]()
+        self._deletions: dict[str, int] = {}
+        """The reads of a dict with lower numbers came before this client deleted it."""
+
         self._trees: OrderedDict[int, ValueNode] = OrderedDict()
         self._tree_bytes = 0
         self._key_checks: dict[str, tuple[frozenset[Any], float]] = {}
@@ -70,29 +84,44 @@ class PastReads:
             while self._tree_bytes > MAX_TREE_BYTES:
                 self._drop_tree(next(iter(self._trees)))
 
+    def note_digest(self, name: str, key: bytes, coder: StoredCoder[Any], data: bytes) -> None:
+        """Record that a key has a value without unknown fields."""
+        self._note(name, key, coder, digest_of(data))
+
     def note_failure(self, name: str, key: bytes, coder: StoredCoder[Any]) -> None:
         """Record that a value could not be decoded, so that a write can replace it."""
-        self._note(name, key, coder, None)
+        if coder.classes:
+            self._note(name, key, coder, None)
 
     def find(self, name: str, key: bytes, coder: StoredCoder[Any]) -> PastRead | None:
         """Return the last read of a key with the same classes, or None if a write is blind."""
         owner = hash((name, coder.classes))
         place = hash((owner, key))
-        found = self._digests.get(place)
-        if found is None:
-            is_read = owner in self._whole_objects or len(self._whole_objects) >= MAX_OBJECTS
-            return PastRead() if is_read else None
-        _, digest = found
-        return None if digest is None else PastRead(digest, self._trees.get(place))
+        deleted_at = self._deletions.get(name, -1)
+        read = self._reads.get(place)
+        if read is None:
+            is_read = self._whole_objects.get(owner, -1) > deleted_at
+            return PastRead() if is_read or len(self._whole_objects) >= MAX_OBJECTS else None
+        if read.digest is None or read.number < deleted_at:
+            return None
+        return PastRead(read.digest, self._trees.get(place))
+
+    def note_deletion(self, name: str) -> None:
+        """Record that this client has deleted an object, so that its next writes are blind."""
+        if len(self._deletions) >= MAX_OBJECTS:
+            self._deletions.clear()
+        self._deletions[name] = next(self._order)
+        self.forget_keys_fit(name)
 
     def _note(self, name: str, key: bytes, coder: StoredCoder[Any], digest: bytes | None) -> int:
         owner = hash((name, coder.classes))
         place = hash((owner, key))
-        self._digests[place] = owner, digest
-        if len(self._digests) > MAX_KEYS:
-            _, (oldest_owner, _) = self._digests.popitem(last=False)
+        self._reads[place] = _Read(owner, next(self._order), digest)
+        if len(self._reads) > MAX_KEYS:
+            _, oldest = self._reads.popitem(last=False)
             if len(self._whole_objects) < MAX_OBJECTS:
-                self._whole_objects.add(oldest_owner)
+                latest = self._whole_objects.get(oldest.owner, 0)
+                self._whole_objects[oldest.owner] = max(latest, oldest.number)
         return place
 
     def _drop_tree(self, place: int) -> None:

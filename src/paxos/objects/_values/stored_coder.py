@@ -27,6 +27,9 @@ class StoredCoder(Coder[T]):
         self.classes = frozenset[Any](record.cls for record in builder.records)
         """The classes of its records. Coders with the same ones know the same fields."""
 
+        self.holds_none = self.is_optional or self.kind == "Any"
+        """Whether None can be stored."""
+
         self._renames = any(record.needs_renaming for record in builder.records)
         if not self.classes:  # skip the methods below, on the path of most reads and writes
             vars(self).update(encode=super().encode, decode=super().decode)

@@ -6,20 +6,20 @@ it writes gets the unknown fields of the record that it came from, which is the 
 1. The same Python object, if it was read.
 2. The record of the same class that was in its place: under the same key, or in the same field.
 3. In a list or set, where items can move, an equal item.
-4. The item in its position, if it is the only one of its list that changed, and the fields that
-   it has kept fit no other item.
 
 Any other record is new. If a new record appears while one of its class disappears with unknown
-fields, it may be a changed copy. That is refused, because the fields would be lost.
+fields, it may be a changed copy. That is refused, because the fields would be lost, unless the
+class lists them all in `__paxos_removed__`.
 """
 
 from collections import Counter, deque
 from collections.abc import Hashable
 from typing import Any, NamedTuple
 
-from msgspec import inspect, msgpack
+from msgspec import inspect
 
 from paxos.errors import MisuseError
+from paxos.objects._values.layouts import name_of, removed_slots
 from paxos.objects._values.value_tree import ValueNode, infer_type, matches_some_reading, parse
 from paxos.state_machine._encoding import encoded
 from paxos.state_machine._encoding.encoded import Slot
@@ -77,6 +77,28 @@ class UnknownFields:
         if self._has_unknown:
             self._parse_reads()
 
+    def recognize(self, tree: ValueNode) -> None:
+        """Let the Python objects of a value that was read keep their unknown fields."""
+        self._has_unknown = True
+        for node in tree.walk():
+            if node.value is not None:
+                self._origins.setdefault(id(node.value), []).append(node)
+
+    def recall(
+        self, name: str, key: bytes, coder: Coder[Any], data: bytes, tree: ValueNode | None
+    ) -> None:
+        """Record the current value of a key, which the caller has read earlier as `tree`."""
+        if tree is not None and tree.data == data:
+            self._stored[name, key] = _Stored(coder, data)
+            self.recognize(tree)
+            self._parse_reads()
+        else:
+            self.read(name, key, coder, data, coder.decode(data))
+
+    def has_seen(self, name: str, key: bytes) -> bool:
+        """Whether this key was read or written."""
+        return (name, key) in self._stored
+
     def swap(
         self,
         name: str,
@@ -129,24 +151,24 @@ class UnknownFields:
         """Raise `MisuseError` if the writes so far may have lost unknown fields."""
         for fields, count in self._lost.items():
             record_class = fields.record_class
-            if count > 0 and record_class in self._new_classes:
-                names = ", ".join(_describe(slot) for slot, _ in fields.unknown)
-                object_name = self._found_in[fields]
+            if count <= 0 or record_class not in self._new_classes:
+                continue
+            removed = removed_slots(record_class)
+            names = ", ".join(name_of(slot) for slot, _ in fields.unknown if slot not in removed)
+            if names:
                 raise MisuseError(
-                    f"{object_name!r} has a record of the class {record_class.__name__} with "
-                    f"fields that this code does not know ({names}). This write replaces it with "
-                    "one that cannot be matched to it, and would lose them. If newer code added "
-                    "them, upgrade this client. If they were removed from the class, drop them "
-                    "first, with `compare_and_set(key, value, value, keep_unknown=False)`"
+                    f"{self._found_in[fields]!r} has a record of the class "
+                    f"{record_class.__name__} with fields that this code does not know ({names}). "
+                    "Its replacement cannot be matched to it, and would lose them. Change the "
+                    "record in place, or upgrade this client. If they were removed from the "
+                    "class, list them in `__paxos_removed__`"
                 )
 
     def _parse_reads(self) -> None:
         """Record the origins of all Python objects that were read so far."""
         while self._unparsed:
             coder, data, value = self._unparsed.pop()
-            for node in parse(coder.info, data, value).walk():
-                if node.value is not None:
-                    self._origins.setdefault(id(node.value), []).append(node)
+            self.recognize(parse(coder.info, data, value))
 
     def _replace(self, name: str, stored: _Stored) -> ValueNode | None:
         """Count the unknown fields of a value as lost, until they are written again."""
@@ -213,9 +235,6 @@ class UnknownFields:
 
     def _match_items(self, new: ValueNode, old: ValueNode) -> list[ValueNode | None]:
         """Return for each item of a list or set the old item that it came from, or None."""
-        if self._changes_one_item(new, old):
-            return list(old.children.values())
-
         # Items are compared by `known`: their contents without the unknown fields.
         candidates = self._items_not_reused(new, old)
         matches: list[ValueNode | None] = []
@@ -234,23 +253,6 @@ class UnknownFields:
             if any(other.data != match.data for other in left_over):
                 self._new_classes.update(node.cls for node in item.walk())
         return matches
-
-    def _changes_one_item(self, new: ValueNode, old: ValueNode) -> bool:
-        """Whether one item of a list became a changed copy, and the others kept their places."""
-        is_ordered = isinstance(new.type, inspect.ListType | inspect.VarTupleType)
-        if not is_ordered or len(new.children) != len(old.children):
-            return False
-        changed: list[tuple[ValueNode, ValueNode]] = []
-        for item, before in zip(new.children.values(), old.children.values(), strict=True):
-            origin = self._origin(item)
-            if origin is not None and origin.data != before.data:
-                return False  # it has moved
-            if origin is None and item.known != before.known:
-                changed.append((item, before))
-        if len(changed) != 1:
-            return False
-        item, before = changed[0]
-        return _may_be_copy(item, before, old)
 
     def _items_not_reused(self, new: ValueNode, old: ValueNode) -> dict[Hashable, deque[ValueNode]]:
         """Return the old items whose Python objects are not in `new`, by their known fields."""
@@ -286,7 +288,7 @@ def _encode_record(new: ValueNode, slots: dict[Any, bytes], old: ValueNode) -> b
     if encoded.is_array(new.data):  # an item of a set has no `value` to supply omitted defaults
         old_slots = {slot: child.data for slot, child in old.children.items()}
         slots = old_slots | slots
-    else:
+    elif not old.unknown:  # otherwise, an omitted default would look like a renamed field
         still_default = [slot for slot in new.omitted if slots[slot] == new.children[slot].data]
         slots = {slot: data for slot, data in slots.items() if slot not in still_default}
     return encoded.record_of(slots | old.unknown | new.unknown)  # a model may have extra fields
@@ -309,30 +311,5 @@ def _is_alike(old: ValueNode, new: ValueNode) -> bool:
     return old.cls == new.cls
 
 
-def _may_be_copy(new: ValueNode, old: ValueNode, old_list: ValueNode) -> bool:
-    """Whether the fields that `new` shares with `old` identify that item in its list."""
-    if not _is_alike(old, new):
-        return False
-    if isinstance(new.type, inspect.CollectionType):
-        return True  # its own items are matched in turn
-    kept = _shared_fields(new, old)
-    for other in old_list.children.values():
-        is_candidate = other.known != old.known and _is_alike(other, new)
-        if is_candidate and kept <= _shared_fields(new, other):
-            return False
-    return bool(kept)
-
-
-def _shared_fields(new: ValueNode, old: ValueNode) -> set[Hashable]:
-    places = new.children.keys() & old.children.keys()
-    if isinstance(new.type, encoded.Record):
-        places.discard(encoded.tag_slot(new.type))
-    return {place for place in places if new.children[place].known == old.children[place].known}
-
-
 def _fields_of(record: ValueNode) -> _Fields:
     return _Fields(record.cls, tuple(record.unknown.items()))
-
-
-def _describe(slot: Slot) -> str:
-    return f"index {slot}" if isinstance(slot, int) else str(msgpack.decode(slot))

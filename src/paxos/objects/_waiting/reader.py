@@ -8,7 +8,7 @@ The methods of `ObjectReader` are generators. Their driver handles what they yie
 - A float is a pause in seconds. 0 lets other tasks run.
 """
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 
@@ -68,6 +68,53 @@ class ObjectReader:
             if entries is not None:
                 return entries
         raise MissedError(f"{self._name!r} changes faster than it can be read: try again later")
+
+    def get_many(
+        self, keys: list[bytes], that_fit: Callable[[list[bytes]], list[bytes]]
+    ) -> Steps[list[bytes | None]]:
+        """Return the values of these keys at one point in time.
+
+        `that_fit` returns the first of some keys, as many as fit into one request.
+        """
+        values: list[bytes | None] = []
+        self._number = 0
+        while len(values) < len(keys):
+            batch = that_fit(keys[len(values) : len(values) + Objects.page_items])
+            page = yield Objects.values_since.call(self._name, self._kind, batch, self._number)
+            if page is None:  # this node lags
+                return (yield from self._pick_from_copy(keys))
+            number, found = page
+            if number is None:  # there is no such object
+                return [None] * len(keys)
+            if not values:
+                self._number = number
+            values += found
+            yield from self._follow_through(number)
+            if self._number < number:  # some changes are gone, or the node lags
+                return (yield from self._pick_from_copy(keys))
+            self._rewind_to(number)
+        return (yield from self._with_backlog(keys, values))
+
+    def _with_backlog(
+        self, keys: list[bytes], values: list[bytes | None]
+    ) -> Steps[list[bytes | None]]:
+        """Apply the changes between the first and the last page to the values of these keys."""
+        if not self._backlog:
+            return values
+        latest: dict[bytes | None, bytes | None] = {}
+        for changes in batches(self._backlog):
+            if changes is None:
+                yield 0.0
+                continue
+            for change in changes:
+                if change.key is None:  # the object was deleted, so every key was missing
+                    return [None] * len(keys)
+                latest[change.key] = change.value
+        return [*map(latest.get, keys, values)]
+
+    def _pick_from_copy(self, keys: list[bytes]) -> Steps[list[bytes | None]]:
+        entries = yield from self.copy()
+        return [*map(entries.get, keys)]
 
     def watch(self) -> Steps[NoReturn]:
         """Yield every entry, and then every change. After a gap, yield the differences."""

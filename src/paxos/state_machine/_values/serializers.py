@@ -197,8 +197,8 @@ class Coder(Generic[T]):
             hash(key)
         except TypeError as error:
             raise MisuseError(
-                f"a {type(key).__name__} cannot be a dict key or a set item: {error}. Make its class "
-                "frozen, or declare a tuple"
+                f"this {type(key).__name__} cannot be a dict key or a set item: {error}. Make its "
+                "class frozen, or declare a tuple"
             ) from error
         return key
 

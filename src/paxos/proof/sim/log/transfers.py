@@ -9,6 +9,7 @@ from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects._leases.pending_call import PendingCall
 from paxos.objects._machine.machine import Objects
 from paxos.objects._transactions.buffer import TransactionBuffer
+from paxos.objects._waiting.reader import MissedError, ObjectReader
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.programs import Program
@@ -20,7 +21,7 @@ ACCOUNTS = [msgpack.encode(number) for number in range(3)]
 
 
 class Transfers(Activity):
-    """Checks the sum of the accounts after each slot, and in each read-only transaction."""
+    """Checks the sum of the accounts after each slot, in each audit, and in each `get_many`."""
 
     claim = "transfers-keep-their-sum"
 
@@ -31,7 +32,8 @@ class Transfers(Activity):
     def act(self, program: Program) -> None:
         """Start a transaction, unless the process is in one. A conflict or a failure ends it."""
         holder = program.holder  # the lease client, which identifies the process
-        steps = self._transact(is_audit=self.rng.random() < 0.3)
+        choice = self.rng.random()
+        steps = self._read_at_once() if choice < 0.1 else self._transact(is_audit=choice < 0.35)
 
         def resume(answer: object = None, _now: float = 0.0) -> None:
             """Pass the last call's answer to the transaction, and send its next call."""
@@ -48,6 +50,22 @@ class Transfers(Activity):
         if holder not in self._busy:
             self._busy.add(holder)
             resume()
+
+    def _read_at_once(self) -> Generator[Call[Any], Any]:
+        """Yield the calls of a `get_many` that has room for only one account in each request."""
+        steps = ObjectReader(*BANK).get_many(ACCOUNTS, lambda keys: keys[:1])
+        answer = None
+        while True:
+            try:
+                step = steps.send(answer)
+            except StopIteration as end:
+                balances = [msgpack.decode(each) for each in end.value if each is not None]
+                break
+            except MissedError:  # as after any failed call, the caller has no result
+                return
+            answer = (yield step) if isinstance(step, Call) else None
+        if sum(balances):
+            self.verdicts.report(self.claim, f"a `get_many` reads the balances {balances}")
 
     def _transact(self, *, is_audit: bool) -> Generator[Call[Any], Any]:
         """Yield the calls of one transaction, and receive their results.
