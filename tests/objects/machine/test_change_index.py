@@ -7,7 +7,7 @@ from itertools import islice, product
 import pytest
 
 from objects.commands import random_calls
-from paxos.objects._machine import change_index, takers
+from paxos.objects._machine import change_index, searches, takers
 from paxos.objects._machine.history import has_prefix
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import LockLease, RawChange, Taken, Watched
@@ -42,7 +42,7 @@ def fail_after(objects, call):
 def test_since_returns_every_change_or_reports_a_gap(seed, monkeypatch):
     monkeypatch.setattr(Objects, "max_changes", 8)
     monkeypatch.setattr(change_index, "MAX_NAMES", 2 + seed)
-    monkeypatch.setattr(change_index, "MAX_SEARCHES", 2 + seed)
+    monkeypatch.setattr(searches, "MAX_SEARCHES", 2 + seed)
     rng, objects, history = random.Random(seed), newest(), {}
     for _ in range(400):
         name = rng.choice("aaaabbcdef")
@@ -227,7 +227,7 @@ def test_a_watcher_of_a_quiet_object_has_no_gap_on_a_restored_node(monkeypatch):
 
 
 def add_change(index, name):
-    index.extend([change_index.RawChange(index.last + 1, name, b"key", None)])
+    index.extend([change_index.RawChange(index.last + 1, name, b"\xa2ey", None)])
 
 
 def test_a_change_that_takes_the_number_of_an_undone_one_is_indexed():
@@ -239,23 +239,23 @@ def test_a_change_that_takes_the_number_of_an_undone_one_is_indexed():
 
 
 def test_the_index_remembers_only_the_latest_searches_for_short_prefixes(monkeypatch):
-    monkeypatch.setattr(change_index, "MAX_SEARCHES", 2)
-    monkeypatch.setattr(change_index, "MAX_PREFIX_BYTES", len("inbox") + 1)
+    monkeypatch.setattr(searches, "MAX_SEARCHES", 2)
+    monkeypatch.setattr(searches, "MAX_PREFIX_BYTES", len("inbox") + 1)
     index = change_index.ChangeIndex()
     add_change(index, "inbox")
     for prefix in (b"a", b"b", b"a", b"c", b"dd"):
-        index.record_search("inbox", prefix, 0)
+        index.searches.record("inbox", prefix, 0)
     assert [index.searched("inbox", it, 0) for it in (b"a", b"b", b"c", b"dd")] == [1, 0, 1, 0]
 
 
 @pytest.mark.parametrize(("second", "covered"), [(2, [0, 4, 4, 4]), (3, [0, 1, 2, 4])])
-def test_two_searches_are_merged_only_if_no_change_lies_between_them(second, covered):
+def test_two_searches_are_merged_only_if_no_match_lies_between_them(second, covered):
     index = change_index.ChangeIndex()
     for number in (1, second):
         add_change(index, "inbox")
         add_change(index, "inbox")
-        index.record_search("inbox", b"a", number)
-    assert [index.searched("inbox", b"a", number) for number in range(4)] == covered
+        index.searches.record("inbox", b"e", number)
+    assert [index.searched("inbox", b"e", number) for number in range(4)] == covered
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -8,16 +8,13 @@ from bisect import bisect
 from collections import OrderedDict, defaultdict
 from typing import Final
 
+from paxos._engine.calls.long_poll import Touched
 from paxos.objects._machine.records import RawChange
+from paxos.objects._machine.searches import Searches
+from paxos.objects._machine.sorted_keys import KeyIndexes
 
 MAX_NAMES: Final = 16_384
 """For how many objects the index remembers the latest change that has left the history."""
-
-MAX_SEARCHES: Final = 16_384
-"""For how many prefixes the index remembers how far they have been searched."""
-
-MAX_PREFIX_BYTES: Final = 1024
-"""Searches for longer prefixes are not remembered, which bounds memory."""
 
 
 class ChangeIndex:
@@ -42,13 +39,28 @@ class ChangeIndex:
         self._horizon = 0
         """Like a value of `_dropped`, but shared by all objects that are not listed there."""
 
-        self._searches: OrderedDict[tuple[str, bytes], tuple[int, int]] = OrderedDict()
-        """By object and prefix, a range `(start, end]` of change numbers that has no match."""
+        self.touched = Touched()
+        """The topics of the watched prefixes that changes have matched."""
+
+        self.touched.take()  # nothing is watched yet
+        self.searches = Searches(self.touched)
+        self.sorted_keys = KeyIndexes()
+
+    @property
+    def has_followers(self) -> bool:
+        """Whether a search or a sorted index must see each change before it is dropped."""
+        return bool(self.searches.open or self.sorted_keys.by_name)
 
     def extend(self, changes: list[RawChange]) -> None:
         """Record the next changes."""
+        searched = self.searches.open
+        sorted_objects = self.sorted_keys.by_name
         for change in changes:
             self._numbers[change.name].append(change.number)
+            if change.name in searched:
+                self.searches.apply(change)
+            if change.name in sorted_objects:
+                self.sorted_keys.apply(change)
         self.last += len(changes)
         self.count += len(changes)
         if changes:
@@ -77,6 +89,8 @@ class ChangeIndex:
         self.newest = None
         self.count = 0
         self._numbers.clear()
+        self.searches.clear()
+        self.sorted_keys.by_name.clear()
         self.extend(history)
 
     def numbers_after(self, name: str, number: int) -> list[int]:
@@ -113,16 +127,4 @@ class ChangeIndex:
 
     def searched(self, name: str, prefix: bytes, number: int) -> int:
         """Return how far the changes after `number` are known not to match the prefix."""
-        start, end = self._searches.get((name, prefix), (number, number))
-        return end if start <= number <= end else number
-
-    def record_search(self, name: str, prefix: bytes, number: int) -> None:
-        """Record that no change after `number` matches the prefix."""
-        if len(name) + len(prefix) > MAX_PREFIX_BYTES:
-            return
-        start, end = self._searches.pop((name, prefix), (number, number))
-        if not start <= number <= end:
-            start = number
-        self._searches[name, prefix] = (start, self.last)
-        if len(self._searches) > MAX_SEARCHES:
-            self._searches.popitem(last=False)
+        return self.searches.searched(name, prefix, number, self.last)

@@ -7,11 +7,14 @@ from typing import TYPE_CHECKING, Final, cast
 from paxos._history.change_limits import TRIMS_IN_BATCHES, history_limits
 from paxos.objects._machine.change_index import ChangeIndex
 from paxos.objects._machine.records import ObjectInfo, Page, RawChange, Watched
+from paxos.objects._machine.searches import is_remembered, topic_of
+from paxos.objects._machine.sorted_keys import HEADER_BYTES
 from paxos.objects._machine.state import (
     ObjectState,
     size_of,
     size_of_all,
 )
+from paxos.objects._machine.views import Source
 from paxos.state_machine._classes.application import query, validates_first
 
 if TYPE_CHECKING:
@@ -26,11 +29,14 @@ TRIM_DIVISOR: Final = 64
 VIEW_CHANGES: Final = 16_384
 """How many changes pass between two sweeps for idle views."""
 
-MAX_SEARCHED: Final = 256
+MAX_SEARCHED: Final = 2048
 """How many unrelated changes may pile up before a watcher gets a progress notification."""
 
-HEADER_BYTES: Final = {0xC4: 2, 0xC5: 3, 0xC6: 5, 0xD9: 2, 0xDA: 3, 0xDB: 5}
-"""The msgpack header length of `bytes` and `str`, by first byte. A short `str` has 1."""
+MAX_MATCHES: Final = 20_000
+"""How many keys one step takes from a sorted index. If more match, the object is scanned."""
+
+MATCHES: Final = 1 << 40
+"""What is added to a position in a view of only the keys with a prefix."""
 
 Entry = tuple[bytes, bytes]
 
@@ -59,30 +65,66 @@ class HistoryStore(ObjectState):
         """Return the entries from position `start` on, as they were after the change `number`.
 
         A `start` of 0 selects the latest change. Return None if this node no longer has the view.
-        Entries without the prefix count toward `page_items`, so a page may be empty.
+        Without a sorted index, the other keys count toward `page_items`, so a page may be empty.
         """
+        if start >= MATCHES:
+            return self._page_of_matches(name, prefix, number, start - MATCHES, None)
         is_first_page = start == 0
         if is_first_page:
             stored = self._lookup(name, kind)
             if stored is None:
                 return Page(self.last, start=0, entries=[])
             number = stored.changed
-            scanned, page = self._scan(stored.entries.items(), prefix)
-            if scanned == len(stored.entries):  # an object that fits into one page needs no view
+            matches = self._matches(name, stored.entries, prefix)
+            found = stored.entries if matches is None else matches
+            scanned, page = self._scan(found.items(), prefix)
+            if scanned == len(found):  # what fits into one page needs no view
                 return Page(number, start=0, entries=self._without_overdue(name, page))
+            if matches is not None:
+                return self._page_of_matches(name, prefix, number, 0, matches)
         else:
             stored = self.objects.get(name)
+        if prefix and name in self._index.sorted_keys.by_name:
+            self._index.sorted_keys.by_name[name].build(self.page_items)
 
         # A missing view can be created only while the object is unchanged since `number`.
         entries = None
         if stored is not None and stored.changed == number:
             entries = stored.entries
-        view = self._views.use(name, number, entries)
+        return self._page_of_view(name, name, prefix, number, start, entries)
+
+    def _matches(
+        self, name: str, entries: dict[bytes, bytes], prefix: bytes
+    ) -> dict[bytes, bytes] | None:
+        """Return the entries with a prefix, or None if the object has to be scanned."""
+        if not prefix or len(entries) <= self.page_items:
+            return None
+        index = self._current_index().sorted_keys.use(name, entries)
+        keys = index.with_prefix(prefix, MAX_MATCHES)
+        return None if keys is None else {key: entries[key] for key in keys}
+
+    def _page_of_matches(
+        self, name: str, prefix: bytes, number: int, start: int, matches: dict[bytes, bytes] | None
+    ) -> Page | None:
+        page = self._page_of_view((name, prefix), name, b"", number, start, matches)
+        if page is None or page.start == 0:
+            return page
+        return Page(number, MATCHES + page.start, page.entries)
+
+    def _page_of_view(
+        self,
+        source: Source,
+        name: str,
+        prefix: bytes,
+        number: int,
+        start: int,
+        entries: dict[bytes, bytes] | None,
+    ) -> Page | None:
+        view = self._views.use(source, number, entries)
         if view is None:
             return None
-        if is_first_page:
+        if start == 0:
             view.readers += 1
-
         part = slice(start, start + self.page_items)
         candidates = zip(view.keys[part], view.values[part], strict=True)
         scanned, page = self._scan(candidates, prefix)
@@ -90,7 +132,7 @@ class HistoryStore(ObjectState):
         next_start = start + scanned
         if next_start < len(view.keys):
             return Page(number, next_start, page)
-        self._views.leave(name, number)
+        self._views.leave(source, number)
         return Page(number, start=0, entries=page)  # a start of 0 marks the last page
 
     @query
@@ -145,7 +187,7 @@ class HistoryStore(ObjectState):
         if changes or not prefix:
             return changes
 
-        index.record_search(name, prefix, number)
+        index.searches.record(name, prefix, number)
         max_lag = min(MAX_SEARCHED, len(self.changes) // 2)
         if stored is not None and number < self.last - max_lag:
             return [RawChange(self.last, name, key=b"", value=None)]  # the progress notification
@@ -160,9 +202,13 @@ class HistoryStore(ObjectState):
         """
         updates: dict[int, list[RawChange] | None] = {}
         room = self.page_bytes
+        has_prefixes = any(watch.prefix for watch in watched)
+        searches = (self._current_index() if has_prefixes else self._index).searches
         for index, watch in enumerate(watched):
             stored = self.objects.get(watch.name)
             if stored is not None and stored.changed <= watch.number and stored.kind == watch.kind:
+                if watch.prefix:  # its topic needs an open search
+                    searches.record(watch.name, watch.prefix, stored.changed)
                 continue  # unchanged, so skip the search
             changes = self._changes_of(watch)
             if changes is not None:
@@ -175,12 +221,21 @@ class HistoryStore(ObjectState):
 
     # Helpers.
 
-    def _topic_of_watch(self, name: str, _kind: str, _number: int, _prefix: bytes = b"") -> str:
+    def _topic_of_watch(self, name: str, _kind: str, _number: int, prefix: bytes = b"") -> str:
         """Return the topic that a change touches if it concerns this watcher."""
+        if name in self.objects and is_remembered(name, prefix):
+            return topic_of(name, prefix)
         return name
 
     def _touch_prefixes(self) -> None:
         """Touch the topics of the watched prefixes that the latest changes match."""
+        if self._index.searches.open:
+            self._current_index()
+        topics = self._index.touched.take()
+        if topics is None:
+            self._touched.add_all()
+        for topic in topics or ():
+            self._touched.add(topic)
 
     def _changes_of(self, watched: Watched) -> list[RawChange] | None:
         """Return the result of `since` for this object, or None if its type has changed."""
@@ -236,7 +291,8 @@ class HistoryStore(ObjectState):
 
     def _trim_history(self, max_bytes: int) -> None:
         """Drop the oldest changes, until at most `max_changes` and `max_bytes` remain."""
-        index = self._valid_index()  # changes that nobody watches are never indexed
+        # Changes that nobody follows are never indexed.
+        index = self._current_index() if self._index.has_followers else self._valid_index()
         changes = cast("StateDict[int, RawChange]", self.changes)
         dropped = changes.pop_all(range(self._dropped + 1, self.last - self.max_changes + 1))
         self.change_bytes -= size_of_all(dropped)

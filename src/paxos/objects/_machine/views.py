@@ -4,12 +4,15 @@ Views are local to a node, and are not replicated. A client whose view is gone s
 """
 
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, TypeAlias
 
 MAX_ENTRIES: Final = 4_000_000
 """The total entries of all views, at 16 bytes each. Only a single larger view exceeds this."""
 
 MAX_VIEWS: Final = 1024
+
+Source: TypeAlias = str | tuple[str, bytes]
+"""The name of an object, with a prefix if the view has only the keys that match it."""
 
 
 @dataclass(slots=True)
@@ -29,13 +32,15 @@ class Views:
     """The views of one node, by the name of the object and the number of its latest change."""
 
     def __init__(self) -> None:
-        self._views: dict[tuple[str, int], ObjectView] = {}
+        self._views: dict[tuple[Source, int], ObjectView] = {}
         """Least recently used first."""
 
     def __len__(self) -> int:
         return len(self._views)
 
-    def use(self, name: str, number: int, entries: dict[bytes, bytes] | None) -> ObjectView | None:
+    def use(
+        self, name: Source, number: int, entries: dict[bytes, bytes] | None
+    ) -> ObjectView | None:
         """Return a view. If there is none, create it from `entries`, if those are given."""
         view = self._views.pop((name, number), None)
         if view is None:
@@ -55,7 +60,7 @@ class Views:
             dropped = self._views.pop(least_recently_used)
             total -= len(dropped.keys)
 
-    def leave(self, name: str, number: int) -> None:
+    def leave(self, name: Source, number: int) -> None:
         """Record that a client has read the last page."""
         view = self._views[name, number]
         view.readers -= 1

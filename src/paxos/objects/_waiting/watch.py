@@ -26,6 +26,12 @@ MERGE_INTERVAL: Final = 0.01
 LARGE_BYTES: Final = MAX_BYTES // 4
 """A poll of this size gets no more watchers, so that a busy one does not resend many idle ones."""
 
+MAX_PREFIXES: Final = 128
+"""How many watchers of prefixes fill a poll. A write that wakes one repeats its whole poll."""
+
+MAX_SPLIT_POLLS: Final = 200
+"""While this many polls are in flight, watchers of prefixes count only with their real size."""
+
 CLOSED: Final = "the cluster was closed: watch inside its block"
 
 Changes: TypeAlias = list[RawChange] | None
@@ -102,15 +108,20 @@ class ChangePoller:
             latest.cancel()
             watchers = self._polls[latest] | watchers
         try:
-            for group in _split_by_size(watchers):
+            for group in _split_by_size(watchers, self._prefix_bytes):
                 self._start(group)
         except Exception as error:  # noqa: BLE001 - the watchers raise it
             fail(watchers, error)
 
+    @property
+    def _prefix_bytes(self) -> int:
+        """The least size that a watcher of a prefix counts with."""
+        return MAX_BYTES // MAX_PREFIXES if len(self._polls) < MAX_SPLIT_POLLS else 0
+
     def _start(self, group: Group) -> None:
         poll = asyncio.create_task(self._poll(group))
         self._polls[poll] = group
-        if not _is_large(group):
+        if not _is_large(group, self._prefix_bytes):
             self._small_polls[poll] = None
         poll.add_done_callback(self._forget)
 
@@ -133,23 +144,25 @@ class ChangePoller:
                 waiter.set_result(changes_by_index[index])
             else:
                 idle[waiter] = group[waiter]
-        if _is_large(idle):
+        if _is_large(idle, self._prefix_bytes):
             self._start(idle)
         elif idle:
             self._pending |= idle
             self._poll_soon()
 
 
-def _size_of(watched: Watched) -> int:
+def _size_of(watched: Watched, prefix_bytes: int = 0) -> int:
     text = watched.name + watched.kind
-    return len(text.encode()) + len(watched.prefix) + OVERHEAD_BYTES
+    size = len(text.encode()) + len(watched.prefix) + OVERHEAD_BYTES
+    return max(size, prefix_bytes) if watched.prefix else size
 
 
-def _is_large(group: Group) -> bool:
-    return any(size >= LARGE_BYTES for size in accumulate(map(_size_of, group.values())))
+def _is_large(group: Group, prefix_bytes: int) -> bool:
+    sizes = (_size_of(watched, prefix_bytes) for watched in group.values())
+    return any(total >= LARGE_BYTES for total in accumulate(sizes))
 
 
-def _split_by_size(watchers: Group) -> list[Group]:
+def _split_by_size(watchers: Group, prefix_bytes: int) -> list[Group]:
     """Split the watchers that still wait into groups of about `MAX_BYTES`."""
     groups: list[Group] = []
     room = 0
@@ -160,5 +173,5 @@ def _split_by_size(watchers: Group) -> list[Group]:
             groups.append({})
             room = MAX_BYTES
         groups[-1][waiter] = watched
-        room -= _size_of(watched)
+        room -= _size_of(watched, prefix_bytes)
     return groups
