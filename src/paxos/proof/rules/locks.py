@@ -21,6 +21,7 @@ from paxos.objects._machine.timers import TimerStore
 from paxos.objects._machine.transactions import Reads, TransactionStore
 from paxos.objects._node.ticking import Ticker
 from paxos.state_machine._classes.application import Call, command, query
+from paxos.state_machine._fenced_calls import Fences
 
 
 class HoldsUntilNotified(LeaseClient):
@@ -132,6 +133,13 @@ class AcceptsStaleTokens(Objects):
         return self.apply(call)
 
 
+class ChecksOneFence(Objects):
+    """Applies a write from nested blocks while the first of their locks is held."""
+
+    def check_fences(self, fences: Fences) -> None:
+        super().check_fences(fences[:1])
+
+
 class KeepsEphemeralKeys(Objects):
     """Forgets which lease owns a key."""
 
@@ -175,6 +183,13 @@ class LosesTakenItems(Objects):
 
     def _put_back(self, taken: Taken) -> None:
         pass
+
+
+class NeverBacksOff(Objects):
+    """Returns an item to the front of its queue, however often it has failed."""
+
+    def _return_unfinished(self, taken: Taken) -> None:
+        self._put_back(taken)
 
 
 class CommitsBlindly(Objects):

@@ -48,3 +48,11 @@ class RenewsInTurn(Caller):
         if operation.priority is Priority.RENEWAL:
             operation.priority = Priority.NORMAL
         super().begin(operation)
+
+
+class SharesOneSession(Caller):
+    """Numbers slow commands in the same session as renewals."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._slow = self._main

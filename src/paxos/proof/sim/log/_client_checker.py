@@ -41,6 +41,7 @@ class ClientChecker:
 
         self._in_flight: dict[int, _Command] = {}
         self._owners: dict[tuple[SessionID | None, int], _Command] = {}
+        self._has_slow_commands: dict[SessionID | None, bool] = {}
 
     def began(self, operation: PendingOperation) -> None:
         """Record a new operation."""
@@ -63,6 +64,7 @@ class ClientChecker:
             return
         command = self._pending[operation]
         self._check_numbers(command, request)
+        self._check_session(command, request)
         if command.priority is Priority.RELEASE:
             self._check_release(command, request)
         elif command.priority is Priority.NORMAL and command.request is None:
@@ -118,6 +120,13 @@ class ClientChecker:
                 continue
             if other.sequence < request.acknowledged_below:
                 self._report(request, f"acknowledges request {other.sequence}, which is pending")
+
+    def _check_session(self, command: _Command, request: ClientRequest) -> None:
+        """Check that no slow command can use up the window that renewals need."""
+        is_slow = command.priority is Priority.SLOW
+        if self._has_slow_commands.setdefault(request.session, is_slow) != is_slow:
+            sentence = f"session {request.session} has both slow commands and others"
+            self._verdicts.report("locks-are-kept", sentence)
 
     def _check_order(self, command: _Command, request: ClientRequest) -> None:
         """Check that a first attempt overtakes no earlier command that is waiting to be sent."""

@@ -9,7 +9,7 @@ from msgspec import msgpack
 from paxos.objects._machine.machine import Objects
 from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.applied import AppliedCall
-from paxos.proof.sim.log.locks import ClockObserver
+from paxos.proof.sim.log.locks import ClockObserver, fences_in
 from paxos.proof.sim.log.programs import Program
 from paxos.state_machine._calls.sessions import Verdict
 
@@ -58,8 +58,7 @@ class LeaseTimes(Activity, ClockObserver):
             self._renewed_at[lease] = self.time.now
         elif call.name == Objects.renew.name and msgpack.decode(call.outcome.answer) is not None:
             self._renewed_at[call.arguments[0]] = self.time.now
-        elif call.name == Objects.guarded.name:
-            lock, token, _ = call.arguments
+        for lock, token in fences_in(call):
             if token not in self._held:
                 sentence = f"a write with token {token} succeeds, although it has lost {lock!r}"
                 self.verdicts.report("old-tokens-fail", sentence)

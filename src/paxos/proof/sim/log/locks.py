@@ -17,6 +17,7 @@ from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.timeline import Timeline
 from paxos.state_machine._calls.sessions import Verdict
+from paxos.state_machine._fenced_calls import Fences
 
 
 class Holding(Protocol):
@@ -110,14 +111,21 @@ class LockChecker(ClockObserver):
 
     def applied(self, calls: list[AppliedCall]) -> None:
         """Check the writes in a slot that are guarded by a lock."""
-        for name, arguments, outcome in calls:
-            if name != Objects.guarded.name:
-                continue
-            lock, token, _ = arguments
-            if outcome.verdict is not Verdict.ANSWERED:
-                self._verdicts.reach("old-tokens-fail")
-            elif token < self._chosen[lock]:
-                sentence = f"a write with token {token} of {lock!r} succeeds after a higher one"
-                self._verdicts.report("old-tokens-fail", sentence)
-            elif token not in self._tokens or self._tokens[token].limit == 1:
-                self._chosen[lock] = token
+        for call in calls:
+            for lock, token in fences_in(call):
+                if call.outcome.verdict is not Verdict.ANSWERED:
+                    self._verdicts.reach("old-tokens-fail")
+                elif token < self._chosen[lock]:
+                    sentence = f"a write with token {token} of {lock!r} succeeds after a higher one"
+                    self._verdicts.report("old-tokens-fail", sentence)
+                elif token not in self._tokens or self._tokens[token].limit == 1:
+                    self._chosen[lock] = token
+
+
+def fences_in(call: AppliedCall) -> Fences:
+    """Return the locks on which a command depends, with their tokens."""
+    if call.name == Objects.guarded.name:
+        lock, token, _ = call.arguments
+        return [(lock, token)]
+    fences: Fences = call.arguments[0] if call.name == Objects.fenced.name else []
+    return fences

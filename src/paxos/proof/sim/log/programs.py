@@ -125,6 +125,9 @@ class Program:
         self.holder = client_class(self._sharing.length, self._rng)
         self.line = ClientTransport(self._calls, self._rng, self._profile, self._members)
         self._blocks: list[LockedBlock] = []
+        self._last_fence: tuple[str, int] | None = None
+        """The lock that it has entered last. It may be lost, or still enclose the next one."""
+
         self._tokens = b""
         """The last result of the holder's `tokens` query."""
 
@@ -293,6 +296,10 @@ class Program:
             return
         write = Objects.put.call(*DICT, KEY, VALUE)
         guarded = Objects.guarded.call(block.lock, block.token, write.payload)
+        fence = block.lock, block.token
+        if self._last_fence is not None and block.token % 3 == 0:
+            guarded = Objects.fenced.call([fence, self._last_fence], write.payload)
+        self._last_fence = fence
         self._time.put_in(late, self.line.begin, operation_of(guarded))
 
     # Queue items.
