@@ -176,7 +176,7 @@ class DirectClient:
         request = Request(name_in(query), timeout, stale)
         return await self._request(request, lambda: self.log.machine.query(query))
 
-    async def call_apart(self, call: Call[Any], timeout: float, fences: Fences | None) -> Any:
+    async def _call_apart(self, call: Call[Any], timeout: float, fences: Fences | None) -> Any:
         command = fence_call(fences, call.payload) if fences else call.payload
         return call.decode(await self.submit(command, timeout))
 

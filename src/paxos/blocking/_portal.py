@@ -33,7 +33,7 @@ from paxos.blocking._loop_thread import CLOSED, ClosedError, LoopThread
 from paxos.blocking._task_block import TaskBlock
 from paxos.errors import MisuseError
 from paxos.objects._client.cluster import ObjectCluster
-from paxos.objects._client.entries import Entry, OpenEntries, PairedExit, new_entry
+from paxos.objects._client.entries import BlockEntry, OpenEntries, PairedExit, new_entry
 from paxos.objects._client.fences import Fence, Scope, current_scopes
 from paxos.objects._client.signals import CALLERS_ERROR, recording_stop_signals
 from paxos.objects._leases.holds import CALLING_THREAD
@@ -437,7 +437,7 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
         return locked
 
     def __enter__(self) -> T:
-        entry: Entry[_OpenBlock] = new_entry(self)
+        entry: BlockEntry[_OpenBlock] = new_entry(self)
         block = _OpenBlock(TaskBlock(self._inner), threading.get_ident())
         try:
             if not self._is_exclusive:
@@ -459,7 +459,7 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
 
     def _leave(
         self,
-        entry: Entry[_OpenBlock],
+        entry: BlockEntry[_OpenBlock],
         _kind: type[BaseException] | None,
         error: BaseException | None,
         _traceback: TracebackType | None,
@@ -488,7 +488,7 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
     else:
         __exit__ = PairedExit(_leave)
 
-    def _discard(self, entry: Entry[_OpenBlock], block: _OpenBlock) -> None:
+    def _discard(self, entry: BlockEntry[_OpenBlock], block: _OpenBlock) -> None:
         self._entered.remove(entry)
         self._portal.discard(block.task)
         if block.scope is not None:

@@ -170,7 +170,7 @@ class ObjectClient:
         fences = None if guard is None else fences_of(guard)
         deadline = deadline_after(timeout)
         try:
-            return await self.client.call_apart(call, timeout, fences)
+            return await self.client._call_apart(call, timeout, fences)  # pyright: ignore[reportPrivateUsage] - not for applications
         except UnknownCommandError as unknown:
             # If the log has no state machine yet, ours may have just been added to the nodes.
             # Activate its first version, and try again.
@@ -185,7 +185,7 @@ class ObjectClient:
                 raise
         if fences:  # after an upgrade, the log may not know fences yet
             await self._add_objects(deadline)
-        return await self.client.call_apart(call, time_for_request(deadline), fences)
+        return await self.client._call_apart(call, time_for_request(deadline), fences)  # pyright: ignore[reportPrivateUsage] - as above
 
     async def ask(self, call: Call[R], *, stale: bool = False, timeout: float | None = None) -> R:
         """Run a query of your own state machine, and return its result.

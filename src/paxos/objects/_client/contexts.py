@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Never, ParamSpec, TypeVar
 
 from paxos.errors import MisuseError
 from paxos.objects._client.deadlines import HasClient, waiting_for_change
-from paxos.objects._client.entries import Entry, OpenEntries, PairedExit, new_entry
+from paxos.objects._client.entries import BlockEntry, OpenEntries, PairedExit, new_entry
 from paxos.state_machine._values.serializers import Timeout, check_seconds
 
 P = ParamSpec("P")
@@ -55,7 +55,7 @@ class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
     def __aenter__(self) -> Coroutine[Any, Any, T]:  # pyright: ignore[reportIncompatibleMethodOverride] - it returns a coroutine too
         return self._enter(new_entry(self))
 
-    async def _enter(self, entry: Entry[AsyncExitStack]) -> T:
+    async def _enter(self, entry: BlockEntry[AsyncExitStack]) -> T:
         block = AsyncExitStack()  # exiting it twice is harmless
         try:
             if not self.is_exclusive:
@@ -75,7 +75,7 @@ class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
 
     async def _leave(
         self,
-        entry: Entry[AsyncExitStack],
+        entry: BlockEntry[AsyncExitStack],
         kind: type[BaseException] | None,
         error: BaseException | None,
         traceback: TracebackType | None,
@@ -88,7 +88,7 @@ class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
             await self._end(entry, type(interrupt), interrupt, interrupt.__traceback__)
             raise
 
-    async def _end(self, entry: Entry[AsyncExitStack], *details: Any) -> bool | None:
+    async def _end(self, entry: BlockEntry[AsyncExitStack], *details: Any) -> bool | None:
         self._entered.remove(entry)
         if entry.block is None:
             raise MisuseError(f"this block was not entered: write `async with {self.usage}:`")

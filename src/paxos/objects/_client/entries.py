@@ -2,7 +2,7 @@
 
 The thread or task does not tell: a thread pool may leave a block on any thread, and one task may
 leave its blocks in any order. But a `with` statement, like an `ExitStack`, looks up `__exit__` just
-before it calls `__enter__`. So each lookup returns a method that is bound to a new `Entry`.
+before it calls `__enter__`. So each lookup returns a method that is bound to a new `BlockEntry`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any, Final
 from paxos.errors import MisuseError
 
 
-class Entry[B]:
+class BlockEntry[B]:
     """One use of a context manager."""
 
     def __init__(self, manager: object) -> None:
@@ -32,7 +32,7 @@ class Entry[B]:
 
 
 class _Lookups(threading.local):
-    latest: weakref.ref[Entry[Any]] | None = None
+    latest: weakref.ref[BlockEntry[Any]] | None = None
     """The entry of this thread's latest lookup. It is gone if that method was discarded."""
 
 
@@ -40,7 +40,7 @@ _lookups: Final = _Lookups()
 
 
 class PairedExit:
-    """Makes `__exit__` or `__aexit__` from a method that takes an `Entry` first."""
+    """Makes `__exit__` or `__aexit__` from a method that takes an `BlockEntry` first."""
 
     def __init__(self, leave: Callable[..., object]) -> None:
         self._leave = leave
@@ -48,20 +48,20 @@ class PairedExit:
     def __get__(self, manager: object, _owner: object = None) -> Callable[..., object]:
         if manager is None:
             return self._leave_unpaired
-        entry = Entry[Any](manager)
+        entry = BlockEntry[Any](manager)
         _lookups.latest = weakref.ref(entry)
         return partial(self._leave, manager, entry)
 
     def _leave_unpaired(self, manager: object, *details: object) -> object:
-        return self._leave(manager, Entry[Any](manager), *details)
+        return self._leave(manager, BlockEntry[Any](manager), *details)
 
 
-def new_entry(manager: object) -> Entry[Any]:
+def new_entry(manager: object) -> BlockEntry[Any]:
     """Return the entry of the statement that is calling `__enter__`. Call this first."""
     entry = None if _lookups.latest is None else _lookups.latest()
     _lookups.latest = None
     if entry is None or entry.manager is not manager:
-        entry = Entry[Any](manager)
+        entry = BlockEntry[Any](manager)
         entry.is_paired = False
     return entry
 
@@ -72,13 +72,13 @@ class OpenEntries[B]:
     def __init__(self, usage: str) -> None:
         """Errors quote `usage`."""
         self._usage = usage
-        self._entries: dict[Entry[B], None] = {}
+        self._entries: dict[BlockEntry[B], None] = {}
 
-    def all(self) -> list[Entry[B]]:
+    def all(self) -> list[BlockEntry[B]]:
         """Return the open entries, oldest first."""
         return list(self._entries)
 
-    def add(self, entry: Entry[B]) -> None:
+    def add(self, entry: BlockEntry[B]) -> None:
         """Record an entry. Raises `MisuseError` if exits could be mixed up. Always remove it."""
         self._entries[entry] = None  # first, so that two threads cannot miss each other
         unpaired = [other for other in self.all() if other is not entry and not other.is_paired]
@@ -89,7 +89,7 @@ class OpenEntries[B]:
                 f"second exit could end the wrong block: get a new one for each `{self._usage}`"
             )
 
-    def left_by(self, entry: Entry[B]) -> Entry[B]:
+    def left_by(self, entry: BlockEntry[B]) -> BlockEntry[B]:
         """Return the entry that an exit ends, given the one to which it is bound."""
         if entry.block is not None:
             return entry
@@ -97,6 +97,6 @@ class OpenEntries[B]:
         only = entered[0] if len(entered) == 1 else entry
         return next((other for other in entered if not other.is_paired), only)
 
-    def remove(self, entry: Entry[B]) -> None:
+    def remove(self, entry: BlockEntry[B]) -> None:
         """Forget an entry. This is idempotent."""
         self._entries.pop(entry, None)

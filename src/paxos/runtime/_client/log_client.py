@@ -100,11 +100,8 @@ class LogClient(ClientDriver):
             raise
         return call.decode(result)
 
-    async def call_apart(self, call: Call[R], timeout: float, fences: Fences | None) -> R:
-        """Like `call`, but in a session of its own, and only while these locks are held.
-
-        :meta private:
-        """
+    async def _call_apart(self, call: Call[R], timeout: float, fences: Fences | None) -> R:
+        """Like `call`, but in a session of its own, and only while these locks are held."""
         _check_call("command", call)
         command = fence_call(fences, call.payload) if fences else call.payload
         self._cluster.require_value(command)
