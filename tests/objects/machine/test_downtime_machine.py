@@ -1,7 +1,17 @@
 """The replicated side of downtime: upgrades, backlogs, lost records, and limits."""
 
+import random
+from contextlib import suppress
+
+import pytest
+
+from objects.clock_commands import clock_calls
+from objects.commands import random_calls
+from objects.machine.test_validates_first import Cramped, compare
 from paxos.objects._machine.downtime import MAX_EPOCHS
+from paxos.objects._machine.epochs import lane_of
 from paxos.objects._machine.machine import Objects
+from paxos.state_machine import CommandError
 
 NOON = 1_800_000_000_000
 HOUR = 3_600_000
@@ -10,7 +20,7 @@ SEEN = "seen", "dict"
 
 
 def tick(objects, unix_time):
-    objects.record_clocks(1, (unix_time, unix_time))
+    objects.record_clocks((1, 1), (unix_time, unix_time))
     objects.elapse_at(objects.now, 1, objects.timers_set, [], (unix_time, unix_time))
 
 
@@ -76,6 +86,16 @@ def test_a_timer_after_an_empty_slot_does_not_rely_on_an_older_record():
     assert objects.get(*SEEN, b"key") == b"1"
 
 
+def test_the_wait_for_the_first_tick_counts_once_if_the_clocks_were_behind():
+    objects = with_keys(0)
+    objects.put_for(*SEEN, b"key", b"1", 5000)
+    objects.record_clocks((1, 1), (NOON, NOON))
+    behind = NOON - DAY
+    objects.elapse_at(objects.now, 3000, objects.timers_set, [(1, 3000)], (behind, behind))
+    tick(objects, NOON + 4000)
+    assert objects.get(*SEEN, b"key") == b"1"
+
+
 def test_clocks_that_keep_going_back_create_a_limited_number_of_epochs():
     objects = with_keys(0)
     for number in range(3 * MAX_EPOCHS):
@@ -83,3 +103,38 @@ def test_clocks_that_keep_going_back_create_a_limited_number_of_epochs():
         tick(objects, NOON - 5000 * number)
     assert len(objects.epochs) <= 2 * MAX_EPOCHS + 1
     assert objects.size(*SEEN) == 3 * MAX_EPOCHS
+
+
+def calls_with_clocks(objects, rng):
+    others = random_calls(objects, rng)
+    while True:
+        call = rng.choice(clock_calls(objects, rng)) if rng.random() < 0.2 else next(others)
+        if call.name not in {"tick", "elapse", "elapse_after"} or rng.random() < 0.1:
+            yield call
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_each_timer_is_in_one_place_whatever_the_clocks_do(seed):
+    objects = Cramped() if seed % 2 else Objects()
+    objects.active_version = Objects.version
+    calls = calls_with_clocks(objects, random.Random(seed))
+    for _ in range(1500):
+        with suppress(CommandError):
+            objects.apply(next(calls).payload)
+        held = [timer for timers in objects.held_timers.values() for timer in timers]
+        running = [timer for timers in objects.buckets.values() for timer in timers]
+        assert sorted(held + running) == sorted(objects.deadlines)
+        assert objects.schedule == sorted(objects.buckets)
+        if objects.epochs:
+            assert {*map(lane_of, objects.deadlines.values())} <= {1, *objects.epochs}
+        for name, stored in objects.objects.items():
+            if stored.kind == "dict":
+                present = [key for key in stored.entries if objects.get(name, "dict", key)]
+                assert len(present) <= objects.size(name, "dict") <= len(stored.entries)
+                assert not any(("key", name, key) in held for key in stored.entries)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(4))
+def test_downtime_has_the_same_effects_with_and_without_undo(seed):
+    assert "elapse_at" in compare(Cramped, seed, Objects.version, 500, calls_with_clocks)

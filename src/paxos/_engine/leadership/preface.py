@@ -10,9 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
-from paxos._engine.leadership.wall_clocks import MAX_RECORD_AGE, MajorityClock
+from paxos._engine.leadership.wall_clocks import MajorityClock
 from paxos._engine.pacing.budget import stopped_clock
-from paxos.messages import MAX_NUMBER
 from paxos.state_machine._calls.composite import Composite, own_machine
 from paxos.state_machine._calls.sessions import ActivateVersion, ClientRequest, encode_request
 from paxos.state_machine._typed.versions import OBJECTS_MARK, parts_of, version_of
@@ -103,11 +102,9 @@ class Preface:
         requests: list[bytes] = []
         if objects.active_version < objects.version:
             requests = activation(replica, may_activate)
-        elif self._clocks is not None:
-            mark = self._clocks.mark()
+        elif self._clocks is not None and not self._clocks.is_recent(objects.clock_mark):
             # A record counts once it is applied, because one that is in flight may be lost.
-            if not 0 <= mark - objects.clock_mark < MAX_RECORD_AGE:
-                requests = _record_clocks(objects, int(mark), self._clocks)
+            requests = _record_clocks(objects, self._clocks)
         if not machine.required_version:
             return requests
         if not machine.has_objects and not requests:  # nothing could record the time
@@ -121,9 +118,9 @@ class Preface:
         return requests
 
 
-def _record_clocks(objects: Any, mark: int, clocks: MajorityClock) -> list[bytes]:
+def _record_clocks(objects: Any, clocks: MajorityClock) -> list[bytes]:
     reading = clocks.read()
     if reading is None and objects.clock_reading is None:
         return []
-    call = type(objects).record_clocks.call(mark % MAX_NUMBER, reading)
+    call = type(objects).record_clocks.call(clocks.mark(), reading)
     return [encode_request(ClientRequest(None, 0, 0, OBJECTS_MARK + call.payload))]

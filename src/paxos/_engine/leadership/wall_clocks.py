@@ -21,6 +21,9 @@ LATEST_TIME: Final = 1e12
 MAX_RECORD_AGE: Final = 250
 """Milliseconds for which a leader's batches rely on the clocks that it has recorded."""
 
+Mark: TypeAlias = tuple[int, int]
+"""One node's wall clock and monotonic clock, in milliseconds."""
+
 Reading: TypeAlias = tuple[int, int]
 """The latest Unix time that a majority's clocks have reached, and the earliest that a majority's
 have not passed, in milliseconds. If only a minority is wrong, the true time is between the two.
@@ -82,9 +85,17 @@ class MajorityClock:
         self._members = members
         self._monotonic = monotonic
 
-    def mark(self) -> float:
-        """Return the sum of this node's two clocks, which moves even if one stands still."""
-        return (self._clocks.own() + self._monotonic()) * 1000  # in milliseconds
+    def mark(self) -> Mark:
+        """Return this node's own clocks."""
+        own = self._clocks.own()
+        return int(own * 1000) if 0 < own < LATEST_TIME else 0, int(self._monotonic() * 1000)
+
+    def is_recent(self, mark: Mark) -> bool:
+        """Whether this node has just made that mark. Either clock may have stood still since."""
+        wall, monotonic = mark
+        if not 0 <= self._monotonic() * 1000 - monotonic < MAX_RECORD_AGE:
+            return False
+        return 0 <= self._clocks.own() * 1000 - wall < MAX_RECORD_AGE
 
     def read(self) -> Reading | None:
         """Return the majority's time, or None if too few clocks are known."""

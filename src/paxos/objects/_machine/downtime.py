@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from paxos._engine.leadership.wall_clocks import MAX_RECORD_AGE, Reading
+from paxos._engine.leadership.wall_clocks import MAX_RECORD_AGE, Mark, Reading
 from paxos.objects._machine.calls import LATEST_TIME
 from paxos.objects._machine.epochs import LANE_WIDTH, MAX_LOG_TIME, Epoch, bounds_of, lane_of
 from paxos.objects._machine.state import SAFE_DEFAULTS, Timer, Wait
@@ -31,7 +31,7 @@ class DowntimeStore(TimerStore):
 
     @validates_first()
     @command(since=SAFE_DEFAULTS)
-    def record_clocks(self, mark: int, reading: Reading | None) -> None:
+    def record_clocks(self, mark: Mark, reading: Reading | None) -> None:
         """Record when the next commands were proposed. By `mark`, a leader knows its record."""
         reading = _if_valid(reading)
         if self._begin_epochs(reading):
@@ -42,7 +42,7 @@ class DowntimeStore(TimerStore):
     def skip_slot(self) -> None:
         """Forget the recorded clocks, because an empty slot may have lost a newer record."""
         if self.clock_reading is not None:
-            self.run_kept(lambda: self.record_clocks(0, None))
+            self.run_kept(lambda: self.record_clocks((0, 0), None))
 
     @validates_first()
     @command(since=SAFE_DEFAULTS)
@@ -174,7 +174,9 @@ class DowntimeStore(TimerStore):
         epoch = self._starting_epoch(number)
         if epoch is None:
             return waited
-        return max(waited, age_of(epoch))
+        if epoch.fits_into(self.epochs[self.current_lane]):
+            return max(waited, age_of(epoch))
+        return age_of(epoch)  # it stays in this epoch, which may count that wait later
 
     def _start_time(self, timer: Timer) -> int:
         if not self.epochs:

@@ -20,7 +20,7 @@ from typing import (
 from msgspec import Struct
 
 from paxos._engine.calls.long_poll import Touched
-from paxos._engine.leadership.wall_clocks import Reading
+from paxos._engine.leadership.wall_clocks import Mark, Reading
 from paxos.objects._machine.change_index import ChangeIndex
 from paxos.objects._machine.epochs import Epoch, HiddenKey
 from paxos.objects._machine.local_clock import LocalClock
@@ -261,7 +261,7 @@ class ObjectState(TypedStateMachine):
     """The lane in which timers start."""
 
     clock_reading: Annotated[Reading | None, Since(SAFE_DEFAULTS)] = None
-    clock_mark: Annotated[int, Since(SAFE_DEFAULTS)] = 0
+    clock_mark: Annotated[Mark, Since(SAFE_DEFAULTS)] = (0, 0)
     """The arguments of the latest `record_clocks`."""
 
     held_timers: Annotated[dict[int, dict[Timer, HiddenKey | None]], Since(SAFE_DEFAULTS)]

@@ -173,7 +173,7 @@ class Ticker:
 
     def _next_deadline(self, objects: Objects) -> float:
         """Return when the next timer has to fire, in milliseconds on this node's clock."""
-        deadlines = [sample.due_at for sample in self._samples]
+        deadlines: list[float] = [sample.due_at for sample in self._samples]
         if objects.schedule:
             deadlines.append(self._since + until_due(objects))
         return min(deadlines, default=NEVER)

@@ -14,7 +14,7 @@ from paxos.proof.rules.rule import Rule
 FILES = (
     *("roles", "memory", "progress"),
     *("log", "bootstrap", "members", "reads", "replicas", "locks", "jobs", "_timers"),
-    *("downtime", "lease_client", "overload", "connections", "access", "worlds"),
+    *("_downtime", "lease_client", "overload", "connections", "access", "worlds"),
 )
 """The Markdown files, in reading order."""
 

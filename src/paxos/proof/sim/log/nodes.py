@@ -44,11 +44,11 @@ from paxos.proof.scenario.commands import Link
 from paxos.proof.scenario.trace import AnyEnvelope, TraceEvent
 from paxos.proof.sim.clock import WorkClock
 from paxos.proof.sim.disk_state import DiskState
+from paxos.proof.sim.log._wall_time import SimulatedWallClocks, WallTime
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Applied, Arrive, CopyRefused, LoseNewest, TookOn
 from paxos.proof.sim.log.gates import Gates
 from paxos.proof.sim.log.key_value import KeyValueMachine, machine_of
-from paxos.proof.sim.log.wall_time import SimulatedWallClocks, WallTime
 from paxos.proof.sim.log.watched_machine import watched_machine
 from paxos.proof.sim.process import SimulatedProcess
 from paxos.proof.sim.server import NeverSentError, Nodes, Server

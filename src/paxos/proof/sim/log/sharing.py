@@ -12,12 +12,13 @@ from paxos.log.entries import Commands
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import MARK
 from paxos.proof.sim.log._alarms import Alarms
+from paxos.proof.sim.log._downtime import Downtime
+from paxos.proof.sim.log._failing_jobs import FailingJobs
 from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.clients import SimulatedObjectClient
 from paxos.proof.sim.log.commands import Applied
-from paxos.proof.sim.log.downtime import Downtime
 from paxos.proof.sim.log.ephemeral import EphemeralKeys
 from paxos.proof.sim.log.ephemeral_counts import EphemeralCounts
 from paxos.proof.sim.log.ephemeral_swaps import EphemeralSwaps
@@ -45,6 +46,7 @@ from paxos.state_machine._calls.sessions import ClientRequest, Outcome, Verdict,
 ACTIVITIES: tuple[type[Activity], ...] = (
     EphemeralKeys,
     ExpiringKeys,
+    FailingJobs,
     SharedLocks,
     Transfers,
     Watches,

@@ -1,5 +1,4 @@
-# ruff: noqa: D102 - the class docstring describes each mutant
-"""Mutants that each break one rule of counting downtime. `downtime.md` has the rules."""
+"""Mutants that each break one rule of counting downtime. `_downtime.md` has the rules."""
 
 from msgspec.structs import replace
 

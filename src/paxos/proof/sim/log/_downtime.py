@@ -9,13 +9,13 @@ from enum import Enum, auto
 from math import inf
 
 from paxos.objects._machine.machine import Objects
+from paxos.proof.sim.log._wall_time import WallTime
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import operation_of
 from paxos.proof.sim.log.locks import ClockObserver
 from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.log.programs import Program
-from paxos.proof.sim.log.wall_time import WallTime
 
 TOKENS = "tokens", "dict[bytes, bytes]"
 
