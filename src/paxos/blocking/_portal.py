@@ -33,7 +33,7 @@ from paxos.blocking._loop_thread import CLOSED, ClosedError, LoopThread
 from paxos.blocking._task_block import TaskBlock
 from paxos.errors import MisuseError
 from paxos.objects._client.cluster import ObjectCluster
-from paxos.objects._client.entries import Entry, OpenEntries, PairedExit, new_entry
+from paxos.objects._client.entries import BlockEntry, OpenEntries, PairedExit, new_entry
 from paxos.objects._client.fences import Fence, Scope, current_scopes
 from paxos.objects._client.signals import CALLERS_ERROR, recording_stop_signals
 from paxos.objects._leases.holds import CALLING_THREAD
@@ -404,7 +404,11 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
         self._inner = inner
         self._is_job = is_job
         self._is_exclusive: bool = getattr(inner, "is_exclusive", False)
-        self._entered = OpenEntries[_OpenBlock](getattr(inner, "usage", "..."))
+        self._usage: str = getattr(inner, "usage", "...")
+        self._entered = OpenEntries[_OpenBlock](self._usage)
+
+    def __bool__(self) -> Never:
+        raise TypeError(f"a context manager has no truth value: write `with {self._usage}:`")
 
     def __reduce__(self) -> tuple[Callable[[], ThreadBlock[T]], tuple[()]]:
         if self._remake is None:
@@ -433,13 +437,15 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
         return locked
 
     def __enter__(self) -> T:
-        entry: Entry[_OpenBlock] = new_entry(self)
+        entry: BlockEntry[_OpenBlock] = new_entry(self)
         block = _OpenBlock(TaskBlock(self._inner), threading.get_ident())
         try:
             if not self._is_exclusive:
                 self._entered.add(entry)
             value: T = self._portal.enter(block.task)
             if self._is_exclusive:
+                thread = threading.current_thread()
+                entry.is_abandoned = lambda: not _is_alive(thread)
                 self._entered.add(entry)
             fence = value._fence if isinstance(value, HeldLock) else None  # pyright: ignore[reportPrivateUsage] - not for applications
             if isinstance(fence, Fence):
@@ -453,7 +459,7 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
 
     def _leave(
         self,
-        entry: Entry[_OpenBlock],
+        entry: BlockEntry[_OpenBlock],
         _kind: type[BaseException] | None,
         error: BaseException | None,
         _traceback: TracebackType | None,
@@ -482,7 +488,7 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
     else:
         __exit__ = PairedExit(_leave)
 
-    def _discard(self, entry: Entry[_OpenBlock], block: _OpenBlock) -> None:
+    def _discard(self, entry: BlockEntry[_OpenBlock], block: _OpenBlock) -> None:
         self._entered.remove(entry)
         self._portal.discard(block.task)
         if block.scope is not None:
@@ -500,8 +506,7 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
     if not TYPE_CHECKING:  # a type checker reports this mistake itself
 
         def __getattr__(self, name: str) -> Never:
-            inner = vars(self).get("_inner")  # not `self._inner`, which could recurse
-            usage = getattr(inner, "usage", "...")
+            usage = vars(self).get("_usage", "...")  # not `self._usage`, which could recurse
             raise AttributeError(
                 f"{name!r} is not available outside the block: write `with {usage}:`"
             )

@@ -37,6 +37,7 @@ from paxos.objects._leases.locks import LEASE_DURATION, Locks
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import RawChange, Watched
 from paxos.objects._node.combined import MARK, EmptyMachine, MachineWithObjects
+from paxos.objects._values.past_reads import PastReads
 from paxos.objects._waiting.waits import Waits
 from paxos.objects._waiting.watch import ChangePoller
 from paxos.runtime._client.inquiries import ONE_TRY_TIMEOUT
@@ -94,6 +95,7 @@ class ObjectClient:
         self._settings = settings
         self._session_ttl = session_ttl
         self._uses_reserve = False
+        self._past_reads = PastReads()
         if timeout is None:
             self.timeout = DEFAULT_TIMEOUT
         else:
@@ -168,7 +170,7 @@ class ObjectClient:
         fences = None if guard is None else fences_of(guard)
         deadline = deadline_after(timeout)
         try:
-            return await self.client.call_apart(call, timeout, fences)
+            return await self.client._call_apart(call, timeout, fences)  # pyright: ignore[reportPrivateUsage] - not for applications
         except UnknownCommandError as unknown:
             # If the log has no state machine yet, ours may have just been added to the nodes.
             # Activate its first version, and try again.
@@ -183,7 +185,7 @@ class ObjectClient:
                 raise
         if fences:  # after an upgrade, the log may not know fences yet
             await self._add_objects(deadline)
-        return await self.client.call_apart(call, time_for_request(deadline), fences)
+        return await self.client._call_apart(call, time_for_request(deadline), fences)  # pyright: ignore[reportPrivateUsage] - as above
 
     async def ask(self, call: Call[R], *, stale: bool = False, timeout: float | None = None) -> R:
         """Run a query of your own state machine, and return its result.

@@ -5,6 +5,7 @@ Forgetting `async with` raises an error that shows the correct usage.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import (
     AbstractAsyncContextManager,
@@ -19,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Never, ParamSpec, TypeVar
 
 from paxos.errors import MisuseError
 from paxos.objects._client.deadlines import HasClient, waiting_for_change
-from paxos.objects._client.entries import Entry, OpenEntries, PairedExit, new_entry
+from paxos.objects._client.entries import BlockEntry, OpenEntries, PairedExit, new_entry
 from paxos.state_machine._values.serializers import Timeout, check_seconds
 
 P = ParamSpec("P")
@@ -45,19 +46,24 @@ class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
         self.is_exclusive = is_exclusive
         self._entered = OpenEntries[AsyncExitStack](usage)
 
+    def __bool__(self) -> Never:
+        raise TypeError(f"a context manager has no truth value: write `async with {self.usage}:`")
+
     def __reduce__(self) -> Never:
         raise MisuseError(f"`{self.usage}` cannot be passed to a child process: call it there")
 
     def __aenter__(self) -> Coroutine[Any, Any, T]:  # pyright: ignore[reportIncompatibleMethodOverride] - it returns a coroutine too
         return self._enter(new_entry(self))
 
-    async def _enter(self, entry: Entry[AsyncExitStack]) -> T:
+    async def _enter(self, entry: BlockEntry[AsyncExitStack]) -> T:
         block = AsyncExitStack()  # exiting it twice is harmless
         try:
             if not self.is_exclusive:
                 self._entered.add(entry)
             value = await block.enter_async_context(self._make())
             if self.is_exclusive:
+                if task := asyncio.current_task():
+                    entry.is_abandoned = task.done
                 self._entered.add(entry)
             entry.block = block
             return value
@@ -69,7 +75,7 @@ class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
 
     async def _leave(
         self,
-        entry: Entry[AsyncExitStack],
+        entry: BlockEntry[AsyncExitStack],
         kind: type[BaseException] | None,
         error: BaseException | None,
         traceback: TracebackType | None,
@@ -82,7 +88,7 @@ class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
             await self._end(entry, type(interrupt), interrupt, interrupt.__traceback__)
             raise
 
-    async def _end(self, entry: Entry[AsyncExitStack], *details: Any) -> bool | None:
+    async def _end(self, entry: BlockEntry[AsyncExitStack], *details: Any) -> bool | None:
         self._entered.remove(entry)
         if entry.block is None:
             raise MisuseError(f"this block was not entered: write `async with {self.usage}:`")
