@@ -27,7 +27,7 @@ runs: list[int] = []
 class Stock(TypedStateMachine):
     """The writes and the watches use different keys of one dict."""
 
-    counts: dict[int, int]
+    counts: dict[int, int] = dict.fromkeys(range(WATCHES), 0)
 
     @command
     def add(self, item: int) -> None:

@@ -12,6 +12,7 @@ from typing import Any, Generic, NamedTuple, TypeVar, assert_never
 
 from paxos._engine.calls.admission import Admission
 from paxos._engine.calls.long_poll import Query
+from paxos._engine.calls.query_job import RunQueries
 from paxos._engine.calls.read_rounds import ReadRounds
 from paxos._engine.calls.requests import PendingRequests, read_numbers
 from paxos._engine.capacity.quota import Denial, Quota
@@ -539,6 +540,9 @@ class LogService(Generic[M]):
         now = self._now
         if isinstance(done.job, CodeJob) and done.error is not None:
             raise done.error  # a job keeps the errors of the user's code, so this one is ours
+        if isinstance(done.job, RunQueries):
+            self._requests.class_queries.end_job(done.job, now)
+            return
         if isinstance(done.job, Evaluate) and self._pipeline is not None:
             self._pipeline.end_job(done.job, now)
             return
@@ -736,7 +740,7 @@ class LogService(Generic[M]):
         self._schedule.advance(self._now)
         if self._lost_leadership:
             self._give_up_calls()
-        if self._requests.polls.is_in_use:
+        if self._requests.polls.is_in_use or self._requests.class_queries.has_work:
             self._requests.poll(self._election_timeout, self._now)
         if self._requests.answered:
             heartbeats = self.node.heartbeats
@@ -810,13 +814,13 @@ class LogService(Generic[M]):
     def _called(self, client: Client, call: Any) -> None:
         match call:
             case Ask() if call.stale or not self._disks.is_outdated:
-                self._ask(Query(client, call.number, call.query), is_stale=call.stale)
+                self._ask(Query(client, call.number, call.query, None, call.stale))
             case Submit() | Ask() | Poll() | AskAppliedBelow() if self._disks.is_outdated:
                 self._reply(client, self._not_leader(call.number))
             case Poll():
-                self._ask(Query(client, call.number, call.query, call), is_stale=False)
+                self._ask(Query(client, call.number, call.query, call))
             case AskAppliedBelow():
-                self._ask(Query(client, call.number, b"", call), is_stale=False)
+                self._ask(Query(client, call.number, b"", call))
             case AskLogStatus(number):
                 self._reply(client, self.status(number))
             case AskForSnapshot() if not (self.is_outdated or self.is_stopping):
@@ -894,13 +898,13 @@ class LogService(Generic[M]):
         if not self._admission.offer(client, call, self._now):
             self._reply(client, self._refusal(call.number))
 
-    def _ask(self, query: Query, *, is_stale: bool) -> None:
-        if is_stale and not self._snapshot.is_gathering:
+    def _ask(self, query: Query) -> None:
+        if query.is_stale and not self._snapshot.is_gathering:
             self._requests.answer(query)
             return
         if not self._reads.has_room(query):
             self._reply(query.client, Overloaded(query.number))
-        elif is_stale:
+        elif query.is_stale:
             # A query may change the state temporarily, which would corrupt the snapshot.
             self._requests.answer_at(0, query)
         else:

@@ -3,6 +3,7 @@
 import pytest
 
 from paxos.objects import MisuseError, UnreachableError
+from paxos.state_machine import TypedStateMachine, command
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.testing import LocalCluster
 from runtime.log_loopback import Ledger
@@ -48,3 +49,28 @@ def test_each_mistake_names_its_remedy(cluster):
         cluster.program("A").read_local(KeyValues, repr)
     with pytest.raises(MisuseError, match="without `async`"):
         cluster.program("A").read_local(Ledger, count_later)
+
+
+class Game(TypedStateMachine):
+    scores: list[int]
+
+    @command
+    def play(self, scores: list[int]) -> None:
+        self.scores += scores
+
+
+@pytest.mark.parametrize("size", [3, 3000])
+def test_a_function_cannot_change_the_state_or_return_a_view_of_it(size):
+    scores = list(range(size, 0, -1))
+
+    def best(game):
+        game.scores.sort()
+        return game.scores[-1]
+
+    with LocalCluster(Game) as cluster:
+        cluster.call(Game.play.call(scores))
+        node = cluster.program("B")
+        assert node.read_local(Game, best) == size
+        (found,) = node.read_local(Game, lambda game: [game.scores])
+        cluster.call(Game.play.call([0]))
+        assert (type(found), found) == (list, scores)

@@ -13,7 +13,8 @@ runs = []
 
 
 class Stock(TypedStateMachine):
-    counts: dict[str, int]
+    counts: dict[str, int] = {f"item {n}": 0 for n in range(1000)}  # noqa: RUF012 - it is copied
+    """A small dict would be stored as one value."""
 
     @command
     def add(self, item: str) -> None:

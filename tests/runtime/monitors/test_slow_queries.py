@@ -1,4 +1,4 @@
-"""A slow query blocks one node, and an endless one is interrupted."""
+"""A slow query of a classic machine blocks one node, and an endless one is interrupted."""
 
 import asyncio
 import sys
@@ -46,6 +46,7 @@ def compute(seconds):
 
 
 class Typed(TypedStateMachine):
+    runs_on_every_node = True
     runs: list[float]
 
     @query
@@ -109,6 +110,7 @@ async def test_a_client_on_the_loop_of_its_node_has_no_time_limit(tmp_path, has_
 
 
 class Scanning(TypedStateMachine):
+    runs_on_every_node = True
     rows: list[list[int]] = [[-number] for number in range(500)]  # noqa: RUF012 - it is copied
     by_id: dict[int, list[int]] = dict(enumerate(rows))  # noqa: RUF012 - as above
 
@@ -170,6 +172,8 @@ import threading
 from paxos.state_machine import TypedStateMachine, query
 
 class Shop(TypedStateMachine):
+    runs_on_every_node = {}
+
     @query
     def report(self, seconds: float) -> None:
         print("reporting", flush=True)
@@ -179,9 +183,10 @@ class Shop(TypedStateMachine):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("seconds", "exit_code"), [(4, 0), (8, 1)])
-def test_a_slow_query_runs_on_one_node(tmp_path, seconds, exit_code):
+@pytest.mark.parametrize("is_classic", [True, False])
+def test_a_slow_query_runs_on_one_node(tmp_path, is_classic, seconds, exit_code):
     with Hosts.of(tmp_path, "ABC") as hosts:
-        hosts.path(ADMIN, "shop.py").write_text(SHOP)
+        hosts.path(ADMIN, "shop.py").write_text(SHOP.format(is_classic))
         hosts.distribute("shop.py")
         for node in "ABC":
             hosts.start(node, f"paxos node --node {node} --with shop.py:Shop")
@@ -282,6 +287,8 @@ REPORTING_THREADS = []
 
 
 class Waiting(TypedStateMachine):
+    runs_on_every_node = True
+
     @query
     def report(self, seconds: float) -> bool:
         REPORTING_THREADS.append(threading.get_ident())

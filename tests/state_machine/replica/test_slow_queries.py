@@ -11,6 +11,8 @@ def test_a_slow_query_is_logged_although_no_command_follows():
     times, out = [0.0], Outputs()
 
     class Reports(TypedStateMachine):
+        runs_on_every_node = True
+
         @query
         def summarize(self) -> int:
             times.append(2.0)

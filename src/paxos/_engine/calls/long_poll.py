@@ -6,17 +6,19 @@ again. Each poll starts as a linearizable read, which needs the leader, so a par
 keep reporting "unchanged". A node with many polls lets them last longer: see `poll_timeouts`.
 
 A machine that implements `Topics` declares what each query depends on, and the query is rerun only
-when one of those topics changes. Other queries are rerun after every entry. Polls with the same
-query share its result, and one step of the event loop handles only a limited number of polls.
+when one of those topics changes. The queries of a class whose log has records run in jobs, when
+something changes that they have read: see `class_queries`. Other queries are rerun after every
+entry. Polls with the same query share its result, and one step of the event loop handles only a
+limited number of polls.
 """
 
 from abc import ABC, abstractmethod
 from collections import Counter, OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from hashlib import blake2b
 from heapq import heappop, heappush
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from paxos._engine.calls.poll_timeouts import (
     MAX_POLL_TIMEOUT,
@@ -65,8 +67,29 @@ MAX_SHARED_BYTES: Final = 4 << 20
 RESULT_OVERHEAD: Final = 256
 """About how many bytes it takes to keep a result, apart from its data."""
 
-Topic: TypeAlias = str | int | None
-"""A name or a number. None is the topic of queries that any entry may change."""
+
+class JobQuery(NamedTuple):
+    """The topic of the polls of one query that runs in jobs."""
+
+    payload: bytes
+
+
+Topic: TypeAlias = str | int | JobQuery | None
+"""None is the topic of queries that any entry may change."""
+
+ReplyTo: TypeAlias = Callable[[int], LogReply]
+"""Returns a reply, given the number of its request."""
+
+
+class Jobs(Protocol):
+    """Runs some queries off the event loop, and passes their results to `LongPolls.deliver`."""
+
+    def is_for_job(self, payload: bytes) -> bool:
+        """Whether a query of this payload runs off the event loop."""
+        ...
+
+    def rerun(self, payload: bytes) -> None:
+        """Run a watched query again, unless its result is known."""
 
 
 class Topics(ABC):
@@ -120,6 +143,8 @@ class Query(NamedTuple):
     call: Poll | AskAppliedBelow | None = None
     """Its request, unless that is an ordinary `Ask`."""
 
+    is_stale: bool = False
+
 
 @dataclass(slots=True)
 class Waiting:
@@ -132,6 +157,8 @@ class Waiting:
 
     topics: tuple[Topic, ...] = (None,)
     is_urgent: bool = False
+    reply_to: ReplyTo | None = None
+    """The reply, if a job has found a new result."""
 
     @property
     def weight(self) -> int:
@@ -174,8 +201,7 @@ class SharedResults:
         self._results.clear()
 
     def _add(self, query: bytes, outcome: Outcome) -> None:
-        digest = _digest(outcome.answer) if outcome.verdict is Verdict.ANSWERED else None
-        self._results[query] = outcome, digest
+        self._results[query] = outcome, digest_of(outcome)
         self._bytes += len(query) + len(outcome.answer) + RESULT_OVERHEAD
 
 
@@ -219,8 +245,22 @@ class Subscriptions:
                 del self._tickets[topic]
 
     def touch(self, declared: list[Topic] | None) -> None:
-        """Record that entries have changed these topics. None means all of them."""
-        changed = [*self._tickets] if declared is None else [None, *declared]
+        """Record that entries have changed these topics. None means all declared ones."""
+        if declared is None:
+            self.mark([topic for topic in self._tickets if type(topic) is not JobQuery])
+        else:
+            self.mark([None, *declared])
+
+    def tickets_of(self, topic: Topic) -> Collection[int]:
+        """Return the polls of a topic."""
+        return self._tickets.get(topic, ())
+
+    def hurry(self, ticket: int) -> None:
+        """Make `next_stale` return a poll, even if its topic is throttled."""
+        self._stale[ticket] = None
+
+    def mark(self, changed: list[Topic]) -> None:
+        """Record that exactly these topics have changed."""
         for topic in changed:
             if topic not in self._tickets:
                 continue
@@ -271,6 +311,10 @@ class LongPolls:
         self.shared_read = SharedRead()
         """The service calls `start_shared_read` when it is due, and reports its `slot`."""
 
+        self.jobs: Jobs | None = None
+        self.is_in_use = False
+        """Whether any poll is pending."""
+
         self._results = SharedResults(ask)
         self._subscriptions = Subscriptions()
         self._out = out
@@ -305,7 +349,7 @@ class LongPolls:
         """The time by which `poll` or `start_shared_read` must be called."""
         if not self._waiting:
             return NEVER
-        due = self.shared_read.due
+        due = self._now if self._new else self.shared_read.due
         if self._deadlines:
             due = min(due, self._deadlines[0][0])
         if self._may_query:
@@ -314,8 +358,7 @@ class LongPolls:
 
     def begin(self, query: Query, poll: Poll, applied_below: int) -> None:
         """Start a poll, or reply immediately if the result has already changed."""
-        if len(self._waiting) >= MAX_WAITING:
-            self._out.replies.append((query.client, Overloaded(query.number)))
+        if self._refuse_if_full(query):
             return
         waiting = Waiting(query, poll.known, min(poll.timeout, MAX_POLL_TIMEOUT))
         reply = self._results.reply_if_changed(waiting, applied_below)
@@ -329,6 +372,39 @@ class LongPolls:
         if topics:
             waiting.topics = tuple(dict.fromkeys(topics))  # without duplicates
         waiting.is_urgent = self._is_urgent(waiting)
+        self._add(waiting)
+
+    def await_result(self, query: Query, poll: Poll) -> None:
+        """Start a poll of a query that runs in jobs. Its client knows the latest result."""
+        if not self._refuse_if_full(query):
+            timeout = min(poll.timeout, MAX_POLL_TIMEOUT)
+            self._add(Waiting(query, poll.known, timeout, (JobQuery(query.payload),)))
+
+    def is_watched(self, payload: bytes) -> bool:
+        """Whether a query that runs in jobs has any poll."""
+        return bool(self._subscriptions.tickets_of(JobQuery(payload)))
+
+    def touch_query(self, payload: bytes) -> None:
+        """Record that a query that runs in jobs may have a new result."""
+        self._subscriptions.mark([JobQuery(payload)])
+
+    def deliver(self, payload: bytes, digest: bytes | None, reply_to: ReplyTo) -> None:
+        """Let `poll` answer those who do not know a job's result. An error has no digest."""
+        for ticket in self._subscriptions.tickets_of(JobQuery(payload)):
+            waiting = self._waiting[ticket]
+            if waiting.known != digest:
+                waiting.reply_to = reply_to
+                self._subscriptions.hurry(ticket)
+
+    def _refuse_if_full(self, query: Query) -> bool:
+        is_full = len(self._waiting) >= MAX_WAITING
+        if is_full:
+            self._out.replies.append((query.client, Overloaded(query.number)))
+        return is_full
+
+    def _add(self, waiting: Waiting) -> None:
+        query = waiting.query
+        self.is_in_use = True
         self._weights[waiting.is_urgent] += waiting.weight
         if waiting.poll_timeout and self._extended[query.client] < MAX_EXTENDED_PER_CLIENT:
             self._extended[query.client] += 1
@@ -338,11 +414,6 @@ class LongPolls:
         self._waiting[ticket] = waiting
         self._new.append(ticket)
         self._subscriptions.add(ticket, waiting.topics)
-
-    @property
-    def is_in_use(self) -> bool:
-        """Whether any poll is pending."""
-        return bool(self._waiting)
 
     def poll(
         self, applied_below: int, election_timeout: float, now: float, *, may_query: bool = True
@@ -408,6 +479,15 @@ class LongPolls:
 
     def _rerun(self, waiting: Waiting, applied_below: int) -> LogReply | None:
         """Return the reply to a poll whose topic has changed, or None if it goes on waiting."""
+        if self.jobs is not None:
+            is_for_job = self.jobs.is_for_job(waiting.query.payload)
+            if is_for_job != (type(waiting.topics[0]) is JobQuery):
+                return Unchanged(waiting.query.number)  # the next poll takes the other way
+            if waiting.reply_to is not None:
+                return waiting.reply_to(waiting.query.number)
+            if is_for_job:
+                self.jobs.rerun(waiting.query.payload)
+                return None
         reply = self._results.reply_if_changed(waiting, applied_below)
         stays_extended = reply is None and waiting.poll_timeout > 0
         if stays_extended and not waiting.is_urgent and self._is_urgent(waiting):
@@ -448,6 +528,7 @@ class LongPolls:
         if waiting.poll_timeout:
             self._forget_extended(waiting.query.client)
         if not self._waiting:
+            self.is_in_use = False
             self._new.clear()
             self._deadlines.clear()
         return waiting
@@ -458,6 +539,11 @@ class LongPolls:
             del self._extended[client]
         if not self._extended:
             self.shared_read.stop()
+
+
+def digest_of(outcome: Outcome) -> bytes | None:
+    """Return the digest by which a poll names a result, or None for an error."""
+    return _digest(outcome.answer) if outcome.verdict is Verdict.ANSWERED else None
 
 
 def _digest(answer: bytes) -> bytes:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from heapq import heapify, heappop, heappush
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from paxos._engine.calls.class_queries import ClassQueries
 from paxos._engine.calls.fair_queue import MAX_QUEUE_DELAY, FairQueue
 from paxos._engine.calls.long_poll import LongPolls, Query
 from paxos._engine.calls.terms import Terms
@@ -157,6 +158,12 @@ class PendingRequests(WaitingClients):
         self._entry_budget = TimeBudget(clock)
         self._query_budget = TimeBudget(clock)
         self.polls = LongPolls(self._answer_to, out, lambda: self.replica.machine, clock)
+        self.class_queries = ClassQueries(replica, self.polls, out, self.answer)
+        self._has_jobs = self.may_run_once
+        """Whether some queries may run off the event loop."""
+
+        if self._has_jobs:
+            self.polls.jobs = self.class_queries
         self._queries: list[_WaitingQuery] = []
         """A heap of the queries that wait for a slot to be applied."""
 
@@ -198,7 +205,9 @@ class PendingRequests(WaitingClients):
             is_paused = not self._runnable.cost and self._awaits_confirmation()
             if not is_paused:  # or else the regular ticks try again
                 return self.now
-        return self.polls.due
+        if self.class_queries.has_work:
+            return min(self.class_queries.due, self.polls.due)
+        return self.polls.due if self.polls.is_in_use else NEVER
 
     def _awaits_confirmation(self) -> bool:
         _, entry = self._unapplied[0]
@@ -207,7 +216,7 @@ class PendingRequests(WaitingClients):
     @property
     def queue_delay(self) -> float:
         """How long the oldest query has waited for time to run, in seconds."""
-        return max(0.0, self.now - self._runnable.oldest)
+        return max(0.0, self.now - min(self._runnable.oldest, self.class_queries.oldest))
 
     @property
     def may_run_once(self) -> bool:
@@ -253,6 +262,7 @@ class PendingRequests(WaitingClients):
         self._entry_budget.renew()
         self._query_budget.renew()
         self.polls.budget.renew()
+        self.class_queries.yields = False
         if self._unapplied:
             self._apply_entries()
         if self._runnable.cost:
@@ -306,8 +316,8 @@ class PendingRequests(WaitingClients):
         return [each.query for each in sorted(older)]
 
     def withdraw_runnable(self) -> list[Query]:
-        """Remove and return the queries that wait for time to run."""
-        return self._runnable.expire(NEVER)
+        """Remove and return the queries that wait for time to run, or run in a job."""
+        return self._runnable.expire(NEVER) + self.class_queries.withdraw()
 
     def answer(self, query: Query) -> None:
         """Answer a query from the current or a later state, or start a long poll."""
@@ -321,12 +331,19 @@ class PendingRequests(WaitingClients):
             self._runnable.add(query.client, query, cost, self.now, self.now + MAX_QUEUE_DELAY)
 
     def poll(self, election_timeout: float, now: float) -> None:
-        """Reply to the long polls that are due."""
-        self.polls.poll(
-            self.replica.applied_below, election_timeout, now, may_query=not self._is_held
-        )
+        """Reply to the long polls that are due, and start or abandon a job of queries."""
+        if self.polls.is_in_use:
+            if self._has_jobs:
+                self.class_queries.follow()
+            self.polls.poll(
+                self.replica.applied_below, election_timeout, now, may_query=not self._is_held
+            )
+        if self.class_queries.has_work:
+            self.class_queries.advance(election_timeout, now)
 
     def _run(self, query: Query) -> None:
+        if self._has_jobs and self.class_queries.take(query, self.now):
+            return
         if query.call is None:
             self._out.replies.append((query.client, self._answer_to(query)))
         elif isinstance(query.call, Poll):

@@ -216,8 +216,9 @@ class ObjectClient:
     ) -> R:
         """Call a function with this process's replica of your state machine.
 
-        The function runs on the node's event loop, between two commands. It must be quick, must not
-        change the state, and must copy any mutable part of it that it returns.
+        The function runs on the node's event loop, between two commands. It must be quick. It
+        cannot change the state, and its result is a copy. With a classic machine, you must see to
+        both yourself.
 
         Args:
             machine: The class that you passed to `join`.
@@ -251,11 +252,9 @@ class ObjectClient:
                 timeout = DEFAULT_TIMEOUT
             await server.read_barrier(timeout=timeout or ONE_TRY_TIMEOUT)
         # A client must not load the replica.
-        from paxos.state_machine._disk.stored import isolated  # noqa: PLC0415 - see above
+        from paxos.state_machine._once.reading import read_machine  # noqa: PLC0415 - see above
 
-        local = _local_machine(server, machine)
-        with isolated(local):
-            return function(local)
+        return read_machine(_local_machine(server, machine), function)
 
     def watch(
         self, call: Call[R], *, timeout: float | timedelta | None = None

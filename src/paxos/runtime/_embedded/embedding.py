@@ -8,9 +8,10 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Generic, TypeVar, cast
 
 from paxos.runtime._embedded.callbacks import ChangeCallbacks
-from paxos.runtime._errors import OverloadedError, UnreachableError
+from paxos.runtime._errors import OverloadedError, RefusedError, UnreachableError
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk.stored import as_given
+from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._replica.replica import Replica
 
 if TYPE_CHECKING:
@@ -68,6 +69,10 @@ class Embedding(ABC, Generic[M_co]):
                 await self.read_barrier()
             except UnreachableError, OverloadedError:
                 await asyncio.sleep(RETRY_DELAY)
+            except RefusedError:
+                recorded = recorded_of(self.replica.machine)
+                if recorded is None or recorded.new_cluster_at is None:
+                    raise  # otherwise, the leader of a restored cluster is not done yet
             else:
                 self._has_caught_up = True
 

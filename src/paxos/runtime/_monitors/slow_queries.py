@@ -2,6 +2,8 @@
 
 A client leaves a silent node, and would block the next one with the same query. So another thread
 tells it that the node is alive. At the time limit, that thread refuses and interrupts the query.
+
+Only classic machines and the shared objects block a node. For other queries, see `ClassQueries`.
 """
 
 import asyncio
@@ -11,8 +13,8 @@ from time import monotonic
 from typing import Any, Final, TypeAlias
 
 from paxos._engine.calls.long_poll import Query
-from paxos._engine.client.liveness import MAX_GROWTH
-from paxos._engine.pacing.defaults import SILENCE_TIMEOUTS
+from paxos._engine.client.liveness import LIMIT_IN_WINDOWS, query_limit
+from paxos._engine.events import Client
 from paxos._wire import rpc
 from paxos.runtime._client.client_driver import is_client_on
 from paxos.runtime._config.network import SENDER, STREAM_IDS, WRITE_FROM_THREAD
@@ -24,13 +26,6 @@ from paxos.runtime._sockets import protocol
 from paxos.state_machine._calls.sessions import Outcome
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._replica.replica import Replica
-
-DEFAULT_LIMIT: Final = 5.0
-"""The time limit of a query, in seconds. No caller can raise it, because two long queries would
-block a quorum."""
-
-LIMIT_IN_WINDOWS: Final = MAX_GROWTH * SILENCE_TIMEOUTS
-"""No client waits longer than this for a silent node. The default limit is at least this long."""
 
 MAX_OVERDUE: Final = 64
 
@@ -49,8 +44,8 @@ class SlowQueries:
         """`window` is the election timeout, in seconds. The disk's thread does the checks."""
         self._replica = replica
         longest_silence = LIMIT_IN_WINDOWS * window
-        self._limit = limit or max(DEFAULT_LIMIT, longest_silence)
-        self._silent_limit = min(self._limit, longest_silence)
+        self.limit = query_limit(window, limit)
+        self._silent_limit = min(self.limit, longest_silence)
         """The limit if the client cannot be told to wait. It would send a longer query from node
         to node, without ever getting an answer."""
 
@@ -86,6 +81,11 @@ class SlowQueries:
                 self._running = None
                 self._seen_at = None
 
+    def keep_waiting(self, client: Client) -> None:
+        """Tell a client that this node is alive, while its query runs off the event loop."""
+        if isinstance(client, Connection):
+            client.announce(SIGN_OF_LIFE)
+
     def _refuse_if_overdue(self, query: Query) -> None:
         if monotonic() >= self._overdue_until:
             self._overdue.clear()
@@ -105,7 +105,7 @@ class SlowQueries:
                 self._seen_at = monotonic()
                 self._is_refused = False
             elapsed = monotonic() - self._seen_at
-            if elapsed < self._limit:
+            if elapsed < self.limit:
                 is_told = _send_now(query.client, SIGN_OF_LIFE)
                 if is_told or elapsed < self._silent_limit:
                     return
@@ -126,14 +126,14 @@ class SlowQueries:
     @property
     def _refusal(self) -> str:
         return (
-            f"the query has blocked its node for more than {self._limit:g} s: do less work in one "
+            f"the query has blocked its node for more than {self.limit:g} s: do less work in one "
             "query, for example by reading in pages, or raise max_query_seconds under [limits] in "
             "the cluster.toml of all nodes"
         )
 
     @property
     def _silent_refusal(self) -> str:
-        if self._silent_limit == self._limit:
+        if self._silent_limit == self.limit:
             return self._refusal
         return (
             f"the query has blocked its node for more than {self._silent_limit:g} s: do less work "

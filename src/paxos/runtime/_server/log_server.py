@@ -292,6 +292,7 @@ class LogServer(Embedding[M_co]):
         controls = controls_of(service)
         queries = SlowQueries(replica, cluster.timing.window, disk, cluster.max_query_seconds)
         controls.requests.run_query = queries.run
+        controls.requests.class_queries.supervisor = queries
         controls.catch_up.seeds_new_nodes = True
         return service
 

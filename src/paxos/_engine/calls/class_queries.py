@@ -1,0 +1,382 @@
+"""The queries of a class whose log has records. They run in jobs, off the event loop.
+
+A job reads the state of the moment when it starts, which no later entry changes. So a slow query
+delays only the other queries of the class on its node.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, Protocol
+
+from paxos._engine.calls.fair_queue import MAX_QUEUE_DELAY, FairQueue
+from paxos._engine.calls.long_poll import LongPolls, Query, ReplyTo
+from paxos._engine.calls.query_job import Observation, RunQueries
+from paxos._engine.calls.waiting import REQUEST_BYTES
+from paxos._engine.calls.watched_results import WatchedResults
+from paxos._engine.events import Abandon, Client, Note, Outputs
+from paxos._engine.pacing.defaults import DEFAULT_QUERY_SECONDS
+from paxos._engine.pacing.delay_window import REQUEST_COST
+from paxos._wire.rpc import Answered, AskAppliedBelow, Declined, Overloaded, Poll
+from paxos.heartbeat import NEVER
+from paxos.state_machine._calls.sessions import Outcome
+from paxos.state_machine._errors import MachineError
+from paxos.state_machine._evaluation.evaluator import Evaluator
+from paxos.state_machine._once.recorded import Recorded, recorded_of
+from paxos.state_machine._replica.replica import Replica
+from paxos.state_machine._typed.versions import OBJECTS_MARK
+
+MAX_BATCH: Final = 128
+"""How many queries a job takes at most."""
+
+MAX_ARRIVED: Final = 8192
+"""How many queries may wait outside of the fair queue. Large ones count several times."""
+
+MAX_AGE: Final = 60.0
+"""Seconds after which a renewed poll runs its query in any case, as it may read more than state."""
+
+_AWAITS_HOOK: Final = (
+    "this cluster was restored from a backup, and its leader has not completed on_new_cluster. "
+    "If the leader's log shows an error in that method, fix it, and restart the nodes"
+)
+
+_RERUNS: Final = object()
+"""The client of the reruns of watched queries, which together get one share of the thread."""
+
+_RERUN: Final = Poll(0, b"", b"")
+
+
+class Supervisor(Protocol):
+    """What a server adds to the engine's rules."""
+
+    limit: float
+    """How long a query may run, in seconds."""
+
+    def keep_waiting(self, client: Client) -> None:
+        """Tell a client that this node is alive, so that it does not ask the next one."""
+
+
+class _Unsupervised:
+    limit = DEFAULT_QUERY_SECONDS
+
+    def keep_waiting(self, client: Client) -> None:
+        pass
+
+
+class ClassQueries:
+    """Takes each query after its read point was applied. There is at most one job at a time."""
+
+    def __init__(
+        self, replica: Replica[Any], polls: LongPolls, out: Outputs, retry: Callable[[Query], None]
+    ) -> None:
+        """`retry` takes back a query that is not for a job, or not yet."""
+        self.supervisor: Supervisor = _Unsupervised()
+        self.has_work = False
+        """Whether `advance` must be called."""
+
+        self.yields = False
+        """Whether the next job waits for the event loop to have its turn. Each tick resets it."""
+
+        self.due = NEVER
+        self._replica = replica
+        self._polls = polls
+        self._out = out
+        self._retry = retry
+        self._watched = WatchedResults(polls)
+        self._evaluator: Evaluator | None = None
+        self._arrived: list[Query] = []
+        """The queries since the last job began. The wait for one slow job is no overload."""
+
+        self._arrived_bytes = 0
+        self._queue = FairQueue[Query]()
+        """The queries for which a job had no room, or no time."""
+
+        self._batch_size = MAX_BATCH
+        """Small while queries are slow, because one that is put back loses its turn."""
+
+        self._reruns: set[bytes] = set()
+        """The watched queries whose reruns are waiting."""
+
+        self._before_hook: list[tuple[Query, float]] = []
+        """The queries that wait for `on_new_cluster`, each with its deadline."""
+
+        self._job: RunQueries | None = None
+        self._since: list[float] = []
+        """When each query of the job joined the fair queue. Empty if they have bypassed it."""
+
+        self._is_job_wanted = False
+        """False once its clients were sent elsewhere."""
+
+        self._has_polls = False
+        """Whether the job may run a watched query."""
+
+        self._started_at = 0.0
+        self._signs_at = NEVER
+        """When the waiting clients get their next sign of life."""
+
+    def take(self, query: Query, now: float) -> bool:
+        """Return False if this query runs on the event loop."""
+        recorded = recorded_of(self._replica.machine)
+        if recorded is None or query.payload.startswith(OBJECTS_MARK):
+            return False
+        awaits_hook = recorded.new_cluster_at is not None and not query.is_stale
+        if query.call is not None and not awaits_hook:
+            if isinstance(query.call, AskAppliedBelow):
+                return False
+            self.follow()
+            if self._begin_known(query, query.call, now):
+                return True
+        count = len(self._arrived) + len(self._before_hook)
+        if count + self._arrived_bytes // REQUEST_BYTES >= MAX_ARRIVED:
+            self._out.replies.append((query.client, Overloaded(query.number)))
+            return True
+        self.has_work = True
+        self._arrived_bytes += len(query.payload)
+        if awaits_hook:
+            self._before_hook.append((query, now + self.supervisor.limit))
+        else:
+            self._arrived.append(query)
+        return True
+
+    def is_for_job(self, payload: bytes) -> bool:
+        """Whether a query of this payload runs off the event loop."""
+        is_recorded = recorded_of(self._replica.machine) is not None
+        return is_recorded and not payload.startswith(OBJECTS_MARK)
+
+    def rerun(self, payload: bytes) -> None:
+        """Run a watched query again, unless its result is known."""
+        if self._watched.get(payload) is None and payload not in self._reruns:
+            self._reruns.add(payload)
+            self._arrived.append(Query(_RERUNS, 0, payload, _RERUN))
+            self._arrived_bytes += len(payload)
+            self.has_work = True
+
+    def follow(self) -> None:
+        """Wake the watches after an entry or a snapshot that has changed more than the tree."""
+        machine = self._replica.machine
+        self._watched.follow(recorded_of(machine), machine.active_version)
+
+    @property
+    def oldest(self) -> float:
+        """When the query that has waited longest in the fair queue joined it, or `NEVER`."""
+        return self._queue.oldest
+
+    def withdraw(self) -> list[Query]:
+        """Remove and return the unanswered queries."""
+        queries = self._waiting_outside_queue() + self._queue.expire(NEVER)
+        self._is_job_wanted = False
+        self._arrived = []
+        self._arrived_bytes = 0
+        self._before_hook = []
+        self._reruns.clear()
+        return [query for query in queries if query.client is not _RERUNS]
+
+    def _waiting_outside_queue(self) -> list[Query]:
+        running = self._job.queries if self._job is not None and self._is_job_wanted else []
+        return [*running, *self._arrived, *(query for query, _ in self._before_hook)]
+
+    def advance(self, election_timeout: float, now: float) -> None:
+        """Start or abandon a job, and set `due`."""
+        interval = election_timeout / 2
+        if now >= self._signs_at:
+            self._send_signs(interval, now)
+        if self._before_hook:
+            self._await_hook(now)
+        limit = self.supervisor.limit
+        if self._job is not None and now >= self._started_at + limit:
+            self._abandon_job(self._job, now)
+        if self._job is None and not self.yields:
+            self._start_job(now)
+        has_backlog = bool(self._arrived or self._queue.cost)
+        self.has_work = has_backlog or self._job is not None or bool(self._before_hook)
+        self._signs_at = min(self._signs_at, now + interval) if self.has_work else NEVER
+        self.due = self._signs_at
+        if self._job is None and has_backlog:
+            self.due = now
+        elif self._job is not None and now < self._started_at + limit:
+            self.due = min(self.due, self._started_at + limit)
+
+    def _send_signs(self, interval: float, now: float) -> None:
+        pause = now - self._signs_at
+        if pause > interval:  # the whole process has stood still, which is not the query's fault
+            self._started_at = min(self._started_at + pause, now)
+        self._signs_at = NEVER
+        clients = {id(query.client): query.client for query in self._waiting_outside_queue()}
+        for client in clients.values():
+            if client is not _RERUNS:
+                self.supervisor.keep_waiting(client)
+
+    def _await_hook(self, now: float) -> None:
+        """A linearizable query must not see what `on_new_cluster` is about to discard."""
+        recorded = recorded_of(self._replica.machine)
+        has_run = recorded is None or recorded.new_cluster_at is None
+        _, first_deadline = self._before_hook[0]
+        if not has_run and now < first_deadline:
+            return
+        waiting = self._before_hook
+        self._before_hook = []
+        for query, deadline in waiting:
+            if not has_run and now < deadline:
+                self._before_hook.append((query, deadline))
+                continue
+            self._arrived_bytes -= len(query.payload)
+            if has_run:
+                self._retry(query)
+            else:
+                self._out.replies.append((query.client, Declined(query.number, _AWAITS_HOOK)))
+
+    # Jobs.
+
+    def _start_job(self, now: float) -> None:
+        if not self._arrived and not self._queue.cost:
+            return
+        recorded = recorded_of(self._replica.machine)
+        if recorded is None:  # a snapshot has replaced a state that was converted by mistake
+            for query in self.withdraw():
+                self._retry(query)
+            return
+        arrived = self._arrived
+        self._arrived = []
+        self._arrived_bytes = sum([len(query.payload) for query, _ in self._before_hook])
+        self._since = []
+        if self._queue.cost or len(arrived) > self._batch_size:
+            arrived = self._share_fairly(arrived, now)
+        self._has_polls = any(query.call for query in arrived)
+        if self._has_polls:
+            arrived = self._without_known(arrived, now)
+        if arrived:
+            self._run(recorded, arrived, now)
+
+    def _run(self, recorded: Recorded, queries: list[Query], now: float) -> None:
+        if self._evaluator is None:
+            self._evaluator = Evaluator(recorded.blueprint)
+        self._job = RunQueries(recorded.tree.share(), self._evaluator, recorded.context(), queries)
+        self._is_job_wanted = True
+        self._started_at = now
+        if self._has_polls:
+            self._watched.begin_job()
+        self._out.jobs.append(self._job)
+
+    def _share_fairly(self, arrived: list[Query], now: float) -> list[Query]:
+        """Return the next batch, and refuse the queries that have waited too long."""
+        queue = self._queue
+        for query in arrived:
+            is_full = len(queue) + queue.cost // REQUEST_BYTES >= MAX_ARRIVED
+            is_refused = is_full or queue.has_standing_queue(query.client, now)
+            if is_refused and query.client is not _RERUNS:
+                self._out.replies.append((query.client, Overloaded(query.number)))
+            else:
+                self._enqueue(query, now)
+        batch = [queue.pop() for _ in range(min(len(queue), self._batch_size))]
+        self._since = [waiting.since for waiting in batch]
+        for query in queue.expire(now):
+            if query.client is _RERUNS:
+                self._enqueue(query, now)
+            else:
+                self._out.replies.append((query.client, Overloaded(query.number)))
+        return [waiting.item for waiting in batch]
+
+    def _enqueue(self, query: Query, since: float) -> None:
+        cost = len(query.payload) + REQUEST_COST
+        self._queue.add(query.client, query, cost, since, since + MAX_QUEUE_DELAY)
+
+    def end_job(self, job: RunQueries, now: float) -> None:
+        """Reply with the results of a job that has ended."""
+        if job is self._job:  # otherwise, it was abandoned
+            self._finish(job, job.results, now)
+
+    def _abandon_job(self, job: RunQueries, now: float) -> None:
+        """Refuse the query that has run out of time. Its thread may still be running."""
+        index = job.running
+        if index is None:  # the job is about to end
+            return
+        self._out.jobs.append(Abandon(job))
+        self._evaluator = None
+        error = MachineError(
+            f"the query has run for more than {self.supervisor.limit:g} s: do less work in one "
+            "query, for example by reading in pages, or raise max_query_seconds under [limits] in "
+            "the cluster.toml of all nodes"
+        )
+        self._finish(job, [*job.results[:index], error], now)
+
+    def _finish(self, job: RunQueries, results: list[Outcome | MachineError], now: float) -> None:
+        job.state.release()
+        self._job = None
+        self._batch_size = min(2 * self._batch_size, MAX_BATCH) if job.had_time else len(results)
+        observations: dict[bytes, Observation] = {}
+        replies = self._out.replies
+        for query, result in zip(job.queries if self._is_job_wanted else (), results, strict=False):
+            if isinstance(result, MachineError):
+                self._fail(query, result)
+            elif query.call is None:
+                replies.append((query.client, Answered(query.number, result)))
+            else:
+                self._on_observation(query, job.observations[query.payload], observations)
+        if self._has_polls:
+            self.follow()
+            self._watched.end_job(observations, now + MAX_AGE)
+        if self._is_job_wanted and len(results) < len(job.queries):
+            self._put_back(job.queries, len(results), now)
+        self.yields = bool(self._queue.cost)
+
+    def _put_back(self, queries: list[Query], first: int, now: float) -> None:
+        for index in range(first, len(queries)):
+            query = queries[index]
+            if query.client is _RERUNS:
+                if query.payload in self._reruns:
+                    continue
+                self._reruns.add(query.payload)
+            self._enqueue(query, self._since[index] if self._since else now)
+
+    def _fail(self, query: Query, error: MachineError) -> None:
+        """Only the client learns of it. A node that stopped would send it on to the next one."""
+        self._out.notes.append(Note(f"caught an exception in a query: {error}", error))
+        reason = str(error)[:1000]
+        if query.call is not None:
+            self._polls.deliver(query.payload, None, partial(Declined, reason=reason))
+        if query.client is not _RERUNS:
+            self._out.replies.append((query.client, Declined(query.number, reason)))
+
+    # Watches.
+
+    def _without_known(self, queries: list[Query], now: float) -> list[Query]:
+        """Handle the polls whose results an earlier job has found, and return the other queries."""
+        self.follow()
+        kept = [index for index, query in enumerate(queries) if self._must_run(query, now)]
+        if self._since:
+            self._since = [self._since[index] for index in kept]
+        return [queries[index] for index in kept]
+
+    def _must_run(self, query: Query, now: float) -> bool:
+        payload = query.payload
+        if query.client is _RERUNS:
+            self._reruns.discard(payload)
+            return self._watched.get(payload) is None and self._polls.is_watched(payload)
+        return not isinstance(query.call, Poll) or not self._begin_known(query, query.call, now)
+
+    def _begin_known(self, query: Query, poll: Poll, now: float) -> bool:
+        """Begin a poll, or reply to it, if that needs no run of its query."""
+        result = self._watched.get(query.payload)
+        if result is None or now >= result.expires_at:
+            return False
+        if result.digest == poll.known:
+            self._polls.await_result(query, poll)
+        elif result.outcome is not None:
+            self._out.replies.append((query.client, Answered(query.number, result.outcome)))
+        else:
+            return False
+        return True
+
+    def _on_observation(
+        self, query: Query, observation: Observation, seen: dict[bytes, Observation]
+    ) -> None:
+        """The job's state is at least as new as any that this query's polls were compared with."""
+        reply_to: ReplyTo = partial(Answered, outcome=observation.outcome)
+        if query.payload not in seen:
+            seen[query.payload] = observation
+            self._polls.deliver(query.payload, observation.digest, reply_to)
+        if query.client is _RERUNS:
+            return
+        if isinstance(query.call, Poll) and query.call.known == observation.digest:
+            self._polls.await_result(query, query.call)
+        else:
+            self._out.replies.append((query.client, reply_to(query.number)))
