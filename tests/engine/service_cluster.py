@@ -5,7 +5,16 @@ from pathlib import Path
 
 from durable.stores import SECRET
 from paxos import Envelope, Identity, Tick, Timing
-from paxos._engine.events import Called, JobDone, PartReceived, PeerConnected, PeerLost, Restore
+from paxos._engine.events import (
+    Abandon,
+    Called,
+    CodeJob,
+    JobDone,
+    PartReceived,
+    PeerConnected,
+    PeerLost,
+    Restore,
+)
 from paxos._engine.log_service import LogService
 from paxos._wire.rpc import Ask, Submit
 from paxos.durable import Owner
@@ -82,6 +91,9 @@ class Cluster:
         self.lost = ()
         """The classes of the messages that are lost between any two nodes."""
 
+        self.holds_code = False
+        self.held_jobs = []
+        self.abandoned = []
         self.sent = []
         self.replies = {}
         self.inputs = deque()
@@ -139,6 +151,22 @@ class Cluster:
         """Send a call to a node. Return its immediate reply, or None."""
         return self.replies.get(self.send(name, call))
 
+    def on_code_job(self, name, job):
+        """Run the user's code at once, unless `holds_code` is set."""
+        if isinstance(job, Abandon):
+            self.abandoned.append(job.job)
+        elif self.holds_code:
+            self.held_jobs.append((name, job))
+        else:
+            job.perform(lambda: False)
+            self.inputs.append((name, JobDone(job)))
+
+    def run_held_job(self):
+        """Run the oldest job that was held."""
+        name, job = self.held_jobs.pop(0)
+        job.perform(lambda: False)
+        self.give(name, JobDone(job))
+
     def transmit(self, sender, recipient, event):
         """Carry a message to its recipient."""
         self.inputs.append((recipient, event))
@@ -180,6 +208,9 @@ class _Host(World):
         return True
 
     def work(self, job):
+        if isinstance(job, CodeJob | Abandon):
+            self.cluster.on_code_job(self.name, job)
+            return
         result = job.perform() if isinstance(job, Restore) else self.archive.perform(job)
         self.cluster.inputs.append((self.name, JobDone(job, result)))
 

@@ -23,6 +23,8 @@ ALONE = Configurations.fixed(Configuration.of([Member("A", "of A")]))
 
 
 class Ledger(TypedStateMachine):
+    runs_on_every_node = True
+
     counts: dict[str, int]
 
     @command

@@ -15,6 +15,7 @@ from paxos._engine.calls.long_poll import Query
 from paxos._engine.calls.query_job import RunQueries
 from paxos._engine.calls.read_rounds import ReadRounds
 from paxos._engine.calls.requests import PendingRequests, read_numbers
+from paxos._engine.calls.waiting import WaitingClients
 from paxos._engine.capacity.quota import Denial, Quota
 from paxos._engine.capacity.snapshot_schedule import SnapshotSchedule
 from paxos._engine.cluster.identity import FirstEntry, bootstrap_version
@@ -272,10 +273,7 @@ class LogService(Generic[M]):
         self._trust = self._requests.trust
         self._trust.listen(self._on_doubt)
         self.quota = Quota(self._requests, object_bytes, machine, self.is_connected)
-        batch_size = machine.node.log.slots.limits.batch
-        self._admission = Admission(
-            self._requests, self._refusal, batch_size=batch_size, max_pending=max_pending
-        )
+        self._admission = self._new_admission(self._requests)
         self._proposing = self._admission.batcher
         self._deferred = DeferredMessages(MAX_DEFERRED, machine.node.log.slots.limits)
         """The messages about entries that wait while the replica is behind: see `_must_defer`."""
@@ -294,9 +292,7 @@ class LogService(Generic[M]):
         self._connected: dict[str, int] = {}
         """The connected peers, each with the highest command version that it supports."""
 
-        entry_bytes = self.node.log.slots.limits.batch_weight
-        trials = MigrationTrials(replica, self._admission, self._refusal, self._out)
-        self._database = DatabaseChecks(replica, self._connected, self._out, entry_bytes, trials)
+        self._database = self._new_database_checks()
         self._preface = Preface(unix_time, clocks)
         self._first_entry = FirstEntry(origin, machine, self._connected, self._preface)
         self._leader_transfer = LeaderTransfer(machine, self._connected)
@@ -313,6 +309,15 @@ class LogService(Generic[M]):
         if self.is_outdated:
             self._retire()
 
+    def _new_admission(self, clients: WaitingClients) -> Admission:
+        size = self.node.log.slots.limits.batch
+        return Admission(clients, self._refusal, batch_size=size, max_pending=self._max_waiting)
+
+    def _new_database_checks(self) -> DatabaseChecks:
+        entry_bytes = self.node.log.slots.limits.batch_weight
+        trials = MigrationTrials(self.replica, self._admission, self._refusal, self._out)
+        return DatabaseChecks(self.replica, self._connected, self._out, entry_bytes, trials)
+
     def _new_pipeline(self, max_command_seconds: float) -> Pipeline | None:
         if not self._requests.may_run_once:
             return None
@@ -323,7 +328,7 @@ class LogService(Generic[M]):
             self.quota,
             self._out,
             Outlets(self._append, self._submit_to_log, self._refusal, self._preface.unix_time),
-            max_pending=self._max_waiting,
+            new_admission=self._new_admission,
             max_command_seconds=max_command_seconds,
         )
 

@@ -9,8 +9,8 @@ from paxos.state_machine._evaluation.evaluator import Evaluator
 from paxos.state_machine._once.recorded import Recorded
 from paxos.state_machine._once.records import (
     PART_BYTES,
-    Record,
-    Step,
+    EffectRecord,
+    RecordStep,
     encode_record,
     step_after,
 )
@@ -24,7 +24,7 @@ class Proposed(NamedTuple):
 
     first: StepID
     tasks: list[Task]
-    steps: list[Step]
+    steps: list[RecordStep]
 
     @property
     def last(self) -> StepID:
@@ -66,7 +66,7 @@ class Chain:
 
     def add(self, proposed: Proposed) -> None:
         """Append the steps of the latest job."""
-        record = Record(self._last, self._unix_time, proposed.steps)
+        record = EffectRecord(self._last, self._unix_time, proposed.steps)
         self._unsent += encode_record(proposed.first, record, self._part_bytes)
         self._last = proposed.last
         self.records.append(proposed)

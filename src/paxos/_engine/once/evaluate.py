@@ -20,7 +20,7 @@ from paxos.state_machine._once.records import (
     ClientCall,
     JobPut,
     NewCluster,
-    Step,
+    RecordStep,
     StoredEffect,
     TimerCanceled,
     TimerSet,
@@ -49,7 +49,7 @@ class Task(Struct, gc=False):
 class Run(NamedTuple):
     """What has become of a task."""
 
-    step: Step | None
+    step: RecordStep | None
     """None if it is not recorded: it would grow a full cluster, or the node cannot go on."""
 
     error: BaseException | None = None
@@ -129,9 +129,9 @@ class Evaluate(CodeJob):
         self.growth += growth
         self._bytes += len(changes) + len(result)
         if error is None:
-            return Run(Step(task.cause, _ANSWERED, result, changes, effects))
+            return Run(RecordStep(task.cause, _ANSWERED, result, changes, effects))
         verdict, message, details = outcome_of_error(error)
-        return Run(Step(task.cause, verdict, message, changes, effects, details), error)
+        return Run(RecordStep(task.cause, verdict, message, changes, effects, details), error)
 
     def _check_effect(self, effect: Effect) -> None:
         if reason := self.conditions.surroundings.obstacles.get(effect.attribute):
@@ -153,7 +153,7 @@ def failed_run(task: Task, error: BaseException) -> Run:
     if not _may_record(task, error):
         return Run(None, error)
     verdict, message, details = outcome_of_error(error)
-    return Run(Step(task.cause, verdict, message, details=details), error)
+    return Run(RecordStep(task.cause, verdict, message, details=details), error)
 
 
 def _may_record(task: Task, error: BaseException) -> bool:

@@ -65,7 +65,7 @@ class Pipeline:
         out: Outputs,
         outlets: Outlets,
         *,
-        max_pending: int,
+        new_admission: Callable[[WaitingClients], Admission],
         max_command_seconds: float,
     ) -> None:
         self._machine = machine
@@ -76,9 +76,7 @@ class Pipeline:
         self._outlets = outlets
         self._clients = WaitingClients(out)
         limits = machine.node.log.slots.limits
-        self.admission = Admission(
-            self._clients, outlets.refusal, batch_size=limits.batch, max_pending=max_pending
-        )
+        self.admission = new_admission(self._clients)
         part_bytes = min(PART_BYTES, limits.batch_weight - PART_OVERHEAD)
         self._runner = Runner(self, out, max_command_seconds, part_bytes)
         executor_of(requests.replica).on_record = self._runner.on_part

@@ -15,7 +15,7 @@ from paxos.state_machine._errors import MachineError, words
 from paxos.state_machine._fingerprints.logged_calls import name_of_call
 from paxos.state_machine._once.applier import StepOutcomes
 from paxos.state_machine._once.recorded import Recorded
-from paxos.state_machine._once.records import NewCluster, Step
+from paxos.state_machine._once.records import NewCluster, RecordStep
 
 OVERTIME: Final = 0.1
 """Seconds between two looks at an overdue job that is between two commands."""
@@ -102,7 +102,7 @@ class Runner:
             return
         self._run_next(job.tasks[len(runs) :])
         tasks: list[Task] = []
-        steps: list[Step] = []
+        steps: list[RecordStep] = []
         for task, (step, error) in zip(job.tasks, runs, strict=False):
             if error is not None:
                 self._report(task, error, now)

@@ -18,7 +18,7 @@ from paxos.state_machine._once.recorded import Recorded
 from paxos.state_machine._once.records import (
     ClientCall,
     DueTimer,
-    Step,
+    RecordStep,
     decode_record,
     step_after,
 )
@@ -88,7 +88,7 @@ class Applier:
         parts.clear()
         return data
 
-    def _apply_step(self, step: Step) -> Outcome | None:
+    def _apply_step(self, step: RecordStep) -> Outcome | None:
         cause = step.cause
         if step.effects and not self._host.may_store(step.effects):
             return None
@@ -102,7 +102,7 @@ class Applier:
         self._take_effect(step)
         return _DONE
 
-    def _apply_call(self, step: Step, call: ClientCall) -> Outcome:
+    def _apply_call(self, step: RecordStep, call: ClientCall) -> Outcome:
         """Let the session decide. It does not call `run` for a duplicate, or if it has ended."""
 
         def run(_command: bytes) -> bytes:
@@ -116,7 +116,7 @@ class Applier:
         request = ClientRequest(call.session, call.sequence, call.acknowledged_below, b"")
         return self._sessions.apply(request, run)
 
-    def _apply_timer(self, step: Step, timer: DueTimer) -> Outcome | None:
+    def _apply_timer(self, step: RecordStep, timer: DueTimer) -> Outcome | None:
         if not self._host.end_timer(timer):
             return None
         self._take_effect(step)
@@ -127,7 +127,7 @@ class Applier:
             self._incidents.record_failed_timer(failed, is_kept=True)
         return _DONE
 
-    def _take_effect(self, step: Step) -> None:
+    def _take_effect(self, step: RecordStep) -> None:
         self._has_taken_effect = True
         recorded = self._recorded
         if step.changes:

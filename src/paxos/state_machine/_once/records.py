@@ -85,7 +85,7 @@ class JobPut(_Stored, tag=2, frozen=True):
 StoredEffect: TypeAlias = TimerSet | TimerCanceled | JobPut
 
 
-class Step(_Stored, frozen=True):
+class RecordStep(_Stored, frozen=True):
     """One run of a command."""
 
     cause: Cause
@@ -101,7 +101,7 @@ class Step(_Stored, frozen=True):
     """The class and the attributes of the error."""
 
 
-class Record(_Stored, frozen=True):
+class EffectRecord(_Stored, frozen=True):
     """Steps that ran one after the other. Its parts have the ID of the first."""
 
     base: StepID
@@ -110,14 +110,14 @@ class Record(_Stored, frozen=True):
     unix_time: Number
     """What `Timers.now` returned in these steps, in milliseconds."""
 
-    steps: list[Step]
+    steps: list[RecordStep]
 
 
 _encode: Final = msgpack.Encoder().encode
-_records: Final[msgpack.Decoder[Record]] = msgpack_decoder(Record)
+_records: Final[msgpack.Decoder[EffectRecord]] = msgpack_decoder(EffectRecord)
 
 
-def encode_record(first: StepID, record: Record, part_bytes: int = PART_BYTES) -> list[bytes]:
+def encode_record(first: StepID, record: EffectRecord, part_bytes: int = PART_BYTES) -> list[bytes]:
     """Return the commands for the log that carry a record."""
     data = _encode(record)
     starts = range(0, len(data), part_bytes)
@@ -128,7 +128,7 @@ def encode_record(first: StepID, record: Record, part_bytes: int = PART_BYTES) -
     return commands
 
 
-def decode_record(data: bytes) -> Record:
+def decode_record(data: bytes) -> EffectRecord:
     """Decode the joined data of a record's parts. Raises only `MalformedError`."""
     try:
         return _records.decode(data)
