@@ -5,6 +5,7 @@ import concurrent.futures
 import json
 import pickle  # noqa: TID251 - process pools use it
 from dataclasses import dataclass
+from pathlib import Path
 
 import pydantic
 import pytest
@@ -14,7 +15,7 @@ from paxos.objects import LockLostError
 from paxos.state_machine import CommandError, SessionExpiredError, UnknownCommandError
 from paxos.state_machine._calls.error_details import MAX_DETAILS_BYTES
 from paxos.state_machine._calls.error_outcomes import outcome_of_error
-from paxos.state_machine._calls.sessions import DetailedOutcome
+from paxos.state_machine._calls.sessions import DetailedOutcome, Verdict
 
 
 class OutOfStockError(ValueError):
@@ -131,3 +132,10 @@ def test_any_message_keeps_the_class(text):
 
 def test_an_error_can_be_received_twice():
     assert type(received(OutOfStockError("a", 1))) is type(received(OutOfStockError("b", 2)))
+
+
+def test_stored_details_keep_their_meaning():
+    fixture = Path(__file__).parents[1] / "fixtures" / "exception-details-0.12.0.hex"
+    got = raised((Verdict.REJECTED, b"FileNotFoundError: gone", bytes.fromhex(fixture.read_text())))
+    assert isinstance(got, FileNotFoundError)
+    assert (str(got), got.args, got.filename) == ("gone", (2, "No such file"), "a.txt")

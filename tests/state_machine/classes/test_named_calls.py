@@ -4,7 +4,7 @@ import pickle  # noqa: TID251 - process pools use it
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import Annotated, Any, NamedTuple, TypedDict
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 from uuid import UUID
 
 import pydantic
@@ -122,6 +122,7 @@ VALUES = [
     (Model, Model(name="a")),
     (dict[str, Model | None], {"a": Model(name="a")}),
     (Loose, Loose("a")),
+    (Annotated[list[Literal["a"]], {"unhashable": []}], ["a"]),
     (Options, {"name": "a"}),
     (Node, Node("a", [Node("b", [Node("c")])])),
 ]
@@ -144,6 +145,19 @@ def test_a_container_without_a_schema_is_a_result_but_no_argument(annotation):
 
 def test_only_given_arguments_travel():
     assert decode(Shop.put.call("tea").payload) == {"put": {"item": "tea"}}
+
+
+def test_a_call_keeps_its_format():
+    assert Shop.put.call("tea", 2).payload == b"\x81\xa3put\x82\xa4item\xa3tea\xa5count\x02"
+
+
+def test_a_method_may_have_a_long_name():
+    class Long(TypedStateMachine):
+        @command
+        def a_name_that_is_too_long_for_a_short_string(self, count: int) -> None: ...
+
+    call = Long.a_name_that_is_too_long_for_a_short_string.call(1)
+    assert decode_call(Long, "command", call.payload, 1)[1] == {"count": 1}
 
 
 def test_the_spelling_of_a_call_does_not_matter():

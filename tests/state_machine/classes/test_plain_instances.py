@@ -92,7 +92,7 @@ class Rich(Simple):
     last: deque[int] = deque(maxlen=3)  # noqa: RUF012 - each instance gets a copy
     waiting: deque[Item]
     counts: Counter[int]
-    sums: defaultdict[int, int] = defaultdict(lambda: 7)  # noqa: RUF012 - likewise
+    sums: defaultdict[int, int] = defaultdict(lambda: 7)  # noqa: RUF012 - each instance gets a copy
     lists: defaultdict[int, list[int]]
     order: OrderedDict[int, int]
     cache: OrderedDict[int, Item]

@@ -29,7 +29,7 @@ def may_reach_caller(cls: type[BaseException]) -> bool:
     return not any(base.__module__.startswith(_RUNTIME_MODULES) for base in bases)
 
 
-def combined_error(cls: type[Exception], args: tuple[object, ...], text: str) -> Exception:
+def combined_error(cls: Any, args: tuple[object, ...], text: str) -> Exception:
     """Create an error of this class that is also a `CommandError`, without calling `__init__`."""
     combined: Any = _combined_with(cls)
     error: Exception = combined.__new__(combined)
@@ -62,7 +62,7 @@ def _set_state(error: Exception, attributes: dict[str, object]) -> None:
 
 
 @lru_cache(maxsize=1024)
-def _combined_with(cls: type[Exception]) -> type[Exception]:
+def _combined_with(cls: Any) -> type[Exception]:
     members = {
         "__module__": cls.__module__,
         "__qualname__": cls.__qualname__,

@@ -45,6 +45,7 @@ from paxos.state_machine._classes.methods import (
     changes_of,
     command,
     operations_of,
+    prepare,
     query,
     traits_of,
     validates_first,
@@ -245,7 +246,7 @@ class TypedStateMachine(StateMachine):
             add_effect_attributes(cls, TypedStateMachine, plain_jobs)
         operations = operations_of(cls)
         for method in operations:
-            method.for_class(cls)
+            prepare(method, cls)
         table = partial(
             Operations,
             has_positions=not cls._declaration.why_not_classic,
@@ -392,11 +393,11 @@ def _checking_state(init: Callable[..., None]) -> Callable[..., None]:
         if type(machine).__init__ is checked_init:  # otherwise a subclass has more to do
             changes = changes_of(machine)
             if not machine._declaration.why_never_once:
-                others = vars(machine).keys() & other_attributes(machine)
+                others = set(machine.__dict__).intersection(other_attributes(machine))
                 if others and machine.runs_on_every_node is None:
                     raise MisuseError(machine._declaration.ask_for_flag(machine))
                 changes.allow(others, may_assign=bool(machine.runs_on_every_node))
             changes.accept({})  # treat every attribute as unchecked
-            changes.settle(vars(machine))
+            changes.settle(machine.__dict__)
 
     return checked_init

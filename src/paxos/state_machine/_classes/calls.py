@@ -1,16 +1,19 @@
 """Reads the calls of a class that runs once, whether their arguments have names or positions."""
 
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import asdict
 
 from paxos.codec._decision import UNREADABLE
 from paxos.state_machine._classes.codecs import INVALID
 from paxos.state_machine._classes.methods import AnyMethod, Operations, parameters_of
-from paxos.state_machine._classes.parameters import NAMED, split_map
+from paxos.state_machine._classes.parameters import split_map
 from paxos.state_machine._encoding.encoded import is_array, items_of, map_of
 from paxos.state_machine._errors import MalformedCommandError, UnknownCommandError
 from paxos.state_machine._values.models import encode_any
+
+_SHORT_LENGTH: Final = 0x1F
+"""The bits of a short string's first byte that hold its length."""
 
 
 def decode_call(
@@ -23,18 +26,13 @@ def decode_call(
         MalformedCommandError: An argument is unknown, missing, invalid or not active.
     """
     operations: Operations = cls._commands if kind == "command" else cls._queries
-    if payload[:1] != NAMED:
-        payload = _with_names(operations, payload)
-    try:
-        ((name, encoded),) = split_map(payload).items()
-    except UNREADABLE:
-        raise UnknownCommandError(f"this is no call of a {kind} of {cls.__name__}") from None
-    method = operations.by_name.get(name)
+    head = payload[: 2 + (payload[1] & _SHORT_LENGTH)] if len(payload) > 1 else b""
+    method = operations.by_head.get(head)
     if method is None:
-        raise UnknownCommandError(
-            f"{cls.__name__} has no {kind} {name!r:.100} in the code of the node that ran this "
-            "call: check the name, or finish deploying the code that has it"
-        )
+        method, encoded = _split(cls, kind, operations, payload)
+    else:
+        encoded = payload[len(head) :]
+    name = method.name
     if method.since > active_version:
         raise UnknownCommandError(_not_active(name, method.since))
     parameters = parameters_of(method)
@@ -50,6 +48,20 @@ def decode_call(
         if needed > active_version:
             raise MalformedCommandError(_not_active(name, needed))
     return method, asdict(arguments)
+
+
+def _split(cls: type, kind: str, operations: Operations, payload: bytes) -> tuple[AnyMethod, bytes]:
+    """Return the method and the map of arguments of a call by position, or with a long name."""
+    try:
+        ((name, encoded),) = split_map(_with_names(operations, payload)).items()
+    except UNREADABLE:
+        raise UnknownCommandError(f"this is no call of a {kind} of {cls.__name__}") from None
+    if name not in operations.by_name:
+        raise UnknownCommandError(
+            f"{cls.__name__} has no {kind} {name!r:.100} in the code of the node that ran this "
+            "call: check the name, or finish deploying the code that has it"
+        )
+    return operations.by_name[name], bytes(encoded)
 
 
 def _not_active(name: str, version: int) -> str:

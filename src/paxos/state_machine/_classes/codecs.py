@@ -7,7 +7,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from copy import deepcopy
 from functools import lru_cache, partial
-from typing import Any, Final, TypeVar, get_args, get_type_hints
+from typing import Any, Final, Literal, TypeVar, get_args, get_type_hints
 
 import msgspec
 from msgspec import ValidationError, inspect
@@ -35,6 +35,7 @@ INVALID: Final = (TypeError, AttributeError, OverflowError, *UNREADABLE)
 CONTAINERS: Final = (deque, Counter, defaultdict, OrderedDict)
 """The containers that msgspec cannot decode by itself."""
 
+_DEFAULT_DICT: Final[type[defaultdict[Any, Any]]] = defaultdict
 _FACTORIES: Final = (list, dict, set, int, float, str, bool, deque, Counter, OrderedDict)
 _OPAQUE: Final = (inspect.CustomType, inspect.ExtType, inspect.RawType, inspect.MemoryViewType)
 
@@ -156,7 +157,7 @@ def factory_for(annotation: Any) -> Callable[[], Any] | None:
     plain = plain_type(annotation)
     kind = origin_of(plain)
     if kind is defaultdict:
-        return partial(defaultdict, factory_for(get_args(stored_form(plain))[1]))
+        return partial(_DEFAULT_DICT, factory_for(get_args(stored_form(plain))[1]))
     return kind if kind in (*_FACTORIES, frozenset) else None
 
 
@@ -183,7 +184,8 @@ def parts_of(annotation: Any) -> list[Any]:
     parts = [annotation]
     for part in parts:  # grows during the loop
         plain = plain_type(part)
-        inner = [*get_args(plain), *get_args(part), *field_hints(origin_of(plain)).values()]
+        arguments = () if origin_of(plain) is Literal else get_args(plain)
+        inner = [plain, *arguments, *field_hints(origin_of(plain)).values()]
         for each in inner:
             if not any(each is known for known in parts):
                 parts.append(each)

@@ -51,7 +51,7 @@ def declaration_of(cls: Any, base: type) -> Declaration:
 
 def other_attributes(machine: Any) -> list[str]:
     """Return the names of an instance's attributes and slots that are not state."""
-    names = [name for name in vars(machine) if name.isidentifier()]
+    names: list[str] = [name for name in machine.__dict__ if name.isidentifier()]
     for cls in type(machine).__mro__:
         if "__slots__" in vars(cls):
             members = vars(cls).items()

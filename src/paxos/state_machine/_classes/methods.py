@@ -53,8 +53,8 @@ from paxos.state_machine._typed.running import RUNNING
 from paxos.state_machine._typed.undo import NEWEST, Changes, Journal
 from paxos.state_machine._typed.versions import VersionedCodec
 
-if TYPE_CHECKING:
-    from paxos.state_machine._classes.application import TypedStateMachine
+Machine: TypeAlias = Any
+"""A `TypedStateMachine`, whose module imports this one."""
 
 S = TypeVar("S")
 P = ParamSpec("P")
@@ -159,6 +159,8 @@ class MachineMethod(Generic[S, P, R]):
         self._has_names = False
         self._sends_names = False
         self._twin: Self | None = None
+        self._owner: type | None = None
+        """A class whose calls have this method's form."""
 
     @overload
     def __get__(self, machine: None, owner: type) -> Self: ...
@@ -166,7 +168,7 @@ class MachineMethod(Generic[S, P, R]):
     def __get__(self, machine: S, owner: type) -> Callable[P, R]: ...
     def __get__(self, machine: S | None, owner: type) -> Self | Callable[P, R]:
         if machine is None:
-            return self.for_class(owner)
+            return self if owner is self._owner else self._for_class(owner)
         state = getattr(machine, "__dict__", {})
         if RUNNING in state:
             return MethodType(self._call_inner, machine)
@@ -184,20 +186,16 @@ class MachineMethod(Generic[S, P, R]):
             return isolated
         return self._in_transaction(machine, method, changes)
 
-    def for_class(self, owner: type) -> Self:
-        """Return this method, or a copy if this class sends the other form of calls.
-
-        :meta private:
-        """
+    def _for_class(self, owner: type) -> Self:
+        """Return this method, or a copy if this class sends the other form of calls."""
         declaration = getattr(owner, "_declaration", None)
         if declaration is None:
-            return self
-        if self._is_resolved and declaration.may_run_once == self._sends_names:
             return self
         self.resolve(may_run_once=declaration.may_run_once)
         if not self._is_resolved:  # the first class to ask decides the form
             self._sends_names = declaration.may_run_once
             self._is_resolved = True
+            self._owner = owner
         if declaration.may_run_once == self._sends_names:
             return self
         if self._twin is None:
@@ -229,7 +227,8 @@ class MachineMethod(Generic[S, P, R]):
         def run(*args: P.args, **kwargs: P.kwargs) -> R:
             """Run the method as a node does."""
             call = partial(self._function_of(machine), machine, *args, **kwargs)
-            return as_classic(changes.run, vars(machine), call)
+            answer: R = as_classic(changes.run, vars(machine), call)
+            return answer
 
         return run
 
@@ -297,7 +296,7 @@ class MachineMethod(Generic[S, P, R]):
         arguments = parameters.decode(payload.removeprefix(parameters.head))
         return max(self.since, parameters.version_needed_by(arguments)) <= version
 
-    def run(self, machine: TypedStateMachine, arguments: Struct) -> bytes:
+    def run(self, machine: Machine, arguments: Struct) -> bytes:
         """Call the method and return its encoded result. Add its name to any exception."""
         state: Any = machine.__dict__
         changes: Changes = state[Changes.KEY]
@@ -320,7 +319,7 @@ class MachineMethod(Generic[S, P, R]):
             error.add_note(f"in {self.kind} {self.name}")
             raise
 
-    def _answer(self, machine: TypedStateMachine, arguments: Struct, journal: Journal) -> bytes:
+    def _answer(self, machine: Machine, arguments: Struct, journal: Journal) -> bytes:
         try:
             answer = self._invoke(arguments, machine)
         except CommandError:
@@ -331,17 +330,15 @@ class MachineMethod(Generic[S, P, R]):
             return _ENCODED_NONE
         return journal.encode(self._answers, answer, machine.active_version)
 
-    def _warn_of_kept_changes(self, machine: TypedStateMachine) -> None:
+    def _warn_of_kept_changes(self, machine: Machine) -> None:
         changes = changes_of(machine)
         journal = changes.journal
         if journal.incidents is None or self.name in journal.incidents.not_atomic:
             return
-        if changes.has_changed_storage() or has_changed(vars(machine), changes.settled, journal):
+        if changes.has_changed_storage() or has_changed(machine.__dict__, changes.settled, journal):
             journal.incidents.record_kept_changes(self.name)
 
-    def _answer_query(
-        self, machine: TypedStateMachine, arguments: Struct, changes: Changes
-    ) -> bytes:
+    def _answer_query(self, machine: Machine, arguments: Struct, changes: Changes) -> bytes:
         journal = changes.journal
         journal.is_read_only = self._traits.is_read_only
         try:
@@ -350,8 +347,8 @@ class MachineMethod(Generic[S, P, R]):
             journal.is_read_only = False
         return journal.encode(self._answers, answer, machine.active_version)
 
-    def _invoke(self, arguments: Struct, machine: TypedStateMachine) -> R:
-        function = self._functions.get(type(machine)) or self._function_of(machine)
+    def _invoke(self, arguments: Struct, machine: Machine) -> R:
+        function = self._functions.get(machine.__class__) or self._function_of(machine)
         if self._has_keyword_only:
             return function(machine, **asdict(arguments))
         return function(machine, *astuple(arguments))
@@ -385,11 +382,11 @@ def _undoing_errors(function: Callable[..., R]) -> Callable[..., R]:
     """Wrap a command so that even a `CommandError` undoes it."""
 
     @wraps(function)
-    def run(machine: TypedStateMachine, /, *args: Any, **kwargs: Any) -> R:
+    def run(machine: Machine, /, *args: Any, **kwargs: Any) -> R:
         changes = changes_of(machine)
         if changes.journal.version == NEWEST:  # a query has called it, and keeps no change anyway
             return function(machine, *args, **kwargs)
-        in_memory = undone_on_error(vars(machine), (args, kwargs), changes.journal)
+        in_memory = undone_on_error(machine.__dict__, (args, kwargs), changes.journal)
         with changes.storage_savepoint(), in_memory:
             return function(machine, *args, **kwargs)
 
@@ -460,6 +457,11 @@ def traits_of(method: AnyMethod) -> Traits:
     return method._traits  # pyright: ignore[reportPrivateUsage] - same module
 
 
+def prepare(method: AnyMethod, cls: type) -> None:
+    """Read a method's annotations for a class. Raises `MisuseError` for an unsupported type."""
+    method.__get__(None, cls)
+
+
 def parameters_of(method: AnyMethod) -> Parameters:
     """Return what encodes the calls of a method by name. Its class must be able to run once."""
     return traits_of(method).parameters
@@ -505,6 +507,9 @@ class Operations:
         """Without `has_positions`, the class is not classic, and only `decode_call` reads calls."""
         self._methods = list(operations)
         self.by_name = {method.name: method for method in self._methods}
+        self.by_head = {NAMED + method.encoded_name: method for method in self._methods}
+        """The methods by the first bytes of a call by name."""
+
         classic = self._methods if has_positions else []
         self._by_arguments = {
             method.arguments: (method, traits_of(method).check_fields) for method in classic
@@ -557,9 +562,9 @@ class Operations:
         raise UnknownCommandError("nothing of this name can be called")
 
 
-def changes_of(machine: TypedStateMachine) -> Changes:
+def changes_of(machine: Machine) -> Changes:
     """Return the object that tracks and undoes the changes to a machine's attributes."""
-    changes: Changes = vars(machine)[Changes.KEY]
+    changes: Changes = machine.__dict__[Changes.KEY]
     return changes
 
 

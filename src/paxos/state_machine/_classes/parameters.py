@@ -75,7 +75,7 @@ class Parameters:
 
     def encode(self, args: tuple[object, ...], kwargs: dict[str, object]) -> bytes:
         """Return the payload of a call. Raises one of `INVALID` for wrong arguments."""
-        given = dict(zip(self._positional, args, strict=False))
+        given = dict(zip(self._positional, args))  # noqa: B905 - a keyword would double its time
         if len(given) < len(args):
             raise TypeError("Extra positional arguments provided")
         if kwargs:
@@ -173,7 +173,7 @@ def _field_of(parameter: Parameter, annotation: Any) -> tuple[Any, ...]:
 def _versions_used_by(value: Any) -> Iterator[int]:
     values = [value]
     for each in values:  # grows during the loop
-        kind: type = type(each)
+        kind: Any = each.__class__
         if issubclass(kind, Struct):
             values += asdict(each).values()
             for field in msgspec.structs.fields(kind):

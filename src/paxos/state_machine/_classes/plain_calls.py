@@ -23,7 +23,7 @@ _EVERY_VERSION: Final = NEWEST - 1
 
 def is_plain(machine: Any) -> bool:
     """Whether a machine is outside of any replica, whose log would fix the rules."""
-    journal: Journal = vars(machine)[Changes.KEY].journal
+    journal: Journal = machine.__dict__[Changes.KEY].journal
     return not (journal.was_made_in_replica or journal.incidents or is_in_replica())
 
 
@@ -90,8 +90,8 @@ def _check_changes(state: State, changes: Changes) -> None:
     for shape, record, _, before in changes.journal.records:
         if before is None or shape.post_init is not None:
             continue
-        for name in vars(record).keys() - shape.fields.keys() - before.keys():
-            if not hasattr(type(record), name):  # otherwise, it is a cached property
+        for name in record.__dict__.keys() - shape.fields.keys() - before.keys():
+            if not hasattr(record.__class__, name):  # otherwise, it is a cached property
                 raise MisuseError(
                     f"{type(record).__name__}.{name} is not a field, so it would not be stored: "
                     "declare it in the class, with its type and a default"

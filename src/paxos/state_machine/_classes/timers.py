@@ -84,7 +84,7 @@ class Timers(EffectHandle):
         return max(seconds - self.now(), timedelta(0))
 
     def _by_name(self, call: Call[Any]) -> bytes:
-        cls = type(self._machine)
+        cls = self._machine.__class__
         decode_call(cls, "command", call.payload, NEWEST)
         return named(cls, call.payload)
 

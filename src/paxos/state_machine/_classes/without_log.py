@@ -57,7 +57,7 @@ class WithoutLog:
             shape = shapes[chunk[:1] + name]
             value = _with_options(shape.codec.decode(data), getattr(self._machine, shape.name))
             setattr(self._machine, shape.name, shape.adopt(value, self._changes.journal))
-        self._changes.accept(vars(self._machine))
+        self._changes.accept(self._machine.__dict__)
 
     def _decode(self, kind: str, payload: bytes) -> tuple[Any, dict[str, Any]]:
         return decode_call(type(self._machine), kind, payload, self._machine.active_version)

@@ -87,7 +87,7 @@ class _NewValues:
         if home is None:
             return isinstance(value, Logged) and id(value) not in self._journal.seen
         if value is new.value and home.parent is new.parent:  # it has moved within a container
-            if issubclass(type(home.parent), list):
+            if issubclass(home.parent.__class__, list):
                 return sum(map(is_, _LIST.__iter__(home.parent), repeat(value))) > 1
             if home.place is not None and home.place == new.place:
                 return False
@@ -114,7 +114,7 @@ class _NewValues:
 
     def _is_there(self, placed: _Placed) -> bool:
         value, parent, place = placed
-        kind = type(parent)
+        kind = parent.__class__
         if issubclass(kind, dict):
             return _DICT.get(parent, place) is value
         if issubclass(kind, list):
@@ -132,7 +132,7 @@ def _mutables_in(root: object) -> Iterator[Any]:
     """Yield the mutable objects in a value, without telling the journal. Stop at a repeated one."""
     values: list[Any] = [root]
     for value in values:  # grows during the loop
-        kind: type = type(value)
+        kind = value.__class__
         if kind in _SCALARS:
             continue
         if issubclass(kind, dict | list | deque | set | bytearray):
@@ -148,7 +148,7 @@ def _mutables_in(root: object) -> Iterator[Any]:
 
 
 def _items_of(container: Any) -> Iterable[Any]:
-    kind = type(container)
+    kind = container.__class__
     if issubclass(kind, dict):
         return _DICT.values(container)
     if issubclass(kind, list):
@@ -162,7 +162,7 @@ def _is_frozen(cls: Any) -> bool:
         return bool(config.frozen)
     if hasattr(cls, "model_config"):
         return bool(cls.model_config.get("frozen"))
-    return cls.__setattr__.__name__ == "_frozen_setattrs"  # an attrs class
+    return str(cls.__setattr__.__name__) == "_frozen_setattrs"  # an attrs class
 
 
 def _kind_of(value: Any) -> str:

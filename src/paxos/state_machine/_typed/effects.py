@@ -168,7 +168,7 @@ class EffectHandle:
         self._machine = machine
         self._name = attribute.name
         self._since = attribute.since
-        self._running: Running | None = vars(machine).get(RUNNING)
+        self._running: Running | None = machine.__dict__.get(RUNNING)
 
     @property
     def _effects(self) -> Effects:

@@ -9,6 +9,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from copy import copy
 from itertools import count
+from operator import index
 from typing import Any, Final, Self, SupportsIndex
 
 from paxos.state_machine._typed.containers import Logged, NestedDict, StateDict
@@ -208,27 +209,27 @@ class StateDeque(Logged, deque[Any]):
         self.extend(values)
         return self
 
-    def __imul__(self, times: int) -> Self:
+    def __imul__(self, times: SupportsIndex) -> Self:
         items = list(self) * times
         self.clear()
         self.extend(items)
         return self
 
-    def insert(self, place: int, value: Any) -> None:
+    def insert(self, place: SupportsIndex, value: Any) -> None:
         self._log_all()
-        _DEQUE.insert(self, place, self._checked(value))
+        _DEQUE.insert(self, index(place), self._checked(value))
 
     def remove(self, value: Any) -> None:
         del self[self.index(value)]
 
     def __delitem__(self, place: SupportsIndex) -> None:  # type: ignore[override]  # as in `deque`
-        index = range(len(self))[place]
-        self._log((_DEQUE.insert, self, index, _DEQUE.__getitem__(self, index)))
-        _DEQUE.__delitem__(self, index)
+        position = range(len(self))[place]
+        self._log((_DEQUE.insert, self, position, _DEQUE.__getitem__(self, position)))
+        _DEQUE.__delitem__(self, position)
 
-    def rotate(self, steps: int = 1) -> None:
-        _DEQUE.rotate(self, steps)
-        self._log((_DEQUE.rotate, self, -steps))
+    def rotate(self, steps: SupportsIndex = 1) -> None:
+        _DEQUE.rotate(self, index(steps))
+        self._log((_DEQUE.rotate, self, -index(steps)))
 
     def reverse(self) -> None:
         _DEQUE.reverse(self)
@@ -242,7 +243,7 @@ class StateDeque(Logged, deque[Any]):
         self._log((_DEQUE.__init__, self, list(_DEQUE.__iter__(self)), self.maxlen))
 
 
-class StateCounter(Counter[Any], StateDict[Any, int]):  # type: ignore[misc]  # `Counter` wins
+class StateCounter(Counter[Any], StateDict[Any, int]):  # pyright: ignore[reportIncompatibleMethodOverride] - a counter has no `fromkeys`
     """A counter that is part of the state. `Counter` changes it through the dict's methods."""
 
     def __new__(cls, /, *items: Any, **named: Any) -> Any:
@@ -279,7 +280,7 @@ class StateDefaultDict(_PosingDict):
         return defaultdict(*items, **named)
 
     @property  # type: ignore[misc]  # `isinstance` reads it
-    def __class__(self) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride] - likewise
+    def __class__(self) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride] - for `isinstance`
         return defaultdict
 
     def copy(self) -> Any:
@@ -305,11 +306,11 @@ class StateOrderedDict(_PosingDict):
         return OrderedDict(*items, **named)
 
     @property  # type: ignore[misc]  # `isinstance` reads it
-    def __class__(self) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride] - likewise
+    def __class__(self) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride] - for `isinstance`
         return OrderedDict
 
     def copy(self) -> Any:
-        return OrderedDict(self.items())
+        return OrderedDict(dict[Any, Any](self))
 
     def __eq__(self, other: object) -> bool:
         return bool(self.copy() == copy(other))

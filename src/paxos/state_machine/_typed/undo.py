@@ -55,18 +55,18 @@ SMALL_DICT: Final = 1000
 class Journal:
     """A record of what the running command has read and changed."""
 
+    runs_once = False
+    """Whether a direct call is running that follows the rules of a command on the leader."""
+
+    undoes_rejected = False
+    """Whether a `CommandError` undoes the running command."""
+
     def __init__(self) -> None:
         self.is_open = False
         """Whether a command or query is running with undo."""
 
         self.version = NEWEST
         """The active version, while a command runs."""
-
-        self.runs_once = False
-        """Whether a direct call is running that follows the rules of a command on the leader."""
-
-        self.undoes_rejected = False
-        """Whether a `CommandError` undoes the running command."""
 
         self.is_bypassed = False
         """Whether a command is running whose changes are neither logged nor checked."""

@@ -228,7 +228,8 @@ def _name(member: tuple[str, str, str]) -> str:
 def _words_of_payload(payload: bytes, of_objects: str) -> list[str]:
     """Format a command or query. A typed call appears as its method name, then its hex bytes."""
     if not is_ask(payload):
-        return [of_objects, str(msgpack.decode(payload.removeprefix(MARK))[0]), payload.hex()]
+        name, *_ = msgpack.decode(payload.removeprefix(MARK))  # an array, or a map by name
+        return [of_objects, str(name), payload.hex()]
     f, key, value, expected = decode_ask(payload)
     if f == "put" and value and len(value) > MAX_VALUE_BYTES and not value.strip("."):
         return ["fill", key, str(len(value))]
