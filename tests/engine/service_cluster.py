@@ -32,6 +32,8 @@ TIMING = Timing(interval=0.5, window=2.0)
 SLOTS = 4
 """The pipeline window. It is small, so that a membership change soon takes effect."""
 
+SEGMENT_BYTES = 1 << 15
+
 COUNT = Ask(0, Ledger.count.call("tea").payload, stale=False)
 
 
@@ -44,7 +46,7 @@ def configurations_of(names):
     return Configurations.fixed(Configuration.of(Member(name, f"of {name}") for name in names))
 
 
-def new_archive(name, configurations, root=None):
+def new_archive(name, configurations, root=None, segment_bytes=SEGMENT_BYTES):
     """Return an empty store in the directory `root`, or else on a simulated disk."""
     disk = None if root else SimulatedDisk()
     path = Path(root or "/") / name
@@ -55,7 +57,7 @@ def new_archive(name, configurations, root=None):
         configurations,
         window=SLOTS,
         secret=SECRET,
-        segment_bytes=1 << 15,
+        segment_bytes=segment_bytes,
         manifest_bytes=1 << 12,
         disk=disk,
     )
@@ -80,6 +82,7 @@ class Cluster:
         batch=512,
         queue=8192,
         timing=TIMING,
+        segment_bytes=SEGMENT_BYTES,
         **options,
     ):
         self.now = 0.0
@@ -101,7 +104,7 @@ class Cluster:
         configurations = configurations_of(names)
         options = {"value_bytes": 100, "snapshot_entries": 1000, "nonce": 0.5, **options}
         for name in names:
-            self.archives[name] = new_archive(name, configurations, root)
+            self.archives[name] = new_archive(name, configurations, root, segment_bytes)
             store = self.archives[name].store
             identity = Identity("shop", name, f"of {name}")
             limits = Limits(window=SLOTS, batch=batch, queue=queue)

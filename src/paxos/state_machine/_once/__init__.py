@@ -3,10 +3,10 @@
 The life of such a command:
 
 1. **Evaluate.** The leader admits the call (`_engine/once/pipeline.py`). Its worker thread runs the
-   command on a fork of the state (`_engine/once/evaluate.py`). That yields a `RecordStep`: the result,
-   the changes, and the timers and jobs. The fork takes the changes at once, so the next command
-   need not wait for the log.
-2. **Record.** Consecutive steps form a `EffectRecord`, which names the step before its first
+   command on a fork of the state (`_engine/once/evaluate.py`). That yields a `RecordStep`: the
+   result, the changes, and the timers and jobs. The fork takes the changes at once, so the next
+   command need not wait for the log.
+2. **Record.** Consecutive steps form an `EffectRecord`, which names the step before its first
    (`records.py`).
 3. **Propose.** The record goes into the log, in parts if it is large (`_engine/once/chain.py`).
 4. **Apply.** Every node applies the steps to its tree, without the user's code (`applier.py`). A
