@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar, assert_never
 
+from paxos._engine.boundary.crossing import Crossing, activation_request
 from paxos._engine.calls.admission import Admission
 from paxos._engine.calls.long_poll import Query
 from paxos._engine.calls.query_job import RunQueries
@@ -74,7 +75,7 @@ from paxos._engine.reports.readiness import not_ready_reason
 from paxos._engine.reports.stats import Stats
 from paxos._engine.storage.database_checks import DatabaseChecks
 from paxos._engine.storage.migration_trials import MigrationTrials
-from paxos._wire.peers import DatabaseMessage, Part
+from paxos._wire.peers import ConversionMessage, DatabaseMessage, Part
 from paxos._wire.rpc import (
     Ask,
     AskAppliedBelow,
@@ -142,9 +143,7 @@ from paxos.state_machine._calls.markers import ACKNOWLEDGMENT, COMPARISON
 from paxos.state_machine._calls.sessions import (
     FROM_CLIENTS,
     REQUEST_OVERHEAD,
-    ActivateVersion,
     Origin,
-    encode_request,
 )
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk.migrations import runs_migrations
@@ -185,6 +184,7 @@ class Controls(NamedTuple):
     catch_up: CatchUp
     schedule: SnapshotSchedule
     may_activate: Callable[[int], bool]
+    crossing: Crossing
 
 
 class LogService(Generic[M]):
@@ -305,6 +305,9 @@ class LogService(Generic[M]):
         self._refused: dict[str, float] = {}
         """The peers that refuse this node's connections, and when each last did."""
 
+        self._crossing = Crossing(
+            machine, self._requests, store, self._connected, self._schedule.hurry, self._out
+        )
         self._pipeline = self._new_pipeline(max_command_seconds)
         if self.is_outdated:
             self._retire()
@@ -324,7 +327,7 @@ class LogService(Generic[M]):
         return Pipeline(
             self._machine,
             self._requests,
-            Routing(self._requests),
+            Routing(self._requests, self._crossing),
             self.quota,
             self._out,
             Outlets(self._append, self._submit_to_log, self._refusal, self._preface.unix_time),
@@ -352,6 +355,7 @@ class LogService(Generic[M]):
             self._catch_up,
             self._schedule,
             self._may_activate,
+            self._crossing,
         )
 
     # Properties for the driver.
@@ -470,6 +474,7 @@ class LogService(Generic[M]):
             election_due,
             batches_due,
             self._admission.expires_at,
+            self._crossing.due,
             self._leader_transfer.due,
             self._members.heartbeat_due,
             self._requests.due,
@@ -583,6 +588,8 @@ class LogService(Generic[M]):
         if isinstance(part, DatabaseMessage):
             self._database.receive(sender, part)
             self._advance_migrations()
+        elif isinstance(part, ConversionMessage):
+            self._crossing.receive(sender, part)
         elif self._trust.may.follow:
             self._catch_up.allow_for(self.node.heartbeats.timing)
             self._catch_up.receive(sender, part, self.node.log.chosen_below, self._now)
@@ -596,6 +603,7 @@ class LogService(Generic[M]):
 
     def _on_peer_change(self, input: PeerConnected | PeerLost | RefusedByNode) -> None:
         self._database.forget(input.node_id)
+        self._crossing.forget(input.node_id, self._now)
         match input:
             case PeerConnected(node_id, version, incarnation):
                 self._members.incarnations[node_id] = incarnation
@@ -925,7 +933,7 @@ class LogService(Generic[M]):
             self._database.begin(client, AskToActivate(number, version, call.request_id), self._now)
             self._advance_migrations()
         else:
-            request = encode_request(ActivateVersion(version, number))
+            request = activation_request(self.replica, version, number)
             self._propose(client, Submit(number, request))
 
     def _advance_migrations(self) -> None:
@@ -1030,7 +1038,8 @@ class LogService(Generic[M]):
         """Pass the clients' requests on to the machine."""
         replica = self._requests.replica
         self._held_until = NEVER
-        if self._is_taking_over or self._first_entry.rest or self._pipeline:
+        is_crossing = not self._crossing.is_done
+        if self._is_taking_over or self._first_entry.rest or self._pipeline or is_crossing:
             self._prepare_for_calls()
         has_requests = self._admission.has_commands or self._reading.waiting
         has_work = has_requests or replica.is_blank or self._members.waiting or self._out.orders
@@ -1083,6 +1092,9 @@ class LogService(Generic[M]):
             return
         if self._first_entry.rest:
             self._first_entry.propose_rest(self.replica, self._now)
+        if not self._crossing.is_done:
+            leads = self.leads and self._trust.may.lead and not self._is_taking_over
+            self._crossing.advance(self._now, leads=leads and not self.is_stopping)
         if self._pipeline is not None:
             self._advance_pipeline(self._pipeline)
 

@@ -69,6 +69,23 @@ class Conversions(Wire, tag="conversions", frozen=True):
 
 DatabaseMessage: TypeAlias = CheckScripts | ScriptsChecked | Conversions
 
+# The boundary between calls and records.
+
+
+class AskConversion(Wire, tag="ask conversion", frozen=True):
+    """The leader asks for a `ConversionReport`."""
+
+
+class ConversionReport(Wire, tag="conversion", frozen=True):
+    """Says whether the sender's code can work with records, and what it has converted."""
+
+    allows_records: bool
+    digest: Annotated[bytes, Meta(max_length=64)]
+    """Empty until a snapshot has the converted state."""
+
+
+ConversionMessage: TypeAlias = AskConversion | ConversionReport
+
 # Stale data directories.
 
 
@@ -137,7 +154,7 @@ class Digests(Wire, tag="digests", frozen=True):
     report: Value
 
 
-Part: TypeAlias = SnapshotMessage | DatabaseMessage
+Part: TypeAlias = SnapshotMessage | DatabaseMessage | ConversionMessage
 """The messages that a service sends and receives."""
 
 PeerReport: TypeAlias = DiskMessage | HeadroomReport | ClockReport | Unreachable | Digests

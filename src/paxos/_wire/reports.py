@@ -79,6 +79,12 @@ class ClassReport(NamedTuple):
     gap_seconds: float = 0.0
     """The TTLs, delays and timers that wait for the confirmation of a gap, and its length."""
 
+    stage: str = "classic"
+    """Or "converting", "converted", or "once" if the class has never run on every node."""
+
+    disagreement: str = ""
+    """Why the leader refuses commands, if the members have converted different states."""
+
 
 class MemoryReport(NamedTuple):
     """The memory of a process and of its objects. 0 means unknown, or no limit."""

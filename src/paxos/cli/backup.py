@@ -31,6 +31,7 @@ from paxos.runtime._config.cluster_file import read_cluster_file
 from paxos.runtime._message_network.settings import on_network
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.key_values import KeyValues
+from paxos.state_machine._once.switch import missing_class
 from paxos.state_machine._replica.replica import Make
 from paxos.state_machine._typed.versions import version_text
 
@@ -59,8 +60,8 @@ def _back_up_directories(options: argparse.Namespace, out: Output) -> Answer:
     if options.node is not None:
         raise MisuseError("a data directory belongs to a single node: omit --node")
     data_dirs: list[Path] = options.data_dir
-    name, data_dir = max((machine_in(path), path) for path in data_dirs)  # some may have no name
-    machine = machine_named(name, data_dir, options.own)
+    name = max(map(machine_in, data_dirs))  # some may have no name
+    machine = machine_named(name, options.own)
     result = rescue(
         data_dirs,
         options.file,
@@ -172,10 +173,10 @@ def _as_json(info: LogBackup) -> dict[str, Any]:
     }
 
 
-def machine_named(name: str, data_dir: Path, user_class: str | None) -> Make[StateMachine]:
+def machine_named(name: str, user_class: str | None) -> Make[StateMachine]:
     """Return the state machine class with this name, with shared objects added if possible.
 
-    Raises `MisuseError` for a user's class that was not given with `--with`.
+    Without `--with`, a user's class gets a stand-in, which suffices once the log has records.
     """
     # Importing the objects is slow, and only this function needs them.
     from paxos.objects._node.combined import EmptyMachine, with_objects  # noqa: PLC0415 - see above
@@ -188,7 +189,4 @@ def machine_named(name: str, data_dir: Path, user_class: str | None) -> Make[Sta
     for entry_point in entry_points(group="plain_paxos.state_machines", name=name):
         make: Make[StateMachine] = entry_point.load()
         return make
-    raise MisuseError(
-        f"{data_dir} holds the state of your class {name}: specify its file, as in --with "
-        f"my.py:{name}"
-    )
+    return with_objects(missing_class(name))

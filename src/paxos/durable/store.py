@@ -261,6 +261,14 @@ class Store:
                 self._serial = serial
                 self._state = state
 
+    @property
+    def has_earlier_format(self) -> bool:
+        """Whether the release that wrote this store can still open it.
+
+        :meta private:
+        """
+        return self._has_earlier_format
+
     def upgrade_format(self) -> None:
         """Give the store the current format, which releases that lack it refuse to open.
 

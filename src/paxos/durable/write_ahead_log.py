@@ -194,6 +194,11 @@ class WriteAheadLog:
         """Whether the log accepts batches: it is open, and nothing has failed."""
         return self._guard.is_usable
 
+    @property
+    def has_earlier_format(self) -> bool:
+        """Whether the release that wrote this log can still open it."""
+        return self._store.has_earlier_format
+
     def upgrade_format(self) -> None:
         """Give the log the current format: see `Store.upgrade_format`. Any change does this too."""
         with self._guard.turn(), self._guard.final:

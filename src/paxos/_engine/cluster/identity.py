@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from paxos._engine.leadership.preface import (
     Preface,
+    first_mode,
     first_version,
     needs_first_entry,
-    starts_with_records,
 )
 from paxos._wire.reports import NodeInfo
 from paxos._wire.rpc import Identify, LogCall
@@ -26,6 +26,7 @@ from paxos.log.events import Append
 from paxos.state_machine._calls.sessions import (
     MAX_POSITION,
     ActivateVersion,
+    KeepCalls,
     Origin,
     Request,
     StartRecords,
@@ -48,7 +49,8 @@ one.
 _MAX_OBJECTS_VERSION: Final = 15
 """An encoded origin has four bits for the version of shared objects."""
 
-_START_RECORDS: Final = encode_request(StartRecords())
+_MODES: Final = {(), (encode_request(StartRecords()),), (encode_request(KeepCalls()),)}
+"""What may follow the origin in an entry that has no command."""
 
 
 def is_identify(call: LogCall) -> bool:
@@ -152,7 +154,7 @@ def why_not_grow(in_file: Collection[str]) -> str:
 def is_only_origin(entry: Entry[bytes]) -> bool:
     """Whether an entry only starts a cluster, so that the log belongs to no state machine yet."""
     with suppress(MalformedError):
-        if isinstance(entry, Commands) and entry.commands[1:] in {(), (_START_RECORDS,)}:
+        if isinstance(entry, Commands) and entry.commands[1:] in _MODES:
             request = decode_request(entry.commands[0])
             return isinstance(request, ActivateVersion) and request.version >= BOOTSTRAP
     return False
@@ -264,8 +266,7 @@ class FirstEntry:
             objects = min(objects, supported)
         packed = BOOTSTRAP + objects * MAX_POSITION + origin.position
         requests: list[Request] = [ActivateVersion(packed, origin.cluster_id)]
-        if starts_with_records(replica):
-            requests.append(StartRecords())
+        requests += first_mode(replica)
         preface: list[bytes] = []
         if objects:
             preface = self._preface.commands(replica, partial(knows, version_of(objects, 1)))

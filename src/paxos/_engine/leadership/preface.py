@@ -13,7 +13,15 @@ from typing import TYPE_CHECKING, Any, Final
 from paxos._engine.leadership.wall_clocks import MajorityClock
 from paxos._engine.pacing.budget import stopped_clock
 from paxos.state_machine._calls.composite import Composite, own_machine
-from paxos.state_machine._calls.sessions import ActivateVersion, ClientRequest, encode_request
+from paxos.state_machine._calls.sessions import (
+    ActivateVersion,
+    ClientRequest,
+    KeepCalls,
+    Request,
+    StartRecords,
+    encode_request,
+)
+from paxos.state_machine._classes.mode import Mode
 from paxos.state_machine._typed.versions import OBJECTS_MARK, parts_of, version_of
 
 if TYPE_CHECKING:  # clients must not load the replica
@@ -40,16 +48,21 @@ def first_version(replica: Replica[Any], peer_versions: Iterable[int]) -> int:
     return min(parts_of(version)[1] for version in (replica.machine.version, *peer_versions))
 
 
-def starts_with_records(replica: Replica[Any]) -> bool:
-    """Whether the first entry lets the user's class run on the leader only.
+def first_mode(replica: Replica[Any]) -> list[Request]:
+    """Return what the first entry says about where the user's class runs.
 
-    A restored cluster has a state, so it needs a boundary.
+    A restored cluster has a state, so it needs a boundary, unless the backup has records.
     """
     # Clients import this module too, and must not load the replica.
     from paxos.state_machine._replica.replica import RESTORED_FROM, executor_of  # noqa: PLC0415 - see above
 
-    may_run_once = executor_of(replica).switch.blueprint is not None
-    return may_run_once and replica.applied_below < RESTORED_FROM
+    match executor_of(replica).switch.mode:
+        case Mode.ONCE:
+            return [StartRecords()] if replica.applied_below < RESTORED_FROM else []
+        case Mode.FLAGGED | Mode.HAS_ATTRIBUTES:
+            return [KeepCalls()]
+        case Mode.ALWAYS_CLASSIC:
+            return []
 
 
 def needs_first_entry(replica: Replica[Any]) -> bool:

@@ -192,6 +192,10 @@ class Pipeline:
             self._runner.begin(recorded, log.ballot)
         while route is Route.PROPOSE and self._runner.waiting:
             self._forward(self._runner.waiting.popleft())
+        if route is Route.REFUSE:
+            requests = [task.request for task in self._take_calls()]
+            self._clients.give_up(requests, partial(Declined, reason=self._routing.refusal))
+            self._answered += len(requests)
 
     def _start_job(self, chain: Chain, now: float) -> None:
         recorded = chain.recorded

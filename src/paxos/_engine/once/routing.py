@@ -2,8 +2,11 @@
 
 from enum import Enum, auto
 
+from paxos._engine.boundary.crossing import Crossing
 from paxos._engine.calls.requests import PendingRequests
 from paxos.state_machine._once.recorded import recorded_of
+from paxos.state_machine._once.switch import is_own_active
+from paxos.state_machine._replica.replica import executor_of
 
 
 class Route(Enum):
@@ -16,18 +19,36 @@ class Route(Enum):
     """It proposes the call, which every node then runs."""
 
     HOLD = auto()
-    """It does not know yet."""
+    """It waits for the first entry, or for the seal."""
+
+    REFUSE = auto()
+    """No seal can come without the operator."""
 
 
 class Routing:
     """The log says which way its class runs."""
 
-    def __init__(self, requests: PendingRequests) -> None:
+    def __init__(self, requests: PendingRequests, crossing: Crossing) -> None:
         self._requests = requests
+        self._crossing = crossing
+
+    @property
+    def refusal(self) -> str:
+        """The reason for `Route.REFUSE`."""
+        return self._crossing.disagreement
 
     def route(self) -> Route:
         """Return the route by the entries that this node has applied."""
         replica = self._requests.replica
-        if recorded_of(replica.machine) is not None:
-            return Route.EVALUATE
-        return Route.HOLD if replica.is_blank else Route.PROPOSE
+        recorded = recorded_of(replica.machine)
+        if recorded is not None:
+            if recorded.is_sealed:
+                return Route.EVALUATE
+            return Route.REFUSE if self.refusal else Route.HOLD
+        if replica.is_blank:
+            return Route.HOLD
+        if not is_own_active(replica.machine):  # the log answers that the command is unknown
+            return Route.PROPOSE
+        is_kept = self._requests.sessions.keeps_calls and not self._crossing.has_proposed_boundary
+        can_run = not executor_of(replica).switch.why_no_replay
+        return Route.PROPOSE if is_kept and can_run else Route.HOLD

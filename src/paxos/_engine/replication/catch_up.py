@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from paxos._engine.calls.requests import PendingRequests, command_bytes_of
 from paxos._engine.events import AnyTask, Client, JobDone, Note, Outputs, Restore, StoreView
 from paxos._engine.pacing.timeouts import stretched
+from paxos._engine.storage.classic_copy import KeepClassicState, is_unsaved
 from paxos._engine.storage.disk_procedures import REFUSALS, Procedures, Steps
 from paxos._engine.storage.snapshot_taking import NO_SNAPSHOT, SnapshotTaking, info_of
 from paxos._engine.storage.storage_upkeep import EndLoan, StorageUpkeep, is_partial
@@ -28,7 +29,9 @@ from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._disk.stored import adapt, durable_receipts, prepare
 from paxos.state_machine._errors import causes_of
-from paxos.state_machine._replica.replica import Replica, Restored
+from paxos.state_machine._once.recorded import recorded_of
+from paxos.state_machine._once.switch import is_own_active
+from paxos.state_machine._replica.replica import Replica, Restored, executor_of
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES, Description, decode_description
 from paxos.store._disk_tasks import (
     AddPiece,
@@ -159,7 +162,7 @@ class CatchUp:
         is_on_disk = durable_receipts(requests.replica.machine) is not None
         storage = StorageUpkeep(requests, store.snapshot) if is_on_disk else None
         self.taking = SnapshotTaking(requests, self._procedures, store, every, storage)
-        self._fetching = SnapshotFetching(requests, self._procedures, self.taking)
+        self._fetching = SnapshotFetching(requests, self._procedures, self.taking, store)
         self._requests = requests
         self._out = out
         self._piece_bytes = piece_bytes
@@ -182,13 +185,20 @@ class CatchUp:
 
         With a `node_id`, writing waits for that member's turn.
         """
-        if not self._trust.may.snapshot:
+        if not self._trust.may.snapshot or self._awaits_tree():
             return
         own_below = self._requests.replica.applied_below
         if self.taking.in_progress:
             self.taking.resume()
         elif self._fetching.yields_to(own_below):
             self.taking.begin(node_id, now, is_whole=is_whole)
+
+    def _awaits_tree(self) -> bool:
+        """Whether a snapshot would end a conversion in one long step, or could not be loaded."""
+        replica = self._requests.replica
+        switch = executor_of(replica).switch
+        is_classic = is_own_active(replica.machine) and recorded_of(replica.machine) is None
+        return switch.is_converting or (is_classic and bool(switch.why_no_replay))
 
     def begin_read(self, steps: Iterator[None]) -> bool:
         """Take these steps in place of a snapshot. Return False if one is in the way."""
@@ -266,7 +276,8 @@ class CatchUp:
         if slot == 0 and self._needs_first_snapshot(recipient):
             self.begin_snapshot()
             self._has_begun_seed = self.taking.in_progress
-        task = _LendSnapshot if slot == 0 and self._must_seed(recipient) else ReadEntries
+        needs_snapshot = (slot == 0 and self._must_seed(recipient)) or self._is_replaced(slot)
+        task = _LendSnapshot if needs_snapshot else ReadEntries
         self._reading_for[recipient] = now
         try:
             found: Entries | SnapshotInfo | None = yield task(recipient, slot, now)
@@ -280,6 +291,15 @@ class CatchUp:
             page_bytes = sum(command_bytes_of(proposal.value) for proposal in page.proposals)
             if page_bytes > LARGE_PAGE_BYTES:
                 self._large_pages[recipient] = slot, now
+
+    def _is_replaced(self, slot: int) -> bool:
+        """Whether a sealed state covers this slot. The peer's class may be edited by now."""
+        machine = self._requests.replica.machine
+        recorded = recorded_of(machine)
+        conversion = None if recorded is None else recorded.conversion
+        if conversion is None or not conversion.is_sealed or slot > conversion.slot:
+            return False
+        return self._trust.may.send_snapshot and not is_unsaved(machine, self._store)
 
     def _needs_first_snapshot(self, recipient: str) -> bool:
         """Whether to take a snapshot for a new node, whose class may lack the older versions."""
@@ -389,7 +409,11 @@ class SnapshotFetching:
     """
 
     def __init__(
-        self, requests: PendingRequests, procedures: Procedures, taking: SnapshotTaking
+        self,
+        requests: PendingRequests,
+        procedures: Procedures,
+        taking: SnapshotTaking,
+        store: StoreView,
     ) -> None:
         self.now = 0.0
         self.known_below = 0
@@ -399,6 +423,7 @@ class SnapshotFetching:
         self._requests = requests
         self._procedures = procedures
         self._taking = taking
+        self._store = store
         self._procedure: Steps | None = None
         self._info = NO_SNAPSHOT
         """The snapshot that is being fetched."""
@@ -574,6 +599,12 @@ class SnapshotFetching:
             else:
                 self._refused.append(info.description)
             raise
+        if self._requests.replica.applied_below and is_unsaved(restored.machine, self._store):
+            try:
+                yield KeepClassicState()
+            except REFUSALS:
+                self._back_off()
+                raise
         self._retry_delay = FIRST_RETRY_DELAY
         if not self.is_useful(self._sender, info.chosen_below):
             return None  # this node has learned those slots in the meantime

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from paxos._engine.calls.requests import PendingRequests
 from paxos._engine.events import Note, StoreView
+from paxos._engine.storage.classic_copy import KeepClassicState, is_unsaved
 from paxos._engine.storage.disk_procedures import REFUSALS, Procedures, Steps
 from paxos._engine.storage.storage_upkeep import StorageUpkeep
 from paxos.heartbeat import NEVER
@@ -17,6 +18,7 @@ from paxos.state_machine._calls.composite import Composite
 from paxos.state_machine._disk.stored import snapshots_of
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._replica.snapshots import Description, SnapshotStream, encode_description
+from paxos.state_machine._trust import Doubt
 from paxos.store._disk_tasks import AddChunk, BeginSnapshot, DiskTask, DropSnapshot, FinishSnapshot
 from paxos.store._snapshot_info import SnapshotInfo, max_log_bytes
 from paxos.store._task_results import TaskRefusedError
@@ -108,7 +110,8 @@ class SnapshotTaking:
             return
         self.count_from(replica.applied_below)
         turn_seconds = (self._size() // TURN_BYTES) * TURN
-        if turn_seconds and replica.applies_during_snapshots:
+        is_awaited = is_unsaved(replica.machine, self._store)  # commands wait for a quorum's
+        if turn_seconds and replica.applies_during_snapshots and not is_awaited:
             members = replica.configurations.newest.members
             members_ahead = [member for member in members if member.node_id < node_id]
             if members_ahead:
@@ -165,6 +168,7 @@ class SnapshotTaking:
         try:
             with self._keep_log_on_error(), snapshots_of(replica.machine, are_partial=is_partial):
                 stream = replica.snapshot()
+            keeping = self._tasks_to_keep_classic_state()
             covered_commands = storage.receipts.applied if storage else 0
             chunks = self._chunks(stream)
             if not replica.applies_during_snapshots:
@@ -172,6 +176,7 @@ class SnapshotTaking:
                 chunks = iter(gathered)
             if self.resume_at < NEVER:
                 yield None  # until `resume`
+            yield from keeping
             has_begun_writing = True
             yield BeginSnapshot()
             for chunk in chunks:
@@ -196,6 +201,12 @@ class SnapshotTaking:
         self.resume_at = NEVER
         if stream is not None:
             stream.close()
+
+    def _tasks_to_keep_classic_state(self) -> list[DiskTask]:
+        """A node without its directory has nothing to copy, but must be able to send a backup."""
+        has_directory = Doubt.NO_DIRECTORY not in self._requests.trust.doubts
+        is_needed = has_directory and is_unsaved(self._requests.replica.machine, self._store)
+        return [KeepClassicState()] if is_needed else []
 
     def _gather(self, chunks: Iterator[bytes]) -> Generator[None, None, list[bytes]]:
         """Pause the replica and read all chunks into memory, one per step of the node."""

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Mapping
 
 from paxos._wire.rpc import LogStatus
+from paxos.cli._status.boundary import boundary_findings
 from paxos.cli.status import Described, Details
 from paxos.runtime._monitors.class_report import (
     describe_frozen_time,
@@ -26,8 +27,7 @@ def class_findings(
         if name in members and node.metrics is not None
     }
     reports = list(by_member.values())
-    notices: list[str] = []
-    problems: list[str] = []
+    notices, problems = boundary_findings(members, by_member)
     if not logs or not reports:
         return notices, problems
 

@@ -1,6 +1,6 @@
 """Connects the records of a user's class with the timers, queues and locks of the objects."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import override
 
@@ -109,6 +109,25 @@ class ObjectsHost(RecordHost):
             return False
         change(objects, objects.cancel_call, stored)
         return True
+
+    @override
+    def rewrite_calls(self, rewrite: Callable[[bytes], bytes]) -> Iterator[None]:
+        objects = self._objects
+        for timer in [*objects.calls, *objects.failed_timers]:
+            change(objects, self._rewrite_call, timer, rewrite)
+            yield
+
+    def _rewrite_call(self, timer: Timer, rewrite: Callable[[bytes], bytes]) -> None:
+        objects = self._objects
+        if timer in objects.calls:
+            old = objects.calls[timer]
+            objects.calls[timer] = new = rewrite(old)
+            objects.sizes.replace_call(timer[2], old, new)
+        else:
+            old, reason = objects.failed_timers[timer]
+            new = rewrite(old)
+            objects.failed_timers[timer] = new, reason
+            objects.failed_bytes += len(new) - len(old)
 
     @override
     def keep_failed(self, timer: DueTimer, reason: bytes) -> str:

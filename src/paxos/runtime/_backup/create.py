@@ -34,6 +34,11 @@ from paxos.durable.errors import CorruptError, StorageError
 from paxos.durable.segment_files import Manifest, is_of_a_log
 from paxos.durable.store import STATE_FILE
 from paxos.errors import FaultError, MisuseError
+from paxos.runtime._backup.conversion import (
+    describe_other_conversion,
+    merge_across_seal,
+    require_class,
+)
 from paxos.runtime._backup.database import database_in, pinned
 from paxos.runtime._backup.format import (
     BackupError,
@@ -43,7 +48,7 @@ from paxos.runtime._backup.format import (
     write_backup,
     write_stream,
 )
-from paxos.runtime._backup.merge import Merged, UnmatchedEntryError, merge, require_one_cluster
+from paxos.runtime._backup.merge import Merged, UnmatchedEntryError, require_one_cluster
 from paxos.runtime._backup.metadata import LogBackup
 from paxos.runtime._backup.recorded import check_replay, why_outvoted
 from paxos.runtime._backup.round_trip import checked_chunks
@@ -367,10 +372,11 @@ def rescue(
         machine_name = name_of(make())
         for survivor in survivors:
             survivor.require_machine(machine_name)
+        require_class(make, survivors)
         require_one_cluster(survivors, new_replica)
         differences = _set_outvoted_aside(survivors)
         survivors.sort(key=lambda survivor: why_outvoted(survivor) is not None)
-        rebuild = partial(_rebuild, new_replica, from_start=not check_heaps)
+        rebuild = partial(_rebuild, new_replica, from_start=not check_heaps, salvage=salvage)
         replica, merged, difference = rebuild(survivors)
         if is_ahead(replica.machine) and not salvage:
             del replica  # and with it, its copy of the database
@@ -383,6 +389,7 @@ def rescue(
         if not check_heaps:
             _require_earlier_state(replica)
         damage = [line for survivor in survivors for line in survivor.damage]
+        differences += describe_other_conversion(replica)
         if damage and not replica.applied_below:
             raise BackupError(
                 "no backup was written, because neither a snapshot nor the start of the log is "
@@ -437,17 +444,22 @@ def _describe_replay(difference: Difference) -> str:
 
 
 def _rebuild(
-    new_replica: Callable[[], Replica[M]], survivors: Sequence[Survivor], *, from_start: bool
+    new_replica: Callable[[], Replica[M]],
+    survivors: Sequence[Survivor],
+    *,
+    from_start: bool,
+    salvage: bool,
 ) -> _Rebuilt[M]:
-    """Merge the logs, up to any vote that the database shows was not chosen."""
+    """Merge the logs, up to any entry that does not fit the database or a salvaged conversion."""
     replica = new_replica()
+    merge = partial(merge_across_seal, survivors, from_start=from_start, salvage=salvage)
     check = check_replay(replica, max(survivors, key=lambda survivor: survivor.start))
     with suppress(UnmatchedEntryError):
-        merged = merge(survivors, replica, from_start=from_start)
+        merged = merge(replica)
         return replica, merged, check.difference
     unmatched_slot = replica.applied_below
     replica = new_replica()
-    return replica, merge(survivors, replica, from_start=from_start, below=unmatched_slot), None
+    return replica, merge(replica, below=unmatched_slot), None
 
 
 def _rebuild_with_later_log(

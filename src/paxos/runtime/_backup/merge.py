@@ -18,7 +18,7 @@ from paxos.runtime._backup.survivor import Survivor
 from paxos.runtime._data_dir.machine import place_in
 from paxos.state_machine._disk.stored import is_ahead
 from paxos.state_machine._errors import MachineError
-from paxos.state_machine._replica.replica import Replica, borrow_storage
+from paxos.state_machine._replica.replica import Replica, borrow_storage, executor_of
 from paxos.state_machine._replica.snapshots import decode_description
 
 
@@ -33,7 +33,7 @@ class Merged(NamedTuple):
 
 
 class UnmatchedEntryError(BackupError):
-    """The database has run other commands than those of an entry, or has no receipts for them."""
+    """An entry does not fit the state, as if a database has run other commands in its place."""
 
 
 def merge(
@@ -82,7 +82,7 @@ def _apply(replica: Replica[Any], entry: Entry[bytes]) -> None:
     try:
         replica.apply(replica.applied_below, entry)
     except MachineError as error:
-        if is_ahead(replica.machine):
+        if is_ahead(replica.machine) or executor_of(replica).switch.has_other_digest:
             raise UnmatchedEntryError(str(error)) from error
         raise
 

@@ -42,6 +42,7 @@ class ClassMonitor:
         timed = timed_machine(self._service)
         storage = scripted_storage_of(self._service.replica.machine)
         gap_seconds, held_timers = self._unconfirmed_gap()
+        crossing = controls_of(self._service).crossing
         return ClassReport(
             dropped=incidents_of(self._service.replica.machine).dropped,
             failed_timers=0 if timed is None else timed.count_kept_timers(),
@@ -49,6 +50,8 @@ class ClassMonitor:
             index_sqlite=0 if storage is None else storage.index_release(),
             held_timers=held_timers,
             gap_seconds=gap_seconds,
+            stage=crossing.stage,
+            disagreement=crossing.disagreement,
         )
 
     def _unconfirmed_gap(self) -> tuple[float, int]:

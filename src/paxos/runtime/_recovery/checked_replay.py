@@ -226,10 +226,14 @@ class CheckedReplay:
                 self.verdict_file.write(replace(self.history, wants_marker=True))
 
     def _prepare_probation(self, rewrite: Rewrite) -> None:
-        """Raise `ChangedReplayError` if no peer could confirm the replay."""
+        """Raise `ChangedReplayError` if no peer could confirm the replay.
+
+        Asking one writes to the log, after which an earlier release could not open it.
+        """
         members = self._store.state.configurations.newest.quorums.members
         is_alone = members == (self._node_id,)
-        if is_alone or self._check.rewrites.changes_answers(self.history.answers.below):
+        cannot_ask = is_alone or files_of(self._store).has_earlier_format
+        if cannot_ask or self._check.rewrites.changes_answers(self.history.answers.below):
             raise self._check.rewrites.error(rewrite, self._node_id)
 
     def saves_quickly(self, record: RunRecord) -> bool:

@@ -57,8 +57,13 @@ def keep_earlier_state(disk: Disk, data_dir: Path) -> None:
 
     Raises `StorageError`, and then leaves no unfinished copy behind.
     """
+    copy_log(disk, data_dir, EARLIER_STATE)
+
+
+def copy_log(disk: Disk, data_dir: Path, name: str) -> None:
+    """Like `keep_earlier_state`, into the subdirectory of this name."""
     with Directory(disk, data_dir) as source:
-        _copy_log(disk, source, _files_of_log(source), data_dir / EARLIER_STATE)
+        _copy_log(disk, source, _files_of_log(source), data_dir / name)
 
 
 def move_earlier_state(disk: Disk, data_dir: Path, place: Path) -> None:

@@ -3,6 +3,7 @@
 import logging
 import secrets
 import time
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -12,9 +13,11 @@ from paxos._engine.cluster.identity import is_only_origin
 from paxos._engine.cluster.rollback_detection import PeerDisks
 from paxos._engine.divergence.rewrites import Refusing
 from paxos._engine.peers.affiliation import Affiliation
+from paxos._engine.storage.classic_copy import KeepClassicState
 from paxos._engine.storage.storage_upkeep import is_partial
 from paxos._history.heap_repair import repair_or_warn
 from paxos.durable import Disk, FullError
+from paxos.durable.disk import real_disk
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands, is_joiner
 from paxos.messages import Proposal
@@ -29,6 +32,7 @@ from paxos.runtime._data_dir.revocations import Revocations
 from paxos.runtime._data_dir.running import CrashWatch
 from paxos.runtime._driver.loading import made_on_the_loop
 from paxos.runtime._recovery.checked_replay import CheckedReplay
+from paxos.runtime._recovery.classic_state import check_conversion, keep_classic_state
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._classes.application import StateMachine, name_of
@@ -85,10 +89,13 @@ class Recovered:
     """By these, the workers of `join(shared=True)` recognize their node."""
 
     revocations: Revocations
+    keep_classic_state: Callable[[], None]
 
     def perform(self, task: DiskTask) -> object:
         """Run a disk task. This call blocks."""
         self.checked_replay.before_task(task)
+        if isinstance(task, KeepClassicState):
+            self.keep_classic_state()
         return self.archive.perform(task)
 
     def commit(self) -> None:
@@ -158,8 +165,9 @@ def recover(
         snapshot_bytes = _snapshot_bytes_in_memory(store, is_on_disk=is_on_disk)
         with advising_on_memory(snapshot_bytes, store.log_bytes, memory.size):
             checked_replay.replay(archive.stored_chunks(CHUNK_BYTES))
-        checked_replay.finish()
         _check_schema(replica.machine)
+        check_conversion(replica, store)
+        checked_replay.finish()  # from here on, earlier releases refuse the directory
         repair_or_warn(replica, store, make, cluster.addresses)
         binding_file = BindingFile(data_dir.absolute(), disk)
         binding = binding_file.read(store.owner)
@@ -179,6 +187,7 @@ def recover(
         crash_watch,
         ids,
         Revocations(data_dir),
+        partial(keep_classic_state, disk or real_disk(), data_dir.absolute(), store.owner.node_id),
     )
 
 
@@ -186,7 +195,7 @@ def _check_mode(replica: Replica[StateMachine], store: LogStore, cluster: Cluste
     """Refuse to start a new cluster with a class that may depend on running on every node."""
     switch = executor_of(replica).switch
     is_new = not _has_commands(store) and not _is_joining(store, cluster)
-    if is_new and switch.mode is Mode.HAS_ATTRIBUTES:
+    if switch.mode is Mode.HAS_ATTRIBUTES and (is_new or switch.why_no_replay):
         raise MisuseError(switch.why_classic)
 
 

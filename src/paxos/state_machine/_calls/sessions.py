@@ -56,6 +56,9 @@ SESSIONS_PER_PART: Final = 64
 ORIGIN_MARK: Final = b"\xc1"
 """The first byte of the snapshot part that holds the `Origin`. msgpack never uses it."""
 
+KEEPS_CALLS: Final = ORIGIN_MARK * 2
+"""The snapshot part of a log that has applied `KeepCalls`."""
+
 MAX_POSITION: Final = 1 << 48
 """The limit of `Origin.position`. When encoded, the next four bits hold `Origin.objects`."""
 
@@ -145,6 +148,34 @@ class StartRecords(Wire, tag="start records", frozen=True):
     """In a cluster's first entry: the user's commands run on the leader only."""
 
 
+class AddClass(Wire, tag="add class", frozen=True):
+    """Like `ActivateVersion`, for a class that joins a log of objects and starts with records."""
+
+    version: Number
+    number: Number
+
+
+class KeepCalls(Wire, tag="keep calls", frozen=True):
+    """The user's commands run on every node, until the code of all members allows a boundary."""
+
+
+class Boundary(Wire, tag="boundary", frozen=True):
+    """No later call of the user's class runs. Each node converts its state to a tree."""
+
+    schema: bytes
+    """That of the leader's class."""
+
+    leaf_bytes: Number
+    is_unanimous: bool
+    """Whether the code of all members allowed it. If not, an earlier `KeepCalls` voids it."""
+
+
+class Seal(Wire, tag="seal", frozen=True):
+    """A quorum has saved a converted state with this digest, so records may follow."""
+
+    digest: bytes
+
+
 class StepID(NamedTuple):
     """Names one run of a command: the ballot of its leader, and a number that it never reuses."""
 
@@ -162,8 +193,11 @@ class RecordPart(Wire, tag="record", frozen=True):
     data: bytes
 
 
+ModeRequest: TypeAlias = StartRecords | AddClass | KeepCalls | Boundary | Seal
+"""A request that decides whether the log carries calls or records."""
+
 ControlRequest: TypeAlias = (
-    OpenSession | CloseSession | ActivateVersion | Migrate | StartRecords | RecordPart
+    OpenSession | CloseSession | ActivateVersion | Migrate | ModeRequest | RecordPart
 )
 """A request that has no command for the machine."""
 
@@ -418,6 +452,9 @@ class Sessions:
     def __init__(self, limits: SessionLimits) -> None:
         self.limits = limits
         self.origin: Origin | None = None
+        self.keeps_calls = False
+        """Whether the log has applied `KeepCalls`, and no boundary since."""
+
         self._sessions: OrderedDict[SessionID, _Session] = OrderedDict()
         """The open sessions, least recently used first. They always stay within the limits."""
         self._opened_by: dict[int, SessionID] = {}
@@ -515,6 +552,8 @@ class Sessions:
         """Yield the origin and all sessions, encoded, the least recently used one first."""
         if self.origin is not None:
             yield ORIGIN_MARK + _encode(self.origin)
+        if self.keeps_calls:
+            yield KEEPS_CALLS
         sessions = iter(self._sessions.values())
         while part := list(islice(sessions, SESSIONS_PER_PART)):
             yield _encode(part)
@@ -524,6 +563,9 @@ class Sessions:
         """Decode sessions. Raises `MalformedError` if the parts are not sessions."""
         sessions = cls(limits)
         for part in parts:
+            if part == KEEPS_CALLS:
+                sessions.keeps_calls = True
+                continue
             try:
                 if part.startswith(ORIGIN_MARK):
                     sessions.origin = msgpack_decoder(Origin).decode(part[1:])

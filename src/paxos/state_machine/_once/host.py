@@ -1,6 +1,6 @@
 """What records need from the shared objects, which are in a higher layer."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from paxos.state_machine._fenced_calls import Fences
@@ -64,6 +64,10 @@ class RecordHost:
     def end_timer(self, timer: DueTimer) -> bool:
         """Remove a timer. Return False if it was canceled or replaced since it was due."""
         return False
+
+    def rewrite_calls(self, rewrite: Callable[[bytes], bytes]) -> Iterator[None]:
+        """Replace the call of each pending or failed timer, in steps."""
+        return iter(())
 
     def keep_failed(self, timer: DueTimer, reason: bytes) -> str:
         """Keep a timer whose command has failed, for the operator. Return its name."""

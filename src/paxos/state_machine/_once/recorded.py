@@ -31,6 +31,15 @@ HEAD: Final = b"\0paxos records\0"
 FORMAT: Final = 1
 
 
+class Conversion(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """What this node has made of its classic state, at the boundary in `slot`."""
+
+    slot: Number
+    digest: bytes
+    is_sealed: bool = False
+    """Whether the log has confirmed that a quorum has the same digest."""
+
+
 class _Header(Struct, array_like=True, forbid_unknown_fields=True):
     """The rest of the first chunk. The parts and then the chunks of the tree follow it."""
 
@@ -38,6 +47,7 @@ class _Header(Struct, array_like=True, forbid_unknown_fields=True):
     last: StepID
     new_cluster_at: Number | None
     part_count: Number
+    conversion: Conversion | None
 
 
 class Recorded:
@@ -54,8 +64,16 @@ class Recorded:
         self.new_cluster_at: int | None = None
         """The first slot of a restored cluster, until its leader has run `on_new_cluster`."""
 
+        self.conversion: Conversion | None = None
+        """None if the log has had no calls, and so no boundary."""
+
         self.on_changes: Callable[[list[Change]], None] | None = None
         """Learns what each step has changed."""
+
+    @property
+    def is_sealed(self) -> bool:
+        """Whether records may follow."""
+        return self.conversion is None or self.conversion.is_sealed
 
     def attach(self, machine: StateMachine, blueprint: Blueprint) -> None:
         """Replace the state of the user's machine, which may be beside the shared objects."""
@@ -79,6 +97,7 @@ class Recorded:
         self.last = NO_STEP
         self.parts = []
         self.new_cluster_at = position
+        self.conversion = None  # all initial members have loaded the same bytes
 
     def apply(self, payload: bytes) -> bytes:
         """Reject a command of the objects, which a machine without them does not know."""
@@ -90,7 +109,7 @@ class Recorded:
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the chunks of the present state. Steps may be applied while they are read."""
-        header = _Header(FORMAT, self.last, self.new_cluster_at, len(self.parts))
+        header = _Header(FORMAT, self.last, self.new_cluster_at, len(self.parts), self.conversion)
         parts = map(msgpack.encode, self.parts.copy())
         return chain([HEAD + msgpack.encode(header)], parts, self.tree.snapshot())
 
@@ -113,6 +132,7 @@ class Recorded:
         recorded.last = header.last
         recorded.parts = parts
         recorded.new_cluster_at = header.new_cluster_at
+        recorded.conversion = header.conversion
         return recorded
 
 

@@ -1,20 +1,44 @@
 """Switches a replica's machine from calls to records, and loads the snapshots of both."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
+from functools import partial
+from hashlib import blake2b
 from itertools import chain, islice
+from typing import Final
 
-from paxos.errors import MisuseError
+from msgspec.structs import replace
+
+from paxos.errors import FaultError
 from paxos.state_machine._calls.composite import Composite, own_machine
-from paxos.state_machine._classes.application import StateMachine
-from paxos.state_machine._classes.mode import Mode, mode_of, why_classic
-from paxos.state_machine._evaluation.blueprint import blueprint_of
-from paxos.state_machine._once.recorded import HEAD, Recorded, recorded_of
+from paxos.state_machine._calls.sessions import Boundary, Seal
+from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, name_of
+from paxos.state_machine._classes.calls import named
+from paxos.state_machine._classes.mode import Mode, mode_of, why_classic, why_not_classic
+from paxos.state_machine._evaluation.blueprint import Blueprint, blueprint_of, schema_of
+from paxos.state_machine._evaluation.conversion import convert
+from paxos.state_machine._once.recorded import HEAD, Conversion, Recorded, recorded_of
+from paxos.state_machine._tree.nodes import LEAF_BYTES
 from paxos.state_machine._tree.tree import Tree
-from paxos.state_machine._typed.versions import OBJECTS_MARK
+from paxos.state_machine._typed.versions import MAX_ADDED, OBJECTS_MARK
+
+DIGEST_BYTES: Final = 32
+
+
+class SwitchError(FaultError):
+    """This code cannot work with the log, or has converted its state to something else."""
+
+
+class MissingClass(TypedStateMachine):
+    """Takes the place of the user's class in a tool. Records need no code."""
+
+
+def missing_class(name: str) -> type[TypedStateMachine]:
+    """Return a `MissingClass` for the log of this machine, whichever version that has activated."""
+    return type(name, (MissingClass,), {"machine_name": name, "version": MAX_ADDED - 1})
 
 
 class Switch:
-    """Knows whether this node's code can work with records."""
+    """Knows whether this node's code can work with calls, and with records."""
 
     def __init__(self, machine: StateMachine) -> None:
         """`machine` must be in its initial state."""
@@ -22,31 +46,133 @@ class Switch:
         self.mode = mode_of(own)
         self.blueprint = blueprint_of(own) if self.mode is Mode.ONCE else None
         self.why_classic = "" if self.mode is Mode.ONCE else why_classic(own)
+        self.why_no_replay = _why_no_replay(own)
+        """Why this code can neither run old calls nor load their state, or an empty string."""
+
+        self.accepts_other_digest = False
+        """Whether to go on with a conversion that differs from the seal. Only a salvage does."""
+
+        self.has_other_digest = False
+        self._conversion: Iterator[None] | None = None
+
+    @property
+    def is_converting(self) -> bool:
+        """Whether a boundary is partly applied."""
+        return self._conversion is not None
 
     def start_records(self, machine: StateMachine) -> None:
-        """Give the machine of a new cluster an empty tree."""
+        """Give an empty tree to a machine whose class has never run. Raises `SwitchError`."""
         if recorded_of(machine) is None:
-            self._attach(Recorded(Tree()), machine)
+            Recorded(Tree()).attach(machine, self._require_blueprint())
+
+    def new_boundary(self, *, is_unanimous: bool) -> Boundary:
+        """Return the entry that a leader with this code proposes."""
+        return Boundary(schema_of(self._require_blueprint()), LEAF_BYTES, is_unanimous)
+
+    def cross(
+        self,
+        machine: StateMachine,
+        boundary: Boundary,
+        slot: int,
+        must_pause: Callable[[], bool] | None,
+    ) -> bool:
+        """Begin or continue to convert the classic state. Return whether that is complete."""
+        if self._conversion is None:
+            self._conversion = self._convert(machine, boundary, slot)
+        for _ in self._conversion:
+            if must_pause is not None and must_pause():
+                return False
+        self._conversion = None
+        return True
+
+    def tree_of(self, machine: StateMachine, boundary: Boundary) -> Generator[None, None, Tree]:
+        """Convert the state of the user's class in steps, without changing the machine."""
+        own = own_machine(machine)
+        if isinstance(own, MissingClass):
+            raise SwitchError(self.why_no_replay)
+        if self.why_no_replay:  # it has refused any old call or state, so there is none
+            return Tree()
+        return (yield from convert(own, boundary.schema, boundary.leaf_bytes))
+
+    def _convert(self, machine: StateMachine, boundary: Boundary, slot: int) -> Iterator[None]:
+        blueprint = self._require_blueprint()
+        tree = yield from self.tree_of(machine, boundary)
+        chunks = tree.snapshot()
+        if isinstance(machine, Composite) and machine.has_objects:
+            yield from machine.record_host.rewrite_calls(partial(named, type(machine.own)))
+            # Old calls have also set timers and queued jobs, on which records will build.
+            chunks = chain(chunks, machine.objects.snapshot())
+        digest = blake2b(digest_size=DIGEST_BYTES)
+        for chunk in chunks:
+            digest.update(chunk)
+            yield
+        recorded = Recorded(tree)
+        recorded.conversion = Conversion(slot, digest.digest())
+        recorded.attach(machine, blueprint)
+
+    def seal(self, machine: StateMachine, seal: Seal) -> None:
+        """Let records follow. Raises `SwitchError` unless this node has the quorum's state."""
+        recorded = recorded_of(machine)
+        if recorded is None or recorded.conversion is None or recorded.is_sealed:
+            return
+        conversion = recorded.conversion
+        if conversion.digest != seal.digest:
+            self.has_other_digest = True
+            if not self.accepts_other_digest:
+                raise SwitchError(
+                    f"this node's state of {name_of(own_machine(machine))} differs from the one "
+                    f"that a quorum has converted in slot {conversion.slot}. The data directory "
+                    "is intact. Run `paxos repair --from MEMBER` for this node, which keeps a "
+                    "copy of its state, and start it again"
+                )
+        recorded.conversion = replace(conversion, is_sealed=True)
 
     def restore(self, machine: StateMachine, chunks: Iterator[bytes]) -> None:
         """Load the chunks of a snapshot into a new machine. Any thread may call this."""
         head = list(islice(chunks, 1))
         chunks = chain(head, chunks)
-        if not head or not head[0].startswith(HEAD):
+        if head and head[0].startswith(HEAD):
+            self._restore_records(machine, chunks)
+        elif self.why_no_replay and head and not head[0].startswith(OBJECTS_MARK):
+            raise SwitchError(self.why_no_replay)
+        else:
             machine.restore(chunks)
-            return
+
+    def _restore_records(self, machine: StateMachine, chunks: Iterator[bytes]) -> None:
+        blueprint = self._require_blueprint()
         first_of_objects: list[bytes] = []
-        self._attach(Recorded.restore(_until_objects(chunks, first_of_objects)), machine)
+        Recorded.restore(_until_objects(chunks, first_of_objects)).attach(machine, blueprint)
         if isinstance(machine, Composite):
             machine.restore(chain(first_of_objects, chunks))
 
-    def _attach(self, recorded: Recorded, machine: StateMachine) -> None:
+    def _require_blueprint(self) -> Blueprint:
         if self.blueprint is None:
-            raise MisuseError(
+            raise SwitchError(
                 "this cluster runs each command on its leader only, and cannot go back to running "
                 f"them on every node. But {self.why_classic}"
             )
-        recorded.attach(machine, self.blueprint)
+        return self.blueprint
+
+
+def is_own_active(machine: StateMachine) -> bool:
+    """Whether calls reach the user's class. One that was added to a log waits for activation."""
+    return not isinstance(machine, Composite) or machine.has_own
+
+
+def _why_no_replay(own: StateMachine) -> str:
+    name = name_of(own)
+    if isinstance(own, MissingClass):
+        return (
+            f"this data needs your class {name}, whose commands have run on every node: specify "
+            f"its file, as in --with my.py:{name}"
+        )
+    if reason := why_not_classic(type(own)):
+        return (
+            f"this data still has calls or state from when {name} ran on every node, which this "
+            "code cannot load. Upgrade with the class unchanged, and edit it once `paxos status` "
+            f"allows that. Cause: {reason}"
+        )
+    return ""
 
 
 def _until_objects(chunks: Iterable[bytes], first_of_objects: list[bytes]) -> Iterator[bytes]:

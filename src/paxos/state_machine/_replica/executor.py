@@ -16,7 +16,7 @@ from paxos._history.heap_checks import AMBIGUOUS, AmbiguousCommandError, is_ambi
 from paxos._history.rules import caches_large_results, has_revised_rules
 from paxos._history.running_rules import hosts_machines, runs_commands
 from paxos.codec._decision import MAX_VALUE_BYTES
-from paxos.errors import FaultError, MisuseError
+from paxos.errors import FaultError
 from paxos.log.entries import Entry
 from paxos.state_machine._calls.composite import Composite, Fired, WithObjects
 from paxos.state_machine._calls.journals import follow_log, journal_of
@@ -24,16 +24,21 @@ from paxos.state_machine._calls.sessions import (
     MAX_POSITION,
     NO_REQUEST,
     ActivateVersion,
+    AddClass,
+    Boundary,
     ClientRequest,
     CloseSession,
     ControlRequest,
     DetailedOutcome,
+    KeepCalls,
     Migrate,
+    ModeRequest,
     OpenSession,
     Origin,
     Outcome,
     RecordPart,
     Request,
+    Seal,
     SessionID,
     SessionLimits,
     Sessions,
@@ -66,7 +71,7 @@ from paxos.state_machine._fingerprints.logged_calls import name_of_call, why_slo
 from paxos.state_machine._incidents import FailedTimer, Incidents
 from paxos.state_machine._once.applier import Applier, RecordListener
 from paxos.state_machine._once.recorded import recorded_of
-from paxos.state_machine._once.switch import Switch
+from paxos.state_machine._once.switch import Switch, SwitchError, is_own_active
 from paxos.state_machine._replica.snapshots import PartKind, Savepoint, SnapshotStream, chunks_of
 from paxos.state_machine._replica.tracing import RunningCall, Tracer
 from paxos.state_machine._trust import Trust
@@ -94,6 +99,12 @@ SLOW: Final = 0.2
 
 QUERY_LIMITS: Final = SessionLimits(window=1, answer_bytes=MAX_VALUE_BYTES)
 """Query results are not cached, so they may be as large as a message."""
+
+SWITCHES: Final = (StartRecords, AddClass, Boundary)
+"""The requests after which no call of the user's class runs."""
+
+_SWITCHED: Final = Outcome(None, 0, Verdict.ACTIVATED)
+"""The outcome of a `ModeRequest`, even of one that changes nothing."""
 
 
 class ReplicaObserver(Protocol):
@@ -213,10 +224,12 @@ class Executor(Generic[M]):
         for request in self._requests[len(outcomes) :]:
             if isinstance(request, ClientRequest):
                 outcome = apply_once(request, run, is_cached)
+            elif isinstance(request, Boundary) and not self._cross(request, must_pause):
+                return False
             else:
                 outcome = self._apply_control(request)
             ended = clock()
-            if ended >= started + SLOW and not isinstance(request, RecordPart):
+            if ended >= started + SLOW and not isinstance(request, (RecordPart, Boundary)):
                 call = _call_in(commands[len(outcomes)])
                 self._report_slow(self._where, "command", call, ended - started)
             started = ended
@@ -236,14 +249,17 @@ class Executor(Generic[M]):
         A leader proposes such a call only for its cached result. If there is none, an earlier
         leader has left it behind, and its client must retry.
         """
-        must_retry = (
-            not is_for_objects(request.command)
-            and recorded_of(self.machine) is not None
-            and not self.sessions.is_settled(request.session, request.sequence)
-        )
-        if must_retry:
-            return Outcome(request.session, request.sequence, Verdict.TOO_FAR_AHEAD)
+        session = request.session
+        is_own = not is_for_objects(request.command)
+        if is_own and not self.sessions.is_settled(session, request.sequence):
+            if recorded_of(self.machine) is not None:
+                return Outcome(session, request.sequence, Verdict.TOO_FAR_AHEAD)
+            self._require_replay()
         return self.sessions.apply(request, run, is_exempt)
+
+    def _require_replay(self) -> None:
+        if self.switch.why_no_replay and is_own_active(self.machine):
+            self._stop(SwitchError(self.switch.why_no_replay))
 
     def _run_timers(self, must_pause: Callable[[], bool] | None) -> bool:
         """Run the commands of the timers that are due. Return False after a pause."""
@@ -254,6 +270,7 @@ class Executor(Generic[M]):
             self.has_run_entry = True  # the leader runs them
             return True
         while (command := machine.take_due()) is not None:
+            self._require_replay()
             outcome = self._run_timer(command)
             if outcome.verdict is not Verdict.ANSWERED:
                 self._on_failed_timer(machine, command, outcome)
@@ -359,8 +376,11 @@ class Executor(Generic[M]):
         match request:
             case RecordPart():
                 return self._apply_record(request)
-            case StartRecords():
-                return self._start_records()
+            case StartRecords() | AddClass() | KeepCalls() | Boundary() | Seal():
+                try:
+                    return self._apply_mode(request)
+                except SwitchError as error:
+                    self._stop(error)
             case str():  # the result must not quote this error, whose text may change with msgspec
                 return NO_REQUEST
             case Migrate():
@@ -379,13 +399,42 @@ class Executor(Generic[M]):
             case _:
                 return self._activate(request)
 
-    def _start_records(self) -> Outcome:
+    def _apply_mode(self, request: ModeRequest) -> Outcome:
+        match request:
+            case StartRecords():
+                self.switch.start_records(self.machine)
+            case AddClass(version, number):
+                may_have_state = is_own_active(self.machine)
+                outcome = self._activate(ActivateVersion(version, number))
+                if not may_have_state:
+                    self.switch.start_records(self.machine)
+                return outcome
+            case KeepCalls():
+                self.sessions.keeps_calls = recorded_of(self.machine) is None
+            case Seal():
+                self.switch.seal(self.machine, request)
+            case Boundary():
+                pass  # `_cross` has applied it
+        return _SWITCHED
+
+    def _cross(self, boundary: Boundary, must_pause: Callable[[], bool] | None) -> bool:
+        """Apply a boundary, unless it is void. Return False after a pause."""
+        is_overruled = self.sessions.keeps_calls and not boundary.is_unanimous
+        if is_overruled or recorded_of(self.machine) is not None:
+            return True
         try:
-            self.switch.start_records(self.machine)
-        except MisuseError as error:
-            self._failure = OutdatedError(str(error))
-            raise self._failure from None
-        return Outcome(None, 0, Verdict.ACTIVATED)
+            is_complete = self.switch.cross(self.machine, boundary, self._slot, must_pause)
+        except SwitchError as error:
+            self._stop(error)
+        except BaseException as error:  # noqa: BLE001 - an interrupt also leaves half a change
+            self._fail(error)
+        if is_complete:
+            self.sessions.keeps_calls = False
+        return is_complete
+
+    def _stop(self, error: SwitchError) -> NoReturn:
+        self._failure = error
+        raise error
 
     def _apply_record(self, part: RecordPart) -> Outcome:
         """The outcome counts the steps that were looked at, which the log's digest then covers."""

@@ -44,6 +44,7 @@ from paxos.state_machine._fingerprints.checksums import (
     has_own_snapshot,
     require_readable,
 )
+from paxos.state_machine._once.switch import SwitchError
 from paxos.state_machine._replica.executor import (
     Executor,
     stream_of,
@@ -392,6 +393,8 @@ class Replica(Generic[M]):
                 is_same = digest.value() == description.state_digest
                 is_lossless = is_same or machine.has_converted(machine_parts(chunks))
             stored.adapt(machine)
+        except SwitchError as error:
+            raise SnapshotError(str(error)) from error
         except BaseException as error:
             if is_from_signal(error):
                 raise
