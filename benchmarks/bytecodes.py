@@ -1,8 +1,8 @@
 """Counts the bytecodes of a write and a read, and compares them with `bytecodes.json`.
 
 Three nodes and a client run in one process, with real sockets and files. The clock is virtual, and
-disk tasks run on the event loop, so the load of the host does not change the counts. They omit the
-event loop itself, code in C and the kernel, so confirm a gain in wall time.
+disk tasks run on the event loop, which also waits for the threads that run the class. So the load of
+the host does not change the counts. They omit the event loop itself, code in C and the kernel, so confirm a gain in wall time.
 
 Usage: python benchmarks/bytecodes.py [--record] [--functions 20] [dict.set:64 ...]
 """
@@ -18,6 +18,7 @@ import math
 import selectors
 import socket
 import sys
+import threading
 import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
@@ -30,6 +31,7 @@ from typing import Any
 
 from paxos.objects import connect, with_objects
 from paxos.runtime import Cluster, create_store, read_cluster_file, serve_log
+from paxos.runtime._driver.code_thread import Pacing
 from paxos.runtime._driver.disk_thread import InlineDisk, WhenDone
 from paxos.state_machine import TypedStateMachine, command, query
 
@@ -93,6 +95,10 @@ class DiskOnTheLoop(InlineDisk):
     def is_quick(self) -> bool:
         return not self._pending
 
+    @staticmethod
+    def pacing_of_code(time_limit: float) -> Pacing:
+        return Pacing(patience=time_limit, turn=time_limit)
+
     def _run(self) -> None:
         """End the thread immediately."""
 
@@ -137,11 +143,11 @@ def counting() -> Generator[Counter[str]]:
         return on_step
 
     sys._getframe().f_trace_opcodes = True  # Python 3.12 needs this before `settrace`
-    sys.settrace(on_call)
+    threading.settrace_all_threads(on_call)
     try:
         yield counts
     finally:
-        sys.settrace(None)
+        threading.settrace_all_threads(None)
 
 
 def new_cluster(directory: Path) -> Cluster:
