@@ -785,7 +785,7 @@ class LogService(Generic[M]):
         deferred = self._deferred.envelopes
         is_preparing = self._is_taking_over or self._first_entry.rest
         # An entry may have made a timer due, or ended what the pipeline was waiting for.
-        may_advance = events and self._pipeline
+        may_advance = events and self._pipeline and self._pipeline.has_work
         self._is_dirty = bool(out.orders or has_calls or deferred or is_preparing or may_advance)
         # If a save was already in flight, `persisted` must ask for a call that saves what is new.
         self._changed_while_saving = self._is_saving
@@ -1038,9 +1038,10 @@ class LogService(Generic[M]):
         """Pass the clients' requests on to the machine."""
         replica = self._requests.replica
         self._held_until = NEVER
-        is_crossing = not self._crossing.is_done
-        if self._is_taking_over or self._first_entry.rest or self._pipeline or is_crossing:
+        if self._is_taking_over or self._first_entry.rest or not self._crossing.is_done:
             self._prepare_for_calls()
+        if self._pipeline is not None and self._pipeline.has_work:
+            self._advance_pipeline(self._pipeline)
         has_requests = self._admission.has_commands or self._reading.waiting
         has_work = has_requests or replica.is_blank or self._members.waiting or self._out.orders
         if not has_work or self._machine.stopped is not None:
@@ -1056,14 +1057,7 @@ class LogService(Generic[M]):
             is_preparing = awaits_first_entry or self._is_taking_over
             self._held_until = self._hold_deadline(is_preparing=is_preparing)
         if has_requests and self._held_until == NEVER:
-            in_flight = log.leads and log.proposer.next_slot > log.chosen_below
-            if not log.leads:
-                self._admission.admit_all()  # so that the machine refuses them promptly
-            for commands in self._admission.batches(now, in_flight=in_flight):
-                self._append(commands)
-            read = self._reads.next_read(now) if self._reading.waiting else None
-            if read is not None:
-                machine.receive(read, now)
+            self._release_requests()
         if self._members.waiting and log.may_change_members:
             present = log.configurations.newest
             outdated = self._outdated_peers()
@@ -1071,8 +1065,23 @@ class LogService(Generic[M]):
         while self._out.orders:  # inputs for the machine from the service's components
             machine.receive(self._out.orders.pop(0), now)
 
+    def _release_requests(self) -> None:
+        """Pass on the batches of commands and of queries that are due."""
+        now = self._now
+        log = self.node.log
+        in_flight = log.leads and log.proposer.next_slot > log.chosen_below
+        if not log.leads:
+            self._admission.admit_all()  # so that the machine refuses them promptly
+        for commands in self._admission.batches(now, in_flight=in_flight):
+            self._append(commands)
+        read = self._reads.next_read(now) if self._reading.waiting else None
+        if read is not None:
+            self._machine.receive(read, now)
+
     def _advance_pipeline(self, pipeline: Pipeline) -> None:
         """Let the calls of the user's class wait for a leader, as other requests do."""
+        if self._machine.stopped is not None:
+            return
         held_until = NEVER
         replica = self._requests.replica
         if pipeline.admission.has_commands:
@@ -1085,7 +1094,7 @@ class LogService(Generic[M]):
         pipeline.advance(self._now, leads=leads, held_until=held_until)
 
     def _prepare_for_calls(self) -> None:
-        """Propose what a new leader must put before the first call, and then the records."""
+        """Propose what a new leader must put before the first call."""
         if self._is_taking_over:
             self._activate_objects()
         if self._machine.stopped is not None:
@@ -1095,8 +1104,6 @@ class LogService(Generic[M]):
         if not self._crossing.is_done:
             leads = self.leads and self._trust.may.lead and not self._is_taking_over
             self._crossing.advance(self._now, leads=leads and not self.is_stopping)
-        if self._pipeline is not None:
-            self._advance_pipeline(self._pipeline)
 
     def _append(self, commands: list[bytes]) -> None:
         """Append a batch in parts, because the log refuses any batch larger than its queue."""
@@ -1192,6 +1199,8 @@ class LogService(Generic[M]):
             self._snapshot.gather()
         self._requests.tick()
         self._admission.expire(now)
+        if self._pipeline is not None:
+            self._pipeline.wake()
         if self._database.exists:
             self._advance_migrations()
         is_machine_due = now >= max(self.node.deadline, self._election_paused_until)

@@ -47,4 +47,6 @@ def without_fences(command: bytes) -> bytes:
 
 def is_for_objects(command: bytes) -> bool:
     """Whether a command goes to the shared objects, and not to the user's class."""
-    return without_fences(command).startswith(OBJECTS_MARK)
+    if command.startswith(FENCE_MARK):
+        command = split_fences(command).command
+    return command.startswith(OBJECTS_MARK)

@@ -57,6 +57,13 @@ class Chain:
         """Whether to run more commands now."""
         return not self._unsent and not self.is_closed
 
+    @property
+    def has_work(self) -> bool:
+        """Whether there is something to do besides calls."""
+        if self._unsent or self.is_closed:
+            return True
+        return self.recorded.new_cluster_at is not None or self.recorded.host.has_due_timers()
+
     def new_job(self, tasks: list[Task], conditions: Conditions) -> Evaluate:
         """Return the job that runs these tasks after all earlier ones."""
         if self.records:  # the log has yet to record their time

@@ -24,9 +24,16 @@ from paxos._wire.rpc import Answered, ClusterFull, Declined, LogReply, Submit, U
 from paxos.heartbeat import NEVER
 from paxos.log.log_node import LogMachine
 from paxos.state_machine._calls.composite import own_machine
-from paxos.state_machine._calls.sessions import ClientRequest, Outcome, RecordPart, decode_requests
+from paxos.state_machine._calls.sessions import (
+    ClientRequest,
+    Outcome,
+    RecordPart,
+    command_in,
+    decode_requests,
+)
 from paxos.state_machine._errors import words
 from paxos.state_machine._fenced_calls import is_for_objects, split_fences
+from paxos.state_machine._once.applier import StepOutcomes
 from paxos.state_machine._once.recorded import Recorded, recorded_of
 from paxos.state_machine._once.records import PART_BYTES, ClientCall, DueTimer, NewCluster
 from paxos.state_machine._replica.replica import executor_of
@@ -79,9 +86,14 @@ class Pipeline:
         self.admission = new_admission(self._clients)
         part_bytes = min(PART_BYTES, limits.batch_weight - PART_OVERHEAD)
         self._runner = Runner(self, out, max_command_seconds, part_bytes)
-        executor_of(requests.replica).on_record = self._runner.on_part
+        executor_of(requests.replica).on_record = self._on_part
         self._answered = 0
-        self._held_until = NEVER
+        self.due = NEVER
+        """When `advance` must be called."""
+
+        self._is_awake = False
+        """Whether any call is in `admission`, or something has happened since `advance`."""
+
         self._backlog_ends: int | None = None
         """The slot below which an earlier record may still be chosen."""
 
@@ -92,18 +104,27 @@ class Pipeline:
         """Whether `on_new_cluster` has. It then runs again only for a call."""
 
     @property
-    def due(self) -> float:
-        """When `advance` must be called."""
-        batch_due = self.admission.batcher.due if self._held_until == NEVER else self._held_until
-        return min(batch_due, self.admission.expires_at, self._runner.due)
+    def has_work(self) -> bool:
+        """Whether `advance` may have something to do."""
+        runner = self._runner
+        if self._is_awake or runner.waiting:
+            return True
+        if runner.chain is None:
+            return self._requests.terms.is_leading
+        return runner.chain.has_work
+
+    def wake(self) -> None:
+        """Have `advance` look at the time, the leadership and the replica again."""
+        self._is_awake = True
 
     def offer(self, client: Client, call: Submit, now: float) -> bool:
         """Take a request if it calls the user's class, unless that runs on every node."""
-        (request,) = decode_requests((call.request,))
-        if not isinstance(request, ClientRequest) or is_for_objects(request.command):
+        command = command_in(call.request)
+        if command is None or is_for_objects(command):
             return False
         if self._runner.chain is None and self._routing.route() is Route.PROPOSE:
             return False
+        self._is_awake = True
         if not self.admission.offer(client, call, now):
             self._out.replies.append((client, self._outlets.refusal(call.number)))
         return True
@@ -112,14 +133,8 @@ class Pipeline:
         """Do what is possible now. New calls wait for a leader, unless `held_until` is `NEVER`."""
         runner = self._runner
         admission = self.admission
-        self._held_until = held_until
         if runner.job is not None and now >= runner.due:
             runner.abandon_job(runner.job, now)
-        if self._answered:
-            heartbeats = self._machine.node.heartbeats
-            round_trip = heartbeats.timeout + heartbeats.disk_lag
-            admission.applied(self._answered, now, max_round_trip=round_trip)
-            self._answered = 0
         if held_until != NEVER:
             admission.expire(now)
         elif not leads:
@@ -129,11 +144,31 @@ class Pipeline:
                 self._admit(requests)
         if leads:
             self._lead(now)
+        if self._answered:
+            self._measure_answers()
+        self._is_awake = admission.has_commands
+        self.due = runner.due
+        if self._is_awake:
+            batch_due = admission.batcher.due if held_until == NEVER else held_until
+            self.due = min(runner.due, batch_due, admission.expires_at)
 
     def end_job(self, job: Evaluate, now: float) -> None:
         """Take the results of a job. Raises `MachineError` if the node must stop."""
+        self._is_awake = True
         self._quota.headroom.admitted += max(job.growth, 0)
         self._runner.end_job(job, now)
+
+    def _on_part(self, part: RecordPart, outcomes: StepOutcomes) -> None:
+        if self._runner.chain is not None:
+            self._runner.on_part(part, outcomes)
+        if self._answered:
+            self._measure_answers()
+
+    def _measure_answers(self) -> None:
+        heartbeats = self._machine.node.heartbeats
+        round_trip = heartbeats.timeout + heartbeats.disk_lag
+        self.admission.applied(self._answered, self._requests.now, max_round_trip=round_trip)
+        self._answered = 0
 
     def on_refused(self, commands: Iterable[bytes]) -> None:
         """Handle commands that the log has refused. Without a part, no later record can apply."""
@@ -157,7 +192,9 @@ class Pipeline:
 
     def _admit(self, requests: list[bytes]) -> None:
         for data, request in zip(requests, decode_requests(requests), strict=True):
-            assert isinstance(request, ClientRequest)  # noqa: S101 - `offer` takes no other
+            if not isinstance(request, ClientRequest):  # it is too large, which the log answers
+                self._forward(data)
+                continue
             fences, command = split_fences(request.command)
             session, sequence, acknowledged_below, _ = astuple(request)
             cause = ClientCall(session, sequence, acknowledged_below, fences)
@@ -191,7 +228,7 @@ class Pipeline:
         if route is Route.EVALUATE and recorded is not None:
             self._runner.begin(recorded, log.ballot)
         while route is Route.PROPOSE and self._runner.waiting:
-            self._forward(self._runner.waiting.popleft())
+            self._forward(self._runner.waiting.popleft().request)
         if route is Route.REFUSE:
             requests = [task.request for task in self._take_calls()]
             self._clients.give_up(requests, partial(Declined, reason=self._routing.refusal))
@@ -200,7 +237,9 @@ class Pipeline:
     def _start_job(self, chain: Chain, now: float) -> None:
         recorded = chain.recorded
         if recorded.new_cluster_at is None:
-            tasks = self._take_calls() + self._due_timers(chain)
+            tasks = self._take_calls()
+            if recorded.host.has_due_timers():
+                tasks += self._due_timers(chain)
         elif chain.records or (self._has_hook_failed and not self._runner.waiting):
             return
         else:
@@ -225,21 +264,23 @@ class Pipeline:
             task = waiting.popleft()
             call = task.cause
             if isinstance(call, ClientCall) and sessions.is_settled(call.session, call.sequence):
-                self._forward(task)  # only the log can tell a leader that a session has ended
+                self._forward(
+                    task.request
+                )  # a deposed leader may not know its session
             else:
                 tasks.append(task)
         return tasks
 
     def _due_timers(self, chain: Chain) -> list[Task]:
-        timers = chain.recorded.host.due_timers(MAX_TIMERS)
+        host = chain.recorded.host
         # Timers come last in their job. Those that have run stay due until they are applied.
-        if timers and any(isinstance(each.tasks[-1].cause, DueTimer) for each in chain.records):
+        if any(isinstance(each.tasks[-1].cause, DueTimer) for each in chain.records):
             return []
-        return [Task(timer, timer.call) for timer in timers]
+        return [Task(timer, timer.call) for timer in host.due_timers(MAX_TIMERS)]
 
-    def _forward(self, task: Task) -> None:
-        for client, number in self._clients.pop(task.request):
-            self._outlets.propose(client, Submit(number, task.request))
+    def _forward(self, request: bytes) -> None:
+        for client, number in self._clients.pop(request):
+            self._outlets.propose(client, Submit(number, request))
             self._answered += 1
 
     def answer(self, task: Task, outcome: Outcome) -> None:

@@ -176,7 +176,7 @@ class MachineWithObjects(StateMachine, Topics, Composite):
 
     def take_due(self) -> bytes | None:
         """Remove the next timer of your machine that is due, and return its command."""
-        if not self.objects.due_calls:
+        if not self.objects.due_calls or BACKING in vars(self.own):  # then the leader runs them
             return None
         self._taken = next(iter(self.objects.due_calls))
         return change(self.objects, self.objects.pop_due_call)

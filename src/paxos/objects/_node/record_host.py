@@ -60,10 +60,12 @@ class ObjectsHost(RecordHost):
         return max(self._objects.unix_time, unix_time if unix_time <= LATEST_TIME else 0)
 
     @override
+    def has_due_timers(self) -> bool:
+        return bool(self._objects.due_calls) and self._is_active
+
+    @override
     def due_timers(self, limit: int) -> list[DueTimer]:
         objects = self._objects
-        if not objects.due_calls or not self._is_active:
-            return []
         due = islice(objects.due_calls, limit)
         return [DueTimer(timer[1], timer[2], objects.calls[timer]) for timer in due]
 

@@ -242,6 +242,17 @@ def decode_request(data: bytes) -> Request:
     return request
 
 
+def command_in(data: bytes) -> bytes | None:
+    """Return the command of a request from a client, or None if it has none, or is invalid."""
+    try:
+        request = _decoder.decode(data[1:])
+    except UNREADABLE:
+        return None
+    if type(request) is not ClientRequest or request.acknowledged_below > request.sequence:
+        return None
+    return request.command
+
+
 def decode_requests(commands: Iterable[bytes]) -> list[Request | str]:
     """Decode the commands of an entry. An invalid command yields an error message instead."""
     requests: list[Request | str] = []

@@ -38,6 +38,10 @@ class RecordHost:
         """Return the result of `Timers.now` in milliseconds, given the leader's wall clock."""
         return 0
 
+    def has_due_timers(self) -> bool:
+        """Whether any timer is due."""
+        return False
+
     def due_timers(self, limit: int) -> list[DueTimer]:
         """Return the first timers that are due. They stay due until their steps are applied."""
         return []

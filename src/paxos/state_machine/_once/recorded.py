@@ -19,6 +19,7 @@ from paxos.state_machine._errors import UnknownCommandError
 from paxos.state_machine._evaluation.blueprint import Blueprint
 from paxos.state_machine._evaluation.evaluator import Context, Evaluator
 from paxos.state_machine._evaluation.standing_view import become_view
+from paxos.state_machine._fenced_calls import is_for_objects
 from paxos.state_machine._once.host import RecordHost
 from paxos.state_machine._once.records import NO_STEP
 from paxos.state_machine._tree.changes import Change
@@ -38,6 +39,14 @@ class Conversion(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     digest: bytes
     is_sealed: bool = False
     """Whether the log has confirmed that a quorum has the same digest."""
+
+
+class CallAmongRecordsError(Exception):
+    """The log holds a call itself, which changes nothing, and which its client must retry.
+
+    A leader proposes one only for its cached result. If there is none, an earlier leader has left
+    it behind.
+    """
 
 
 class _Header(Struct, array_like=True, forbid_unknown_fields=True):
@@ -100,8 +109,10 @@ class Recorded:
         self.conversion = None  # all initial members have loaded the same bytes
 
     def apply(self, payload: bytes) -> bytes:
-        """Reject a command of the objects, which a machine without them does not know."""
-        raise UnknownCommandError("nothing of this name can be called")
+        """Refuse to run a call that the log holds as such."""
+        if is_for_objects(payload):  # a machine without them gets their commands too
+            raise UnknownCommandError("nothing of this name can be called")
+        raise CallAmongRecordsError
 
     def query(self, payload: bytes) -> bytes:
         """Run a query on this thread."""

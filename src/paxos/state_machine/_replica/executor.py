@@ -70,7 +70,7 @@ from paxos.state_machine._fingerprints.checksums import Checksummer
 from paxos.state_machine._fingerprints.logged_calls import name_of_call, why_slow
 from paxos.state_machine._incidents import FailedTimer, Incidents
 from paxos.state_machine._once.applier import Applier, RecordListener
-from paxos.state_machine._once.recorded import recorded_of
+from paxos.state_machine._once.recorded import CallAmongRecordsError, recorded_of
 from paxos.state_machine._once.switch import Switch, SwitchError, is_own_active
 from paxos.state_machine._replica.snapshots import PartKind, Savepoint, SnapshotStream, chunks_of
 from paxos.state_machine._replica.tracing import RunningCall, Tracer
@@ -215,15 +215,18 @@ class Executor(Generic[M]):
             self._slot = slot
             self._requests = decode_requests(commands)
         apply_once = self.sessions.apply
-        if self.switch.blueprint is not None:
-            apply_once = self._apply_beside_records
+        if self.switch.why_no_replay and recorded_of(self.machine) is None:
+            apply_once = self._apply_without_replay
         run = self._run if self.tracer is None else self._run_traced
         is_cached = self._is_cached
         clock = self._clock
         started = clock()
         for request in self._requests[len(outcomes) :]:
             if isinstance(request, ClientRequest):
-                outcome = apply_once(request, run, is_cached)
+                try:
+                    outcome = apply_once(request, run, is_cached)
+                except CallAmongRecordsError:
+                    outcome = Outcome(request.session, request.sequence, Verdict.TOO_FAR_AHEAD)
             elif isinstance(request, Boundary) and not self._cross(request, must_pause):
                 return False
             else:
@@ -238,22 +241,15 @@ class Executor(Generic[M]):
                 break
         return len(outcomes) == len(commands) and self._run_timers(must_pause)
 
-    def _apply_beside_records(
+    def _apply_without_replay(
         self,
         request: ClientRequest,
         run: Callable[[bytes], bytes],
         is_exempt: Callable[[bytes], bool] | None = None,
     ) -> Outcome:
-        """Like `Sessions.apply`. But once the log has records, a call of the class never runs.
-
-        A leader proposes such a call only for its cached result. If there is none, an earlier
-        leader has left it behind, and its client must retry.
-        """
-        session = request.session
-        is_own = not is_for_objects(request.command)
-        if is_own and not self.sessions.is_settled(session, request.sequence):
-            if recorded_of(self.machine) is not None:
-                return Outcome(session, request.sequence, Verdict.TOO_FAR_AHEAD)
+        """Like `Sessions.apply`, for code that must stop at an old call of the user's class."""
+        is_own = not is_for_objects(request.command) and recorded_of(self.machine) is None
+        if is_own and not self.sessions.is_settled(request.session, request.sequence):
             self._require_replay()
         return self.sessions.apply(request, run, is_exempt)
 
@@ -265,9 +261,6 @@ class Executor(Generic[M]):
         """Run the commands of the timers that are due. Return False after a pause."""
         machine: object = self.machine
         if not isinstance(machine, Composite):
-            return True
-        if self.switch.blueprint is not None and recorded_of(self.machine) is not None:
-            self.has_run_entry = True  # the leader runs them
             return True
         while (command := machine.take_due()) is not None:
             self._require_replay()
@@ -470,6 +463,8 @@ class Executor(Generic[M]):
         except CommandError:  # its earlier changes are kept
             if self.savepoint is not None:
                 self.savepoint.steps.append(command)
+            raise
+        except CallAmongRecordsError:
             raise
         except BaseException as caught:  # noqa: BLE001 - an interrupt also leaves half a change
             error = caught
