@@ -9,9 +9,10 @@ from boundary.old_classes import Tally
 from paxos import FaultError
 from paxos.state_machine import command
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
+from paxos.testing._virtual_threads import SYNC_SECONDS
 
-STEP = 0.004
-"""Virtual seconds between the moments of two runs."""
+STEP = SYNC_SECONDS / 2
+"""Virtual seconds between two looks at the nodes."""
 
 
 class ClassicTally(Tally):
@@ -32,10 +33,18 @@ def stages(cluster):
     return {stage_of(cluster.program(node).server) for node in cluster.running}
 
 
-async def until(fact):
-    async with asyncio.timeout(30):
+def progress(cluster):
+    """Count the steps of all nodes: each converts, saves, and applies the seal."""
+    servers = [cluster.program(node).server for node in cluster.running]
+    converted = sum(stage_of(server) != "classic" for server in servers)
+    saved = sum(server.status().snapshot_below > 0 for server in servers)
+    return converted + saved + sum(stage_of(server) == "converted" for server in servers)
+
+
+async def until(fact, step=0.01):
+    async with asyncio.timeout(15):
         while not fact():  # noqa: ASYNC110 - nothing announces a stage
-            await asyncio.sleep(0.001)
+            await asyncio.sleep(step)
 
 
 async def redeploy(cluster, machine, nodes="ABC"):
@@ -47,19 +56,22 @@ async def redeploy(cluster, machine, nodes="ABC"):
 async def count_on(cluster, results, stop):
     while not stop.is_set():
         results.append(await cluster.call(Tally.add.call("a"), timeout=60))
+        await asyncio.sleep(0.05)
 
 
 @pytest.mark.parametrize("victims", ["leader", "follower", "all"])
-@pytest.mark.parametrize("moment", range(0, 36, 3))
+@pytest.mark.parametrize("moment", range(1, 10))
 def test_each_call_takes_effect_once_whenever_the_power_fails(moment, victims):
     async def run():
-        async with AsyncLocalCluster(ClassicTally, seed=moment) as cluster:
-            results = []
+        async with (
+            AsyncLocalCluster(ClassicTally, seed=moment) as cluster,
+            asyncio.TaskGroup() as tasks,
+        ):
+            results = [await cluster.call(Tally.add.call("a"))]
             stop = asyncio.Event()
-            counting = asyncio.create_task(count_on(cluster, results, stop))
+            counting = tasks.create_task(count_on(cluster, results, stop))
             await redeploy(cluster, Tally)
-            await until(lambda: stages(cluster) != {"classic"})
-            await asyncio.sleep(moment * STEP)
+            await until(lambda: progress(cluster) >= moment, STEP)
             leader = await cluster.leader()
             follower = next(node for node in cluster.nodes if node != leader)
             nodes = {"leader": leader, "follower": follower, "all": "ABC"}[victims]
@@ -94,6 +106,7 @@ def test_a_flag_keeps_the_log_classic_through_snapshots_while_its_member_is_down
 def test_there_is_no_way_back():
     async def run():
         async with AsyncLocalCluster(ClassicTally, seed=1) as cluster:
+            await cluster.call(Tally.add.call("a"))
             await redeploy(cluster, Tally)
             await until(lambda: stages(cluster) == {"converted"})
             await cluster.stop("A")

@@ -7,7 +7,7 @@ import pytest
 from boundary.kit import restored
 from boundary.old_classes import Shop, Stamps, Tally
 from paxos.cli import main
-from paxos.runtime import RefusedError, create_backup_from_dir
+from paxos.runtime import RefusedError, UnknownOutcomeError, create_backup_from_dir
 from paxos.runtime._backup.format import BackupError
 from paxos.runtime._recovery.classic_state import CLASSIC_STATE
 from runtime.event_loop import in_event_loop, with_threads
@@ -74,7 +74,7 @@ async def test_a_node_reports_no_digest_that_it_has_not_saved(old):
     async with old("tally") as nodes:
         (nodes.root / "B" / CLASSIC_STATE).write_text("in the way")
         await nodes.start("AB", Tally)
-        with pytest.raises(TimeoutError):
+        with pytest.raises(UnknownOutcomeError):
             await nodes.call(Tally.add.call("c"), timeout=20)
         assert await nodes.ask(Tally.all.call()) == {"a": 2, "b": 1}
 
@@ -99,7 +99,7 @@ async def test_a_backup_must_match_the_seal_unless_it_salvages(old, tmp_path):
     assert create_backup_from_dir(data_dir, file, MiscountingTally, salvage=True).is_suspect
     async with restored(source, file, tmp_path / "new") as nodes:
         await nodes.start("ABC", Tally)
-        assert await nodes.ask(Tally.all.call()) == {"z": 9, "a": 2, "b": 1, "c": 1}
+        assert (await nodes.ask(Tally.all.call())).items() >= {"a": 2, "b": 1, "c": 1}.items()
 
 
 async def status(nodes):

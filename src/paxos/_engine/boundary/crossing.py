@@ -30,13 +30,10 @@ from paxos.state_machine._typed.versions import added_of
 Stage: TypeAlias = Literal["classic", "converting", "converted", "once"]
 """A converted node has a sealed state in its snapshot. "once" means that there was no boundary."""
 
-BUSY_INTERVAL: Final = 0.1
-IDLE_INTERVAL: Final = 1.0
-"""Seconds between two questions to the members: while calls are held, and otherwise."""
-
+ASK_INTERVAL: Final = 0.5
 PROPOSE_INTERVAL: Final = 1.0
 SAVE_INTERVAL: Final = 5.0
-"""Seconds after which a lost proposal or a failed snapshot is repeated."""
+"""Seconds after which a question to the members, a lost proposal or a failed snapshot is repeated."""
 
 
 class Crossing:
@@ -62,6 +59,9 @@ class Crossing:
         """Whether `advance` has nothing left to do, as long as this process runs."""
 
         self._save_at = -NEVER
+        self._asker = ""
+        """The leader that waits for this node's digest."""
+
         self._start_over()
 
     def _start_over(self) -> None:
@@ -114,7 +114,7 @@ class Crossing:
     def receive(self, sender: str, message: ConversionMessage) -> None:
         """Handle a peer's question or answer."""
         if isinstance(message, AskConversion):
-            self._out.parts.append((sender, self._own_report()))
+            self._report_to(sender)
         elif self._ballot != NO_PROPOSAL:
             self._reports[sender] = message
 
@@ -129,6 +129,8 @@ class Crossing:
         replica = self._requests.replica
         if now >= self._save_at and is_unsaved(replica.machine, self._store):
             self._save(now)
+        if self._asker and self.saved_digest:
+            self._report_to(self._asker)
         has_work = is_own_active(replica.machine) and not self._is_log_settled()
         if leads and has_work and not replica.is_blank:
             self._lead(now)
@@ -146,6 +148,11 @@ class Crossing:
     def _save(self, now: float) -> None:
         self._save_at = now + SAVE_INTERVAL
         self._take_snapshot()
+
+    def _report_to(self, leader: str) -> None:
+        report = self._own_report()
+        self._asker = "" if report.digest else leader
+        self._out.parts.append((leader, report))
 
     def _own_report(self) -> ConversionReport:
         return ConversionReport(self._switch.blueprint is not None, self.saved_digest)
@@ -172,8 +179,7 @@ class Crossing:
         self._patient_until = now + self._machine.node.heartbeats.timeout
 
     def _ask(self, now: float) -> None:
-        is_kept = self._requests.sessions.keeps_calls
-        self._ask_at = now + (IDLE_INTERVAL if is_kept or self.disagreement else BUSY_INTERVAL)
+        self._ask_at = now + ASK_INTERVAL
         for node_id in self._machine.node.log.voters:
             if node_id in self._connected:
                 self._out.parts.append((node_id, AskConversion()))

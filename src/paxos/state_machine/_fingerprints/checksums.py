@@ -193,6 +193,7 @@ def incomparable_names(one: Mapping[Key, int], other: Mapping[Key, int]) -> list
 def dropped_names(earlier: Mapping[Key, int], machine: StateMachine) -> list[str]:
     """Return the attributes that had data in an earlier state, but that this class lacks."""
     present = {key.name for key in _keys_of(own_machine(machine)).values()}
+    present.add(OWN)  # the name of a tree, which keeps all attributes
     return [
         key.name
         for key, checksum in earlier.items()
