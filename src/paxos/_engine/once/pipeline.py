@@ -15,11 +15,11 @@ from paxos._engine.calls.requests import PendingRequests
 from paxos._engine.calls.waiting import WaitingClients
 from paxos._engine.capacity.quota import Denial, Quota
 from paxos._engine.events import Client, Outputs
+from paxos._engine.leadership.preface import Preface
 from paxos._engine.once.chain import Chain
 from paxos._engine.once.evaluate import Conditions, Evaluate, Task
 from paxos._engine.once.routing import Route, Routing
 from paxos._engine.once.runner import Runner
-from paxos._engine.pacing.budget import Clock
 from paxos._wire.rpc import Answered, ClusterFull, Declined, LogReply, Submit, Unclear
 from paxos.heartbeat import NEVER
 from paxos.log.log_node import LogMachine
@@ -57,7 +57,8 @@ class Outlets(NamedTuple):
     refusal: Callable[[int], LogReply]
     """Returns the reply to a call that was not applied, and may be retried."""
 
-    unix_time: Clock
+    preface: Preface
+    """Has the wall clock."""
 
 
 class Pipeline:
@@ -249,7 +250,7 @@ class Pipeline:
         self._denial = self._quota.denial_of_growth()
         conditions = Conditions(
             own_machine(self._requests.replica.machine).active_version,
-            recorded.host.time_for_commands(self._outlets.unix_time),
+            recorded.host.time_for_commands(self._outlets.preface.unix_time),
             recorded.host.surroundings(),
             is_full=self._denial is not None,
         )
@@ -264,9 +265,7 @@ class Pipeline:
             task = waiting.popleft()
             call = task.cause
             if isinstance(call, ClientCall) and sessions.is_settled(call.session, call.sequence):
-                self._forward(
-                    task.request
-                )  # a deposed leader may not know its session
+                self._forward(task.request)  # a deposed leader may not know its session
             else:
                 tasks.append(task)
         return tasks
