@@ -1,5 +1,7 @@
 """Random commands give the same results and state as plain Python, wherever the tree is cut."""
 
+# ruff: noqa: C901, PLR0912, PERF102, RUF005, RUF012 - each case is one way to use the state
+
 import bisect
 import heapq
 import os
@@ -490,7 +492,6 @@ def size_of_attributes(tree):
 
 def seeds(leaf_bytes):
     first = (SEED * 1000 + leaf_bytes) * 10**6
-    print(f"PAXOS_SEED={SEED}")
     return range(first, first + COMMANDS)
 
 

@@ -11,13 +11,13 @@ import attrs
 import msgspec
 import pytest
 from pydantic import create_model
-from state_machine.evaluation.tree_kit import Leader
 
 from paxos.errors import MisuseError
 from paxos.state_machine import Since, TypedStateMachine, command
 from paxos.state_machine._evaluation.schema import SchemaError
 from paxos.state_machine._tree.tree import Tree
 from paxos.state_machine._typed.stored_as import StoredAs
+from state_machine.evaluation.tree_kit import Leader
 
 KINDS = {
     "dataclass": lambda fields: make_dataclass("R", fields),
@@ -41,7 +41,7 @@ class Base(TypedStateMachine):
     @command
     def run(self, code: str) -> str:
         names = {"self": self, "R": self.R, "replace": replace, "r": None}
-        exec(code, names)
+        exec(code, names)  # noqa: S102 - each test passes the body of its command as text
         return repr(names["r"])
 
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import partial
 from types import NoneType
 from typing import Annotated, Any, Final, Literal, cast, get_args
 from uuid import UUID
@@ -116,7 +117,8 @@ class Builder:
         for shape in self._shapes:
             if isinstance(shape, Keyed):
                 is_uniform = self._schema.declare_key_format(shape.key.place, _format_of(shape.key))
-                shape.has_exact_keys = is_uniform and shape.key.is_exact
+                # A view finds a key by its bytes, so every release must encode equal keys alike.
+                shape.has_view = is_uniform and shape.key.is_exact and shape.kind is not frozenset
 
     def _shape(self, place: str, annotation: Any, example: Any = None) -> Shape:
         """`example` is an initial value. It supplies what an annotation cannot say."""
@@ -131,6 +133,9 @@ class Builder:
         self._schema.declare_kinds(place, list(dict.fromkeys(kind for kind, _ in kinds)))
         self._declare_members(place, hints)
         members = [self._member(place, hint, example) for hint in hints]
+        if self._schema.stored.places[place].later_kinds:  # a stored int may be read as a float
+            for member in members:
+                member.is_canonical = False
         return members[0] if len(members) == 1 else self._added(Union(place, members))
 
     def _labeled_union(self, place: str, hints: list[Hint], example: Any) -> Shape:
@@ -188,6 +193,7 @@ class Builder:
             item = self._shape(f"{place}[]", hint.argument(0))
             shape = ListShape(place, deque if is_deque else kind, item)
             shape.maxlen = getattr(example, "maxlen", None)
+            shape.is_canonical = shape.kind is list
         elif kind in {set, frozenset}:
             key = self._shape(f"{place}.keys()", hint.argument(0))
             shape = SetShape(place, kind, key, self._shape(f"{place}[key]", None))
@@ -249,7 +255,9 @@ class Builder:
         owner = description.cls.__name__
         removed = removed_from(description.cls)
         names = [stored_name(each.encoded_name, each.annotation) for each in description.fields]
-        hints = [(name, each.annotation) for name, each in zip(names, description.fields, strict=True)]
+        hints = [
+            (name, each.annotation) for name, each in zip(names, description.fields, strict=True)
+        ]
         stored, added = self._schema.declare_fields(record.place, owner, hints, removed)
         steps = _steps_of(description, list(stored))
         given = type_arguments(record.annotation)
@@ -262,11 +270,8 @@ class Builder:
             fields.append(Field(declared.name, steps[name], shape, declared, None))
             if description.omits_defaults or since_in(annotation) > 1:
                 stored[name].may_be_absent = True
-            self._defaults.append(
-                lambda index=len(fields) - 1, known=stored[name], value=default, is_new=name in added: (
-                    _settle_default(record, index, known, value, is_new=is_new)
-                )
-            )
+            settle = partial(_settle_default, record, len(fields) - 1, stored[name], default)
+            self._defaults.append(partial(settle, is_new=name in added))
         unknown = {
             steps[name]: Unknown(
                 name, known.default, self._schema.is_removed(record.place, owner, name, removed)
@@ -280,6 +285,7 @@ class Builder:
         if description.is_positional and names != list(stored):
             record.is_native = False
         record.is_exact = not any(known.may_be_absent for known in stored.values())
+        record.is_canonical = record.is_exact and record.place not in self._schema.stored.reordered
         record.define(fields, unknown)
 
 
@@ -325,6 +331,13 @@ def _settle_default(
     if stored.may_be_absent:
         record.fields[index] = field._replace(default=stored.default)
         record.is_native &= stored.default in {None, default}
+        is_shared = field.declared.factory is None and type(value) not in SCALARS
+        if (
+            is_shared
+            and default is not None
+            and any(it.is_mutable for it in field.shape.reachable())
+        ):
+            record.is_native = False  # msgspec would give one default object to all records
 
 
 def _kind_of(hint: Hint) -> tuple[str, str]:

@@ -1,13 +1,13 @@
 """One run of a command or query. It never writes the tree, so dropping it undoes everything."""
 
-from collections.abc import Callable, Set
+from collections.abc import Callable, Hashable
 from datetime import datetime
 from typing import Any, Final, NamedTuple
 
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.methods import traits_of
 from paxos.state_machine._evaluation.cache import MIN_RUN, ScanCache
-from paxos.state_machine._evaluation.containers import Container, Keyed, ListShape
+from paxos.state_machine._evaluation.containers import ListShape
 from paxos.state_machine._evaluation.contents import without_views
 from paxos.state_machine._evaluation.list_views import LIST_VIEWS
 from paxos.state_machine._evaluation.map_views import MAP_VIEWS
@@ -34,6 +34,8 @@ WHOLE_MODEL_BYTES: Final = 64 << 10
 MAX_SAVED_ITEMS: Final = 20_000
 """If inner atomic calls copy more, the call starts again, with views that log their changes."""
 
+_VIEWS: Final[dict[type, Any]] = LIST_VIEWS | MAP_VIEWS
+
 
 class Context(NamedTuple):
     """What a call sees of its node, besides the state."""
@@ -50,7 +52,7 @@ class Context(NamedTuple):
 class Plan(NamedTuple):
     """How a method's earlier runs say that its containers should be opened."""
 
-    real: Set[Shape] = frozenset()
+    real: frozenset[Shape] = frozenset()
     """These are real containers, however large they are."""
 
     prefers_views: bool = False
@@ -71,6 +73,7 @@ class Call:
         "_plan",
         "attributes",
         "effects",
+        "needs_views",
         "reads",
         "refused",
         "root",
@@ -99,66 +102,58 @@ class Call:
 
         self._context = context
         self._plan = plan
+        self.needs_views = False
         self._cache = cache
 
     def open(self, shape: Shape, node: Any, path: Path) -> Any:
         """Return the value of a node: a view if it is a large container, or else a real object."""
-        if type(node) is not bytes:
-            return self._open_branch(shape, node, path)
+        if type(node) is bytes:
+            if not (self._plan.prefers_views and shape.has_view):
+                return self._decode(shape, node, path)
+            if self.reads is not None:
+                self.reads.add(path)
+            node = items_of(node) if isinstance(shape, ListShape) else entries_of(node)
+        if self.reads is not None:
+            self.reads.add((*path, None))
+        member: Any = shape if shape.has_view else shape.of_node(node)
+        if member.has_view and member.fits_view(node) and member not in self._plan.real:
+            view = _VIEWS[member.kind](self, member, node, path)
+            self.views.append(view)
+            return view
+        if isinstance(member, Record) and member.may_be(node) and not _stays_whole(member, node):
+            return self._open_record(member, node, path)
+        return self._decode(shape, join(node), path)
+
+    def _decode(self, shape: Shape, data: bytes, path: Path) -> Any:
         if self.reads is not None:
             self.reads.add(path)
-        if self._plan.prefers_views and self._may_be_view(shape):
-            is_list = isinstance(shape, ListShape)
-            return self._open_branch(shape, items_of(node) if is_list else entries_of(node), path)
         try:
-            return shape.decode(node)
+            return shape.decode(data)
         except INVALID as error:
             raise _unreadable(shape, error) from error
 
-    def _open_branch(self, declared: Shape, node: Any, path: Path) -> Any:
-        if self.reads is not None:
-            self.reads.add((*path, None))
-        shape: Any = declared if isinstance(declared, Container) else declared.of_node(node)
-        if self._may_be_view(shape) and shape.may_be(node):
-            is_list = type(node) is list
-            if not is_list or shape.fits_bound(node):
-                view = (LIST_VIEWS if is_list else MAP_VIEWS)[shape.kind](self, shape, node, path)
-                self.views.append(view)
-                return view
-        if isinstance(shape, Record) and shape.may_be(node) and not _is_opened_whole(shape, node):
-            if self.reads is not None:  # also those that are absent
-                self.reads.update((*path, field.step, None) for field in shape.fields)
-                if shape.description.is_positional:
-                    self.reads.add(path)
-            return shape.open(node, lambda part, child, step: self.open(part, child, (*path, step)))
-        if self.reads is not None:
-            self.reads.add(path)
-        try:
-            return declared.decode(join(node))
-        except INVALID as error:
-            raise _unreadable(declared, error) from error
+    def _open_record(self, shape: Record, node: Node, path: Path) -> Any:
+        if self.reads is not None:  # also the fields that are absent
+            self.reads.update((*path, field.step, None) for field in shape.fields)
+            if shape.description.is_positional:
+                self.reads.add(path)
+        return shape.open(node, lambda part, child, step: self.open(part, child, (*path, step)))
 
-    def _may_be_view(self, shape: Shape) -> bool:
-        if isinstance(shape, Keyed):
-            has_view = shape.has_exact_keys and shape.kind is not frozenset
-            return has_view and shape not in self._plan.real
-        return isinstance(shape, ListShape) and shape not in self._plan.real
-
-    def open_run(self, shape: Shape, nodes: list[Any], position: object) -> list[Any] | None:
+    def open_run(self, shape: Shape, nodes: list[Any], position: Hashable) -> list[Any] | None:
         """Return the values of many nodes, or None if each must be opened by itself.
 
         This is several times faster than `open` for each. Do not change the result.
         """
-        cache = None if shape.is_mutable or len(nodes) < MIN_RUN else self._cache
+        cache = None if len(nodes) < MIN_RUN else self._cache
         if cache is not None:
-            known = cache.find((shape, position), nodes)
+            known = cache.find(shape, position, nodes)
             if known is not None:
                 return known
         try:
             if are_leaves(nodes):
                 if cache is None:
                     return shape.decode_all(nodes)
-                return cache.decode((shape, position), shape, nodes)
+                return cache.decode(shape, position, nodes)
             if shape.is_mutable and shape.has_containers:
                 return None
             return shape.decode_all(list(map(join, nodes)))
@@ -168,6 +163,10 @@ class Call:
     def tracks(self, shape: Shape) -> bool:
         """Whether a decoded value must be kept until the call ends, because it may change."""
         return shape.is_mutable or (shape.has_records and self._cache is None)
+
+    def next_plan(self) -> Plan:
+        """Return the plan for another run, which is needed after `refused` or `needs_views`."""
+        return Plan(self._plan.real | self.refused, self._plan.prefers_views or self.needs_views)
 
     def close(self) -> None:
         """Make the views unusable, and break their reference cycles."""
@@ -186,6 +185,7 @@ class Call:
         if self.undo is None:
             self.undo = Undo()
         if self.undo.saved_items > MAX_SAVED_ITEMS and not self._plan.prefers_views:
+            self.needs_views = True  # in case the user's code catches this
             raise NeedsViews
         effects = len(self.effects)
         try:
@@ -211,10 +211,8 @@ class Call:
         return without_views(value) if self.views else value
 
 
-def _is_opened_whole(shape: Record, node: Node) -> bool:
-    if shape.has_extras or (shape.kind is dict and not shape.has_containers):
-        return True
-    return shape.is_model and is_smaller(node, WHOLE_MODEL_BYTES)
+def _stays_whole(shape: Record, node: Node) -> bool:
+    return shape.has_extras or (shape.is_model and is_smaller(node, WHOLE_MODEL_BYTES))
 
 
 def _unreadable(shape: Shape, error: Exception) -> MisuseError:

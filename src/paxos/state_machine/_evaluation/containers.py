@@ -1,7 +1,8 @@
 """The shapes of dicts, sets and lists of all standard kinds."""
 
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable
+from collections.abc import Set as AbstractSet
 from typing import Any, Final, cast
 
 from msgspec import ValidationError, msgpack
@@ -44,9 +45,6 @@ class Keyed(Container):
 
     key: Shape
 
-    has_exact_keys = False
-    """Whether every release has encoded equal keys alike. If not, the map is decoded whole."""
-
     plain_key: type | None = None
     """A class of keys that msgspec encodes just as they are stored."""
 
@@ -56,6 +54,10 @@ class Keyed(Container):
             self.plain_key = self.key.kind
 
     def may_be(self, node: Node) -> bool:
+        return type(node) is dict
+
+    def fits_view(self, node: Node) -> bool:
+        """Whether a view can show this branch."""
         return type(node) is dict
 
     def encode_key(self, key: object) -> bytes | None:
@@ -178,7 +180,7 @@ class SetShape(Keyed):
 
     def inspect(self, value: Any, seen: Seen) -> None:
         kind: type = value.__class__
-        if not issubclass(kind, Set):
+        if not issubclass(kind, AbstractSet):
             raise self.misfit(value)
         if kind is not frozenset:
             self.claim(value, seen)
@@ -195,6 +197,7 @@ class ListShape(Container):
     type 1, which contains the encoded `maxlen`.
     """
 
+    has_view = True
     maxlen: int | None = None
 
     def __init__(self, place: str, kind: type, item: Shape) -> None:
@@ -211,19 +214,21 @@ class ListShape(Container):
 
     def bound_of(self, items: list[Any]) -> tuple[int, int | None]:
         """Return the index of the first stored item, and the `maxlen`."""
-        if self.kind is deque and items and type(items[0]) is bytes:
-            if items[0][0] in _EXTENSION_STARTS:
-                first = msgpack.decode(items[0])
-                if isinstance(first, msgpack.Ext):
-                    return 1, _decode_bound(first.data)
+        first = items[0] if self.kind is deque and items else None
+        if type(first) is bytes and first[0] in _EXTENSION_STARTS:
+            extension = msgpack.decode(first)
+            if isinstance(extension, msgpack.Ext):  # and not a timestamp
+                return 1, _decode_bound(extension.data)
         return 0, self.maxlen
 
-    def fits_bound(self, items: list[Any]) -> bool:
-        """Whether a stored array is within its `maxlen`, which a release may have lowered."""
+    def fits_view(self, node: Node) -> bool:
+        """Whether a view can show this branch. A release may have lowered the `maxlen`."""
+        if not isinstance(node, list):
+            return False
         if self.kind is list:
             return True
-        start, maxlen = self.bound_of(items)
-        return maxlen is None or len(items) - start <= maxlen
+        start, maxlen = self.bound_of(node)
+        return maxlen is None or len(node) - start <= maxlen
 
     def _encode(self, value: Any) -> bytes:
         maxlen = getattr(value, "maxlen", self.maxlen)

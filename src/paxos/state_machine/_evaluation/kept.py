@@ -20,11 +20,12 @@ MAX_ITEMS: Final = 256
 type Before = list[tuple[Contents, Shape]]
 
 
-def _references(entry: tuple[Any, Any]) -> int:
+def _references_of_an_item() -> int:
+    entry = (object(), None)
     return getrefcount(entry[0])
 
 
-_UNUSED: Final = _references((object(), None))
+_UNUSED: Final = _references_of_an_item()
 
 
 class Kept:
@@ -37,7 +38,7 @@ class Kept:
         """Take the objects of a finished command. Each that is freed releases those after it."""
         for key in list(seen):
             entry = seen.pop(key)
-            if not isinstance(entry[0], View) and _references(entry) > _UNUSED:
+            if not isinstance(entry[0], View) and getrefcount(entry[0]) > _UNUSED:
                 self.objects.append(entry)
 
     def before_command(self) -> Before:

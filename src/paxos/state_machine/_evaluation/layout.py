@@ -23,7 +23,9 @@ class Layout:
         schema = Schema(stored, cls.__name__, removed)
         builder = Builder(schema)
         names = {name: stored_name(name, hint) for name, hint in hints.items()}
-        schema.declare_fields("", cls.__name__, [(names[name], hint) for name, hint in hints.items()], removed)
+        schema.declare_fields(
+            "", cls.__name__, [(names[name], hint) for name, hint in hints.items()], removed
+        )
 
         self.attributes: dict[str, tuple[Shape, Path]] = {}
         for name, hint in hints.items():
@@ -40,12 +42,14 @@ class Layout:
         shapes = [part for shape, _ in self.attributes.values() for part in shape.reachable()]
         self.needs_origins = any(isinstance(it, Record) and it.keeps_origin for it in shapes)
         self._initial = initial
-        self._keys = {path[0] for _, path in self.attributes.values()}
+        self._complete_length = 1 + len(schema.stored.records[""])
+        """A root with this many keys has the schema, and each attribute that it lists."""
+
         self._has_schema = self.schema == stored
 
     def additions(self, root: Root, leaf_bytes: int) -> Root:
         """Return what this class adds to a root: its schema, and the missing initial values."""
-        if self._has_schema and self._keys <= root.keys():
+        if self._has_schema and len(root) == self._complete_length:
             return {}
         additions: Root = {} if self._has_schema else {SCHEMA: self.schema}
         for name, (shape, (key,)) in self.attributes.items():

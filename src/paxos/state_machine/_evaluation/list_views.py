@@ -31,9 +31,9 @@ class ListView(BaseView, MutableSequence[Any]):
         self._node = node
         self._path = path
         self._live = {}
-        self._scans = None
+        self._scans = ()
         self._writes = 0
-        self._first, self._maxlen = shape.bound_of(node)
+        self._first, self._maxlen = (0, None) if shape.kind is list else shape.bound_of(node)
         self._length = len(node) - self._first
         self._pieces: list[Piece] = [range(self._first, len(node))]
         self._starts = [0]
@@ -43,7 +43,7 @@ class ListView(BaseView, MutableSequence[Any]):
             call.reads.add(path)
 
     def _end(self) -> None:
-        super()._end()
+        BaseView._end(self)
         self._pieces = []
 
     def __len__(self) -> int:
@@ -204,9 +204,7 @@ class ListView(BaseView, MutableSequence[Any]):
         while position < len(self):
             writes = self._writes
             stop = min(position + next(lengths), self._length)
-            scan = self._start_scan(self._slice(position, stop))
-            yield scan.values
-            position += scan.was_read
+            position += yield from self._scan_run(self._slice(position, stop))
             if self._writes != writes:
                 lengths = run_lengths()
 
@@ -218,9 +216,7 @@ class ListView(BaseView, MutableSequence[Any]):
         while 0 < position <= len(self):
             writes = self._writes
             start = max(position - next(lengths), 0)
-            scan = self._start_scan(self._slice(start, position)[::-1])
-            yield scan.values
-            position -= scan.was_read
+            position -= yield from self._scan_run(self._slice(start, position)[::-1])
             if self._writes != writes:
                 lengths = run_lengths()
 

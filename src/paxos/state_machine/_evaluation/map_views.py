@@ -24,9 +24,12 @@ from paxos.state_machine._evaluation.views import (
     Writer,
     reading,
     rewriting,
-    run_lengths,
+    runs_of,
 )
 from paxos.state_machine._tree.nodes import Node, Path
+
+type _Run = tuple[list[Any] | None, list[Any]]
+"""The keys, if they are wanted, and the values."""
 
 _MISSING: Final[Any] = object()
 
@@ -50,7 +53,7 @@ class MapView(BaseView):
         self._node = node
         self._path = path
         self._live = {}
-        self._scans = None
+        self._scans = ()
         self._writes = 0
         self._gone: dict[bytes, None] = {}
         self._added: dict[bytes, None] = {}
@@ -59,7 +62,10 @@ class MapView(BaseView):
         """Return None if no key of the declared type equals this one."""
         reads = self._call.reads
         shape = self._shape
-        data = encode(key) if type(key) is shape.plain_key else shape.encode_key(key)
+        try:
+            data = encode(key) if type(key) is shape.plain_key else shape.encode_key(key)
+        except OverflowError, UnicodeError:
+            data = None
         if reads is not None:
             reads.add((*self._path, data))
         return data
@@ -71,13 +77,14 @@ class MapView(BaseView):
         data = self._encoded(key)
         if data is None:
             raise self._shape.key.misfit(key)
+        is_new = (data not in self._node or data in self._gone) and data not in self._added
         undo = self._will_change()
         if undo is not None:
             undo.log(partial(self._restore_live, data, self._saved_live(data)))
-        if not self._has(data):
-            self._added[data] = None
-            if undo is not None:
+            if is_new:
                 undo.log(partial(self._forget_added, data))
+        if is_new:
+            self._added[data] = None
         self._live[data] = value
 
     def _forget_added(self, data: bytes) -> None:
@@ -127,55 +134,52 @@ class MapView(BaseView):
         self._check_size(size)
         writes = self._writes
         position = 0
-        is_pristine = not (self._live or self._gone or backward)
-        if is_pristine and wanted is _Wanted.VALUES and not self._call.tracks(self._shape.item):
-            runs = self._stored_values()
+        if wanted is _Wanted.KEYS:
+            runs = self._key_runs(backward=backward)
+        elif self._live or self._gone or backward:
+            runs = self._changed_runs(wanted, backward=backward)
         else:
-            runs = self._entries(wanted, backward=backward)
+            runs = self._stored_runs(wanted)
         for keys, values in runs:
-            scan = self._start_scan(values)
-            yield scan.values if keys is None else zip(keys, scan.values, strict=False)
-            position += scan.was_read
+            position += yield from self._scan_run(values, keys)
             self._check_size(size)
             if self._writes != writes:
                 yield self._rest(wanted, size, position, backward=backward)
                 return
 
-    def _stored_values(self) -> Iterator[tuple[None, list[Any]]]:
-        """The fastest scan, for values that cannot change. It need not touch the keys."""
-        stored = iter(self._node.values())
-        lengths = run_lengths()
-        position = 0
-        while nodes := list(islice(stored, next(lengths))):
-            values = self._call.open_run(self._shape.item, nodes, (self._path, position))
-            if values is None:
-                values = list(map(self._value, islice(self._node, position, position + len(nodes))))
-            yield None, values
-            position += len(nodes)
+    def _decode_keys(self, run: list[bytes], position: int) -> list[Any]:
+        return self._call.open_run(self._shape.key, run, (self._path, position)) or []
 
-    def _entries(
-        self, wanted: _Wanted, *, backward: bool
-    ) -> Iterator[tuple[list[Any] | None, list[Any]]]:
-        encoded = self._encoded_keys(backward=backward)
-        lengths = run_lengths()
-        position = 0
-        while run := list(islice(encoded, next(lengths))):
-            keys = None
-            if wanted is not _Wanted.VALUES:
-                keys = self._call.open_run(self._shape.key, run, (self._path, position, "keys"))
-            if keys is not None and wanted is _Wanted.KEYS:
-                yield None, keys
-            else:
-                yield keys, self._values(run, position)
-            position += len(run)
+    def _key_runs(self, *, backward: bool) -> Iterator[_Run]:
+        for position, run in runs_of(self._encoded_keys(backward=backward)):
+            yield None, self._decode_keys(run, position)
 
-    def _values(self, run: list[bytes], position: int) -> list[Any]:
+    def _stored_runs(self, wanted: _Wanted) -> Iterator[_Run]:
+        """The fastest scan, of an unchanged map. It looks up no key, and may not even read one."""
+        is_tracked = self._call.tracks(self._shape.item)
+        stored_keys = iter(self._node)
+        for position, nodes in runs_of(iter(self._node.values())):
+            if wanted is _Wanted.VALUES and not is_tracked:
+                values = self._call.open_run(self._shape.item, nodes, (self._path, position))
+                yield None, values or []
+                continue
+            run = list(islice(stored_keys, len(nodes)))
+            keys = self._decode_keys(run, position) if wanted is _Wanted.ITEMS else None
+            has_read_others = len(self._live) > position
+            yield keys, self._values(run, position, None if has_read_others else nodes)
+
+    def _changed_runs(self, wanted: _Wanted, *, backward: bool) -> Iterator[_Run]:
+        for position, run in runs_of(self._encoded_keys(backward=backward)):
+            keys = self._decode_keys(run, position) if wanted is _Wanted.ITEMS else None
+            yield keys, self._values(run, position, None)
+
+    def _values(self, run: list[bytes], position: int, nodes: list[Node] | None) -> list[Any]:
+        """Return the values of these keys. Pass their `nodes` only if none of them is live."""
         item = self._shape.item
-        values = None
-        if not self._live or self._live.keys().isdisjoint(run):
+        if nodes is None and self._live.keys().isdisjoint(run):
             nodes = list(map(self._node.__getitem__, run))
-            values = self._call.open_run(item, nodes, (self._path, position))
-        if values is None:
+        values = nodes and self._call.open_run(item, nodes, (self._path, position))
+        if not values:
             return list(map(self._value, run))
         if self._call.tracks(item):
             self._live.update(zip(run, values, strict=True))

@@ -64,7 +64,6 @@ class Record(Shape):
     """
 
     has_records = True
-    is_canonical = False
 
     def __init__(self, place: str, annotation: Any, description: Description) -> None:
         super().__init__(place, annotation, dict if description.is_dict else description.cls)
@@ -92,7 +91,20 @@ class Record(Shape):
         self.parts = [field.shape for field in fields]
         self.keeps_origin = bool(unknown) or self._has_private or self._derives_attributes()
         self.is_native &= self.description.is_native and not self.keeps_origin
+        self.is_canonical &= self.description.post_init is None and not self.keeps_origin
         self.is_exact &= self.description.compares_fields and not unknown
+
+    @property
+    def has_only_fields(self) -> bool:
+        """Whether an instance is complete once its fields are set as attributes."""
+        if issubclass(self.kind, dict | tuple) or self.description.post_init is not None:
+            return False
+        if not self.is_model:
+            return True
+        model = self.kind
+        return not (
+            self.has_extras or model.__pydantic_post_init__ or model.__pydantic_root_model__
+        )
 
     def _derives_attributes(self) -> bool:
         if self.description.post_init is None:

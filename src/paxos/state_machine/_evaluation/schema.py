@@ -10,7 +10,8 @@ the tag of a struct, or in a union of records without tags.
 
 import re
 from annotationlib import type_repr
-from collections.abc import Iterable, Set
+from collections.abc import Iterable
+from collections.abc import Set as AbstractSet
 from typing import Any, Final, Literal
 
 from msgspec import Struct, field, msgpack
@@ -71,6 +72,9 @@ class Stored(Struct):
     recursions: dict[str, str] = field(default_factory=dict[str, str])
     """The places whose records are described at another place."""
 
+    reordered: list[str] = field(default_factory=list[str])
+    """The places whose records have had their fields in another order, too."""
+
 
 _decode: Final = msgpack_decoder(Stored).decode
 
@@ -78,7 +82,7 @@ _decode: Final = msgpack_decoder(Stored).decode
 class Schema:
     """Adds the declarations of one class to a stored schema. A conflict raises `SchemaError`."""
 
-    def __init__(self, encoded: bytes | None, machine: str, removed: Set[str]) -> None:
+    def __init__(self, encoded: bytes | None, machine: str, removed: AbstractSet[str]) -> None:
         try:
             self.stored = Stored() if encoded is None else _decode(encoded)
         except UNREADABLE as error:
@@ -97,7 +101,9 @@ class Schema:
             owners = {owner for owner, _, _ in self._added}
             owner, old = min(self._lacked, key=lambda lacked: lacked[0] not in owners)
             new_owner, new, hint = min(self._added, key=lambda added: added[0] != owner)
-            rename = f'If it is a rename, write `{new}: Annotated[{hint}, StoredAs("{old}")]`. Else, '
+            rename = (
+                f'If it is a rename, write `{new}: Annotated[{hint}, StoredAs("{old}")]`. Else, '
+            )
             raise SchemaError(
                 f"the state has {owner}.{old}, which this code lacks, and {new_owner}.{new} is "
                 f"new. {rename if owner == new_owner else 'If the old data may go, '}"
@@ -105,14 +111,14 @@ class Schema:
             )
         return msgpack.encode(self.stored)
 
-    def is_removed(self, place: str, owner: str, name: str, removed: Set[str]) -> bool:
+    def is_removed(self, place: str, owner: str, name: str, removed: AbstractSet[str]) -> bool:
         """Whether the class of a record, or that of the machine, has declared a removal."""
         if name in removed or not {f"{owner}.{name}", f"{place}.{name}"}.isdisjoint(self._removed):
             return True
         return name in self._removed and name not in self.stored.records.get("", ())
 
     def declare_fields(
-        self, place: str, owner: str, declared: list[tuple[str, Any]], removed: Set[str]
+        self, place: str, owner: str, declared: list[tuple[str, Any]], removed: AbstractSet[str]
     ) -> tuple[dict[str, StoredField], set[str]]:
         """Return all fields at a place, and the names of those that its stored records lack.
 
@@ -131,6 +137,9 @@ class Schema:
         added = [name for name in names if name not in fields]
         for name in added:
             fields[name] = StoredField(may_be_absent=is_known and bool(place))
+        is_reordered = names != [name for name in fields if name in names]
+        if is_reordered and place and place not in self.stored.reordered:
+            self.stored.reordered.append(place)
         if not is_known:
             return fields, set()
         self._added += [(owner, name, _source_of(hint)) for name, hint in declared if name in added]
@@ -152,7 +161,9 @@ class Schema:
                 )
         stored.later_kinds += added
 
-    def declare_members(self, place: str, members: dict[str, str], removed: Set[str]) -> None:
+    def declare_members(
+        self, place: str, members: dict[str, str], removed: AbstractSet[str]
+    ) -> None:
         """Add the values of the enums and literals at a place."""
         stored = self.stored.places[place].members
         where = f"{self._machine}.{place}"

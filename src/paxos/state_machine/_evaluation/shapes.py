@@ -56,7 +56,7 @@ encode: Final = msgpack.Encoder(enc_hook=_encodable).encode
 class Shape:
     """A type without parts, such as `int`, `UUID` or an enum. Also the base class of all shapes.
 
-    Until `finish`, each flag describes only this shape. Afterward, it includes all that it contains.
+    Until `finish`, a flag describes only this shape. Afterward, it covers all of its parts.
     """
 
     is_native = True
@@ -72,6 +72,9 @@ class Shape:
 
     is_inspected = False
     """Whether `inspect` has anything to do."""
+
+    has_view = False
+    """Whether a large value of this shape, and not only of its parts, can be a view."""
 
     verbatim: type | None = None
     """A class whose instances always fit, and are read back exactly as they were written."""

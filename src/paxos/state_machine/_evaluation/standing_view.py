@@ -23,7 +23,7 @@ MAX_COPY_BYTES: Final = 256 << 10
 
 
 def become_view(own: Any, blueprint: Blueprint, tree: Tree, context: Callable[[], Context]) -> None:
-    """Drop the classic state of an instance. From now on it reads the tree, and cannot change it."""
+    """Drop the classic state of an instance. From now on, it can only read the tree."""
     state = vars(own)
     for name in blueprint.hints:
         state.pop(name, None)

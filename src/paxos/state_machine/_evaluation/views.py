@@ -7,8 +7,9 @@ evaluator then runs the call again with a real container.
 
 import operator
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Hashable, Iterator, Sequence
 from copy import deepcopy
+from itertools import islice
 from typing import Any, Final, NoReturn, Protocol
 
 from paxos.errors import MisuseError
@@ -30,8 +31,8 @@ class Reader(Protocol):
     def open(self, shape: Shape, node: Node, path: Path) -> Any:
         """Return the value of a node."""
 
-    def open_run(self, shape: Shape, nodes: list[Any], position: object) -> list[Any] | None:
-        """Return the values of many nodes, or None if each must be opened by itself."""
+    def open_run(self, shape: Shape, nodes: list[Any], position: Hashable) -> list[Any] | None:
+        """Return the values of many nodes, or None if they are mutable, and may be views."""
 
     def tracks(self, shape: Shape) -> bool:
         """Whether a decoded value must be kept until the call ends, because it may change."""
@@ -95,7 +96,7 @@ class BaseView(View):
     _live: dict[Any, Any]
     """The values that were assigned, or that may change, by their encoded key or stored index."""
 
-    _scans: list[Scan] | None
+    _scans: tuple[Scan, ...]
     _writes: int
 
     __hash__ = None  # type: ignore[assignment]  # as in any mutable container
@@ -131,17 +132,22 @@ class BaseView(View):
             self._interrupt_scans()
         return undo if undo is not None and undo.is_active else None
 
-    def _start_scan(self, values: list[Any]) -> Scan:
+    def _scan_run(
+        self, values: list[Any], keys: list[Any] | None = None
+    ) -> Generator[Iterator[Any], None, int]:
+        """Yield one iterator, which a change interrupts. Return how many values it has yielded."""
         scan = Scan(values)
-        self._scans = [each for each in self._scans or () if each.values.__length_hint__()]
-        del self._scans[:-MAX_RUN]  # loops that have ended early
-        self._scans.append(scan)
-        return scan
+        self._scans += (scan,)
+        try:
+            yield scan.values if keys is None else zip(keys, scan.values, strict=False)
+        finally:
+            self._scans = tuple(other for other in self._scans if other is not scan)
+        return scan.was_read
 
     def _interrupt_scans(self) -> None:
-        for scan in self._scans or ():
+        for scan in self._scans:
             scan.interrupt()
-        self._scans = None
+        self._scans = ()
 
     def _hand_out(self, values: Sequence[Any]) -> None:
         undo = self._call.undo
@@ -202,6 +208,15 @@ def run_lengths() -> Iterator[int]:
     while True:
         yield length
         length = min(4 * length, MAX_RUN)
+
+
+def runs_of[T](items: Iterator[T]) -> Iterator[tuple[int, list[T]]]:
+    """Yield the position and the items of each run of a scan."""
+    lengths = run_lengths()
+    position = 0
+    while run := list(islice(items, next(lengths))):
+        yield position, run
+        position += len(run)
 
 
 def reading(name: str) -> Callable[..., Any]:

@@ -10,7 +10,7 @@ from paxos.state_machine._evaluation.records import ORIGINS, Record, entries_in
 from paxos.state_machine._evaluation.shapes import INVALID, Shape
 from paxos.state_machine._evaluation.views import BaseView
 from paxos.state_machine._tree.changes import DELETE, SET, SPLICE, Change, differences
-from paxos.state_machine._tree.nodes import NIL, Node, Path, entries_of, join, size_of, split
+from paxos.state_machine._tree.nodes import Node, Path, join, size_of, split
 
 _MAX_SHRINKAGE: Final = 2
 """Decoding and encoding never makes a value this many times smaller."""
@@ -29,46 +29,34 @@ class Changes:
 
     def write(self, shape: Shape, old: Any, value: Any, path: Path) -> None:
         """Make the node at a path hold a value. `old` is that node, or None."""
-        is_branch = old is not None and type(old) is not bytes
-        if is_branch and self._update_branch(shape, old, value, path):
-            return
-        try:
-            data = shape.encode(value)
-            if data == old:
+        if old is not None and type(old) is not bytes:
+            if isinstance(value, BaseView) and value._node is old:  # pyright: ignore[reportPrivateUsage] - hidden from users
+                value._write(self, path)  # pyright: ignore[reportPrivateUsage] - hidden from users
                 return
-            if old is not None and not shape.is_canonical and _means(shape, old, data):
+            if self._update_record(shape, old, value, path):
                 return
-            if type(value) is not shape.verbatim:
-                data = shape.checked(data)
-        except MisuseError:
-            raise
-        except INVALID as error:
-            raise shape.misfit(value, error) from error
-        if data != old:
-            self._store(shape, old, data, path)
-
-    def _store(self, shape: Shape, old: Any, data: bytes, path: Path) -> None:
+        data = encoded(shape, value, old)
         if old is None:
-            key = path[-1]
-            self.growth += len(data) + (len(key) if isinstance(key, bytes) else 0)
+            self.growth += len(data) + _key_size(path)
+        elif data is old:
+            return
         else:
-            self.growth += len(data) - size_of(old)
+            self.growth += len(data) - (len(old) if type(old) is bytes else size_of(old))
         if len(data) <= self.leaf_bytes:
             self.found.append((SET, path, data))
-            return
+        else:
+            self._write_large(shape, old, data, path)
+
+    def _write_large(self, shape: Shape, old: Node | None, data: bytes, path: Path) -> None:
         node = split(data, self.leaf_bytes, len(path))
-        if type(old) is dict and type(node) is dict and isinstance(shape, SetShape):
-            added = entries_of(data)
-            node = {key: NIL for key in entries_in(old) if key in added} | node
+        if isinstance(old, dict) and isinstance(node, dict) and isinstance(shape, SetShape):
+            node = {
+                key: child for key, child in old.items() if key in node
+            } | node  # any order will do
         self.found += differences(old, node, path)
 
-    def _update_branch(self, shape: Shape, old: Node, value: Any, path: Path) -> bool:
-        """Write only the touched parts of a value. Return False if that is not possible."""
-        if isinstance(value, BaseView):
-            if value._node is not old:  # pyright: ignore[reportPrivateUsage] - hidden from users
-                return False
-            value._write(self, path)  # pyright: ignore[reportPrivateUsage] - hidden from users
-            return True
+    def _update_record(self, shape: Shape, old: Node, value: Any, path: Path) -> bool:
+        """Write a large record field by field. Return False if that is not possible."""
         record = shape.of_node(old)
         if not isinstance(record, Record) or not _has_same_fields(record, old, value):
             return False
@@ -86,8 +74,7 @@ class Changes:
 
     def delete(self, old: Node, path: Path) -> None:
         """Delete a key."""
-        key = path[-1]
-        self.growth -= size_of(old) + (len(key) if isinstance(key, bytes) else 0)
+        self.growth -= size_of(old) + _key_size(path)
         self.found.append((DELETE, path))
 
     def splice(
@@ -104,15 +91,27 @@ class Changes:
         self.found.append((SPLICE, path, part.start, part.stop, nodes))
 
 
-def encoded(shape: Shape, value: Any) -> bytes:
-    """Encode a new value. Raises `MisuseError` if it does not fit."""
+def encoded(shape: Shape, value: Any, old: Any = None) -> Any:
+    """Return the bytes of a value, or `old` itself if that node already holds it.
+
+    Raises `MisuseError` if the value does not fit.
+    """
     try:
         data = shape.encode(value)
-        return data if type(value) is shape.verbatim else shape.checked(data)
+        if (type(value) is not shape.verbatim or not shape.is_canonical) and data != old:
+            if old is not None and not shape.is_canonical and _means(shape, old, data):
+                return old
+            data = shape.checked(data)
     except MisuseError:
         raise
     except INVALID as error:
         raise shape.misfit(value, error) from error
+    return old if data == old else data
+
+
+def _key_size(path: Path) -> int:
+    key = path[-1]
+    return len(key) if type(key) is bytes else 0
 
 
 def _has_same_fields(shape: Record, old: Node, record: Any) -> bool:

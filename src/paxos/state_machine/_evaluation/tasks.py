@@ -1,0 +1,78 @@
+"""What an evaluator can run on an instance of the user's class."""
+
+from collections.abc import Callable
+from typing import Any, Final, Protocol
+
+from paxos.errors import MisuseError
+from paxos.state_machine._classes.calls import decode_call, encode_result
+from paxos.state_machine._classes.methods import traits_of
+from paxos.state_machine._classes.traits import Traits
+from paxos.state_machine._evaluation.call import Call
+from paxos.state_machine._evaluation.contents import without_views
+from paxos.state_machine._evaluation.shapes import SCALARS, View
+
+_DEFAULT_TRAITS: Final = Traits()
+
+
+class Task(Protocol):
+    """It may have to run several times, each with a new call and instance."""
+
+    @property
+    def method(self) -> object:
+        """Identifies the tasks that probably need the same plan, or is None."""
+
+    @property
+    def traits(self) -> Traits:
+        """The options of `@command`."""
+        ...
+
+    def run(self, call: Call, machine: Any) -> Any:
+        """Return a result that has no view."""
+
+
+class Invocation:
+    """An encoded call of a command or query. Its result is encoded, too."""
+
+    __slots__ = ("_arguments", "_request", "method", "traits")
+
+    def __init__(self, cls: type, kind: str, payload: bytes, active_version: int) -> None:
+        self._request = cls, kind, payload, active_version
+        self._arguments: dict[str, Any] | None
+        self.method, self._arguments = decode_call(cls, kind, payload, active_version)
+        self.traits = traits_of(self.method)
+
+    def run(self, call: Call, machine: Any) -> bytes:
+        """Call the method with new arguments, because an earlier run may have changed them."""
+        arguments = self._arguments
+        self._arguments = None
+        if arguments is None:
+            _, arguments = decode_call(*self._request)
+        result = self.method.function(machine, **arguments)
+        if type(result) in SCALARS or not call.views:
+            return encode_result(self.method, result)
+        return self._encode_with_views(result, call)
+
+    def _encode_with_views(self, result: Any, call: Call) -> bytes:
+        """Search a result for views only if it needs that, because most have none."""
+        refused = set(call.refused)
+        try:
+            return encode_result(self.method, result.copy() if isinstance(result, View) else result)
+        except MisuseError:
+            return encode_result(self.method, without_views(result))
+        finally:
+            call.refused = refused
+
+
+class Function:
+    """Any function of the instance."""
+
+    method = None
+    traits = _DEFAULT_TRAITS
+
+    def __init__(self, function: Callable[[Any], Any]) -> None:
+        self._function = function
+
+    def run(self, call: Call, machine: Any) -> Any:
+        """Call the function."""
+        result = self._function(machine)
+        return machine.__deepcopy__({}) if result is machine else call.plain(result)
