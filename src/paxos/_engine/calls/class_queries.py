@@ -18,6 +18,7 @@ from paxos._engine.pacing.defaults import DEFAULT_QUERY_SECONDS
 from paxos._engine.pacing.delay_window import REQUEST_COST
 from paxos._wire.rpc import Answered, AskAppliedBelow, Declined, Overloaded, Poll
 from paxos.heartbeat import NEVER
+from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import Outcome
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._evaluation.evaluator import Evaluator
@@ -73,6 +74,9 @@ class ClassQueries:
         self.has_work = False
         """Whether `advance` must be called."""
 
+        self.has_watched = False
+        """Whether `follow` must be called while any poll is pending."""
+
         self.yields = False
         """Whether the next job waits for the event loop to have its turn. Each tick resets it."""
 
@@ -115,8 +119,10 @@ class ClassQueries:
 
     def take(self, query: Query, now: float) -> bool:
         """Return False if this query runs on the event loop."""
+        if query.payload.startswith(OBJECTS_MARK):
+            return False
         recorded = recorded_of(self._replica.machine)
-        if recorded is None or query.payload.startswith(OBJECTS_MARK):
+        if recorded is None:
             return False
         awaits_hook = recorded.new_cluster_at is not None and not query.is_stale
         if query.call is not None and not awaits_hook:
@@ -139,8 +145,9 @@ class ClassQueries:
 
     def is_for_job(self, payload: bytes) -> bool:
         """Whether a query of this payload runs off the event loop."""
-        is_recorded = recorded_of(self._replica.machine) is not None
-        return is_recorded and not payload.startswith(OBJECTS_MARK)
+        if payload.startswith(OBJECTS_MARK):
+            return False
+        return recorded_of(self._replica.machine) is not None
 
     def rerun(self, payload: bytes) -> None:
         """Run a watched query again, unless its result is known."""
@@ -152,8 +159,9 @@ class ClassQueries:
 
     def follow(self) -> None:
         """Wake the watches after an entry or a snapshot that has changed more than the tree."""
-        machine = self._replica.machine
-        self._watched.follow(recorded_of(machine), machine.active_version)
+        self.has_watched = True
+        own = own_machine(self._replica.machine)
+        self._watched.follow(recorded_of(own), own.active_version)
 
     @property
     def oldest(self) -> float:

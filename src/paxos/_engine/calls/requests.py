@@ -333,7 +333,7 @@ class PendingRequests(WaitingClients):
     def poll(self, election_timeout: float, now: float) -> None:
         """Reply to the long polls that are due, and start or abandon a job of queries."""
         if self.polls.is_in_use:
-            if self._has_jobs:
+            if self.class_queries.has_watched:
                 self.class_queries.follow()
             self.polls.poll(
                 self.replica.applied_below, election_timeout, now, may_query=not self._is_held

@@ -22,7 +22,7 @@ MAX_MISSED: Final = 4096
 _CLOCK_CHANGE: Final[Change] = [DELETE, CLOCK]
 
 
-class Result(NamedTuple):
+class KnownResult(NamedTuple):
     """What a query would return now."""
 
     digest: bytes
@@ -39,7 +39,7 @@ class WatchedResults:
 
     def __init__(self, polls: LongPolls) -> None:
         self._polls = polls
-        self._results: dict[bytes, Result] = {}
+        self._results: dict[bytes, KnownResult] = {}
         self._paths = WatchedPaths[bytes]()
         self._bytes = 0
         self._sweep_at = MAX_IDLE_BYTES
@@ -50,7 +50,7 @@ class WatchedResults:
         self._missed: list[Change] | None = None
         """The changes since the running job began. None if it is unknown what has changed."""
 
-        self.get: Callable[[bytes], Result | None] = self._results.get
+        self.get: Callable[[bytes], KnownResult | None] = self._results.get
         """Returns the result of a query, as of the last `follow`."""
 
     def follow(self, recorded: Recorded | None, active_version: int) -> None:
@@ -107,7 +107,9 @@ class WatchedResults:
             return
         size = len(payload) + RESULT_OVERHEAD * (1 + len(reads))
         has_room = self._answer_bytes < MAX_ANSWER_BYTES
-        self._results[payload] = Result(digest, outcome if has_room else None, expires_at, size)
+        self._results[payload] = KnownResult(
+            digest, outcome if has_room else None, expires_at, size
+        )
         self._paths.watch(payload, reads)
         self._bytes += size
         if has_room:

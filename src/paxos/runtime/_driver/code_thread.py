@@ -126,7 +126,7 @@ class _Worker:
 
     def _serve(self) -> None:
         ident: int = unpatched("get_ident")()
-        while not self._is_closed and self._has_work.acquire():
+        while self._has_work.acquire():
             with self._handoff:
                 if self._is_closed:
                     return
