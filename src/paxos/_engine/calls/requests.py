@@ -201,7 +201,7 @@ class PendingRequests(WaitingClients):
     @property
     def due(self) -> float:
         """The time by which `tick` and `poll` must be called."""
-        if not self._is_held and (self._unapplied or self._runnable.cost):
+        if (self._unapplied or self._runnable.cost) and not self._is_held:
             is_paused = not self._runnable.cost and self._awaits_confirmation()
             if not is_paused:  # or else the regular ticks try again
                 return self.now
