@@ -18,7 +18,6 @@ _CALLERS_OF_QUERIES: Final = frozenset(
 
 _READERS: Final = frozenset(
     {
-        "NestedDict.__eq__",
         "NestedDict.__getitem__",
         "NestedDict.get",
         "NestedList.__add__",
@@ -29,9 +28,9 @@ _READERS: Final = frozenset(
         "StateList.sort",
         "_Items.__reversed__.<locals>.<genexpr>",
         "_Items.__repr__",
-        "_Logged._read",
+        "Logged._read",
         "_Values.__repr__",
-        "_in_order.<locals>.run",
+        "StateDict._in_order.<locals>.run",
     }
 )
 """The containers' functions in which a scan spends nearly all its time. They may end anywhere."""
