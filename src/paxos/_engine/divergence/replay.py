@@ -36,6 +36,7 @@ from paxos.state_machine._fingerprints.logged_calls import (
     signatures_of,
     versions_of,
 )
+from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._replica.executor import is_crash
 from paxos.state_machine._replica.replica import Replica, executor_of, is_at_rest
 from paxos.state_machine._replica.snapshots import MAX_COMPARED
@@ -251,6 +252,8 @@ class ReplayCheck:
         return not was_only_replayed or not set(failing) <= set(failed)
 
     def _record_calls(self, slot: int, entry: Commands[bytes]) -> None:
+        if self._has_records:
+            return
         if slot < self._edits_below:
             self._record_edited_calls(slot, entry)
         if slot in self._unchecked.answered_in_doubt and self.difference is None:
@@ -316,7 +319,14 @@ class ReplayCheck:
 
     def _update_progress(self) -> None:
         self.is_replaying = self._replica.applied_below < self.recorded_below
+        if self.rewrites.edited and self._has_records and not self.rewrites.has_run_edit:
+            self.rewrites.edited = set()
         self._record_doubts()
+
+    @property
+    def _has_records(self) -> bool:
+        """Whether the rest of the log holds effects, whose replay no edit can change."""
+        return recorded_of(self._replica.machine) is not None
 
     def _record_doubts(self) -> None:
         unchecked = "the node needs a quorum to check the replay of an edited command"
@@ -332,6 +342,8 @@ class ReplayCheck:
 
         If its result was not recorded, the signatures of the class that ran last decide.
         """
+        if self._has_records:
+            return
         _, failed = self._expected.get(slot, (0, ()))
         for index, call in calls_in(entry).items():
             if index in failed or may_decode(self._replica.machine, call):
@@ -351,7 +363,7 @@ class ReplayCheck:
 
     def check_code(self) -> None:
         """After a replay, check that this class can use the state. Raises `LostCommandError`."""
-        if self._code != self._old_code:
+        if self._code != self._old_code and not self._has_records:
             self._check_timers()
             self._check_meanings()
             self._check_orphaned_timers()

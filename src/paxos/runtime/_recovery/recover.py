@@ -144,12 +144,8 @@ def recover(
         on_failure.callback(lambda: stored.close(replica.machine))
         is_on_disk = stored.durable_receipts(replica.machine) is not None
         archive = Archive(store, kept=KEPT_BESIDE_STORAGE) if is_on_disk else Archive(store)
-        own = own_machine(replica.machine)
-        check_identity(type(own))
-        _check_machine(store, data_dir, name_of(replica.machine))
-        _check_mode(replica, store, cluster)
-        for warning in [*collisions_of(own), *warnings_of(type(own))]:
-            log.warning(warning)
+        _check_class(replica, store, data_dir, cluster)
+        ids = directory_ids(data_dir) | code_ids(replica.machine)
         checked_replay = CheckedReplay(
             replica,
             store,
@@ -174,7 +170,6 @@ def recover(
         peer_disks = _start_rollback_detection(archive)
         if crash_watch is not None:
             crash_watch.end_replay()
-        ids = directory_ids(data_dir) | code_ids(replica.machine)
         on_failure.pop_all()
     return Recovered(
         archive,
@@ -189,6 +184,18 @@ def recover(
         Revocations(data_dir),
         partial(keep_classic_state, disk or real_disk(), data_dir.absolute(), store.owner.node_id),
     )
+
+
+def _check_class(
+    replica: Replica[StateMachine], store: LogStore, data_dir: Path, cluster: Cluster
+) -> None:
+    """Before the replay, refuse a class that does not fit this log, and warn of its mistakes."""
+    own = own_machine(replica.machine)
+    check_identity(type(own))
+    _check_machine(store, data_dir, name_of(replica.machine))
+    _check_mode(replica, store, cluster)
+    for warning in [*collisions_of(own), *warnings_of(type(own))]:
+        log.warning(warning)
 
 
 def _check_mode(replica: Replica[StateMachine], store: LogStore, cluster: Cluster) -> None:

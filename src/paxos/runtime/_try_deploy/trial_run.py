@@ -15,6 +15,7 @@ from msgspec import Struct, field
 
 from paxos._engine.divergence.findings import Difference
 from paxos.durable.disk import Directory, real_disk
+from paxos.errors import MisuseError
 from paxos.runtime._backup.create import limits_of
 from paxos.runtime._backup.merge import merge
 from paxos.runtime._backup.recorded import check_replay, record_of
@@ -42,6 +43,7 @@ from paxos.state_machine._fingerprints.command_code import Fingerprints, fingerp
 from paxos.state_machine._fingerprints.interface import Interface, interface_of
 from paxos.state_machine._fingerprints.logged_calls import calls_in, commands_of
 from paxos.state_machine._fingerprints.type_checksums import signature_of
+from paxos.state_machine._once.recorded import Recorded, recorded_of
 from paxos.state_machine._replica.replica import Make, Replica
 from paxos.state_machine._replica.tracing import Tracer
 from paxos.state_machine._typed.versions import joined, requested
@@ -120,6 +122,8 @@ class JobReport(Struct):
 
     stages: Stages | None = None
     activation: Activation = field(default_factory=Activation)
+    schema_conflict: str | None = None
+    """Why the class would misread the state, or "". None unless its commands run only once."""
 
 
 def run_job(make: Make[StateMachine], job: Job) -> JobReport:
@@ -182,6 +186,10 @@ class _Runner:
             doubtful=dict(check.doubtful),
             difference=check.difference,
         )
+        recorded = recorded_of(machine)
+        if recorded is not None:
+            report.schema_conflict = _schema_conflict(recorded)
+            return report, False
         has_newer_version = own.version > version
         if self._job.has_old_class or has_newer_version:
             report.stages = self._rehearse(replica, empty)
@@ -251,6 +259,14 @@ class _Runner:
         # The slot of an unfinished call shows whether it was replayed or rehearsed.
         replica.applied_below = self._survivor.end
         return rehearse(replica, self._calls, self._job.omitted, self._tracer, samples=samples)
+
+
+def _schema_conflict(recorded: Recorded) -> str:
+    try:
+        recorded.evaluator.check(recorded.tree.root)
+    except MisuseError as error:
+        return str(error)
+    return ""
 
 
 def _is_built_in(function: object) -> bool:

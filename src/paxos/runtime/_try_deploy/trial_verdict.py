@@ -88,6 +88,8 @@ class Trial:
 def judge(evidence: Evidence) -> Trial:
     """Weigh the evidence."""
     new = evidence.new
+    if new.schema_conflict is not None:
+        return _judge_schema(evidence, new.schema_conflict)
     edits = _edits(evidence)
     trial = Trial(
         entries=new.applied_below - evidence.first_slot,
@@ -106,6 +108,24 @@ def judge(evidence: Evidence) -> Trial:
     trial.problems.extend(_problems(trial, evidence, edits))
     trial.doubts.extend(_doubts(trial, evidence, edits))
     return trial
+
+
+def _judge_schema(evidence: Evidence, conflict: str) -> Trial:
+    """No edit of a command changes the replay of records, so only the types must fit."""
+    return Trial(
+        entries=evidence.new.applied_below - evidence.first_slot,
+        has_record=True,
+        lost_commands={},
+        difference=None,
+        not_compared=[],
+        unversioned_commands=[],
+        failed_migration="",
+        migration_seconds=None,
+        untried_commands=[],
+        problems=[conflict] if conflict else [],
+        doubts=[],
+        notes=["The commands run on the leader only, so only the stored types were checked"],
+    )
 
 
 # Messages.

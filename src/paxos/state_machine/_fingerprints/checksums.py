@@ -24,6 +24,7 @@ from paxos.state_machine._classes.application import (
     changes_of,
     name_of,
 )
+from paxos.state_machine._classes.backing import BACKING
 from paxos.state_machine._classes.mode import why_not_classic
 from paxos.state_machine._disk.machine import DiskStateMachine
 from paxos.state_machine._disk.receipts import PARTIAL_HEAD
@@ -216,6 +217,8 @@ def part_names(machine: StateMachine) -> list[str]:
 def attributes_in(machine: StateMachine) -> Mapping[str, Shape]:
     """Return the attributes of the user's class. Only a class that can be classic has any."""
     own = own_machine(machine)
+    if _has_tree(own):
+        return {}
     if not isinstance(own, TypedStateMachine) or why_not_classic(type(own)):
         return {}
     return changes_of(own).attributes
@@ -229,6 +232,10 @@ def meanings_of(machine: StateMachine) -> dict[str, int]:
     return meanings
 
 
+def _has_tree(own: StateMachine) -> bool:
+    return isinstance(own, TypedStateMachine) and BACKING in vars(own)
+
+
 def _is_empty(name: str, checksum: int) -> bool:
     return any(checksum == crc32(msgpack.encode((name, empty))) for empty in _EMPTY_VALUES)
 
@@ -240,6 +247,8 @@ def _keys_of(machine: StateMachine) -> dict[bytes, Key]:
         return _STORAGE_KEYS
     if not issubclass(cls, TypedStateMachine) or cls.snapshot is not TypedStateMachine.snapshot:
         return {b"": Key(name_of(machine), schema=machine.version)}
+    if _has_tree(machine):  # its bytes are the same with any code
+        return {b"": Key(name_of(machine), schema=0)}
     version = machine.active_version
     by_version = _keys_by_class.setdefault(cls, {})
     if version not in by_version:

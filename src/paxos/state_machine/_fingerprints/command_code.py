@@ -15,6 +15,7 @@ from msgspec import msgpack
 
 from paxos.state_machine._calls.composite import Composite, own_machine
 from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._classes.mode import why_not_classic
 from paxos.state_machine._fingerprints.definitions import Definitions
 from paxos.state_machine._fingerprints.logged_calls import commands_of
 from paxos.state_machine._source.user_code import UserCode
@@ -84,7 +85,9 @@ def checksum_of(fingerprints: Fingerprints) -> int:
 
 
 def _names_of(machine: StateMachine) -> tuple[str, ...]:
-    return tuple(method.name for method in commands_of(machine)) or (ANY_COMMAND,)
+    cls = type(own_machine(machine))
+    methods = getattr(cls, "_commands", ()) if why_not_classic(cls) else commands_of(machine)
+    return tuple(method.name for method in methods) or (ANY_COMMAND,)
 
 
 @lru_cache(maxsize=64)  # also because a deploy may replace the files of a running process
