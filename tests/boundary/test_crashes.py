@@ -1,6 +1,7 @@
 """Power cuts at each moment of a conversion, on simulated disks."""
 
 import asyncio
+from contextlib import aclosing
 
 import pytest
 
@@ -112,5 +113,22 @@ def test_there_is_no_way_back():
             await cluster.stop("A")
             with pytest.raises(FaultError, match="cannot go back"):
                 await cluster.start("A", machine=ClassicTally)
+
+    run_in_virtual_time(run())
+
+
+def test_a_watch_goes_on_across_the_boundary():
+    async def run():
+        async with AsyncLocalCluster(ClassicTally, seed=1) as cluster:
+            await cluster.call(Tally.add.call("a"))
+            await redeploy(cluster, Tally, "AB")
+            async with aclosing(cluster.program("A").watch(Tally.all.call())) as watch:
+                assert await anext(watch) == {"a": 1}
+                next_counts = asyncio.create_task(anext(watch))
+                await redeploy(cluster, Tally, "C")
+                await until(lambda: stages(cluster) == {"converted"})
+                await cluster.call(Tally.add.call("a"))
+                async with asyncio.timeout(1):
+                    assert await next_counts == {"a": 2}
 
     run_in_virtual_time(run())

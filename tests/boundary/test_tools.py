@@ -11,7 +11,7 @@ from paxos.runtime import RefusedError, UnknownOutcomeError, create_backup_from_
 from paxos.runtime._backup.format import BackupError
 from paxos.runtime._recovery.classic_state import CLASSIC_STATE
 from runtime.event_loop import in_event_loop, with_threads
-from support.command_line import told_error
+from support.command_line import told, told_error
 
 
 def back_up(data_dir, file, *options):
@@ -19,7 +19,7 @@ def back_up(data_dir, file, *options):
 
 
 @in_event_loop
-async def test_a_converted_directory_needs_no_class_for_its_backup(old, tmp_path):
+async def test_a_converted_directory_needs_no_class_for_its_backup(old, tmp_path, capsys):
     async with old("shop") as source:
         await source.start("ABC", Shop)
         await source.until_converted("ABC")
@@ -27,6 +27,7 @@ async def test_a_converted_directory_needs_no_class_for_its_backup(old, tmp_path
         await source.call(Shop.remind_in.call(1, "eve", "tea"))
         await source.ask(Shop.everything.call(), "A")
     assert back_up(source.root / "A", tmp_path / "backup") == 0
+    assert told(capsys)["differences"] == []
     async with restored(source, tmp_path / "backup", tmp_path / "new") as nodes:
         await nodes.start("ABC", Shop)
         await asyncio.sleep(3)

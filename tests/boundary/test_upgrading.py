@@ -1,6 +1,7 @@
 """A cluster of release 0.11.0 crosses the boundary."""
 
 import asyncio
+import logging
 from uuid import uuid4
 
 import pytest
@@ -260,3 +261,53 @@ def test_a_refused_start_leaves_the_directories_to_the_old_release(old, machine)
     refuse()
     result = run_old_release("read", nodes.root)
     assert result.stdout == f"{COUNTS}\n", result.stderr
+
+
+class CachingTally(Tally):
+    __slots__ = ("log",)
+    machine_name = "Tally"
+
+    def __init__(self):
+        self.log = logging.getLogger("tally")
+
+
+class DeclaredTally(CachingTally):
+    runs_on_every_node = False
+
+
+@in_event_loop
+async def test_other_attributes_keep_a_class_classic_until_it_sets_the_flag(old, tmp_path, caplog):
+    async with old("alone") as source:
+        await source.start("A", CachingTally)
+        assert await source.call(Tally.add.call("a")) == 3
+        await create_backup(source.cluster, tmp_path / "backup")
+        assert source.stage("A") == "classic"
+    assert "runs_on_every_node" in caplog.text
+    async with restored(source, tmp_path / "backup", tmp_path / "new") as nodes:
+        await nodes.start("A", CachingTally)
+        assert await nodes.call(Tally.add.call("a")) == 4
+        assert nodes.stage("A") == "classic"
+        await nodes.stop("A")
+        await nodes.start("A", DeclaredTally)
+        await nodes.until_converted("A")
+        assert await nodes.call(Tally.add.call("a")) == 5
+
+
+class HoardingShop(Shop):
+    """Would give the orders that a lagging member has missed another effect."""
+
+    machine_name = "Shop"
+
+    @command
+    def order(self, item: str, count: int) -> None:
+        self.orders.append(Order(item, 100 * count))
+
+
+@in_event_loop
+async def test_a_member_that_has_missed_old_calls_gets_the_sealed_state_instead(old):
+    async with old("lagging") as nodes:
+        await nodes.start("AB", Shop)
+        await nodes.until_converted("AB")
+        await nodes.start("C", HoardingShop)
+        await nodes.until_converted("C")
+        assert await nodes.ask(Shop.everything.call(), "C") == SHOP

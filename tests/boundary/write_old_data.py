@@ -35,7 +35,7 @@ async def are_all_listed(client):
 
 @asynccontextmanager
 async def running(root, make):
-    """Yield a client, the servers, and a function that stops a node once it has applied everything."""
+    """Yield a client, the servers, and a function that stops a node once it has caught up."""
     cluster = settings_of(root)
     async with AsyncExitStack() as stack:
         stacks = {

@@ -109,6 +109,8 @@ PARTS: dict[str, peers.Part | peers.PeerReport] = {
     "want": peers.Want(20, 512),
     "piece": peers.Piece(20, 512, b"data"),
     "want copy": peers.WantCopy(20),
+    "ask conversion": peers.AskConversion(),
+    "conversion": peers.ConversionReport(True, b"digest"),
     "check scripts": CHECK,
     "scripts checked": peers.ScriptsChecked(CHECK, "no"),
     "conversions": peers.Conversions({"date": "adapt_date"}),

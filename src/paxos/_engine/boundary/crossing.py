@@ -59,6 +59,7 @@ class Crossing:
         """Whether `advance` has nothing left to do, as long as this process runs."""
 
         self._save_at = -NEVER
+        self._saved_before = store.snapshot
         self._asker = ""
         """The leader that waits for this node's digest."""
 
@@ -127,7 +128,9 @@ class Crossing:
     def advance(self, now: float, *, leads: bool) -> None:
         """Save the converted state, and do the leader's part."""
         replica = self._requests.replica
-        if now >= self._save_at and is_unsaved(replica.machine, self._store):
+        # A classic snapshot may have been in the way.
+        may_save = now >= self._save_at or self._store.snapshot is not self._saved_before
+        if may_save and is_unsaved(replica.machine, self._store):
             self._save(now)
         if self._asker and self.saved_digest:
             self._report_to(self._asker)
@@ -147,6 +150,7 @@ class Crossing:
 
     def _save(self, now: float) -> None:
         self._save_at = now + SAVE_INTERVAL
+        self._saved_before = self._store.snapshot
         self._take_snapshot()
 
     def _report_to(self, leader: str) -> None:

@@ -369,6 +369,10 @@ class CatchUp:
         if data and self._trust.may.send_snapshot:
             self._out.parts.append((recipient, Piece(chosen_below, offset, data)))
 
+    def _is_snapshot_coming(self, below: int) -> bool:
+        is_behind = self._requests.replica.applied_below < below
+        return self.taking.in_progress or is_behind or self._awaits_tree()
+
     def _send_part(self, client: Client, call: AskForSnapshot, now: float) -> Steps:
         reader = f"client {call.reader}"  # node IDs contain no spaces
         stored: tuple[SnapshotInfo, bytes] | None = yield ReadSnapshot(
@@ -384,7 +388,7 @@ class CatchUp:
             self._backup_below = -1  # if this one is replaced or deleted later, that is no failure
             machine_name = name_of(self._requests.replica.machine)
             reply = SnapshotPart(call.number, machine_name, info.description, data)
-        elif self.taking.in_progress or self._requests.replica.applied_below < call.below:
+        elif self._is_snapshot_coming(call.below):
             self.taking.resume()
             reply = Overloaded(call.number)  # so that the client retries
         elif self._backup_below >= call.below:

@@ -18,6 +18,7 @@ from typing import Final
 from paxos._engine.divergence.findings import EARLIER_STATE, PREVIOUS_COPY
 from paxos.durable.disk import Directory, Disk, real_disk
 from paxos.durable.errors import StorageError
+from paxos.runtime._recovery.classic_state import CLASSIC_STATE
 from paxos.runtime._recovery.earlier_database import (
     EARLIER_DATABASE,
     KEEP_FILE,
@@ -76,7 +77,8 @@ def keep_replaced_database(data_dir: Path) -> None:
 def size_of_copies(data_dir: Path) -> int:
     """Return the bytes of all copies, without the files that cannot be read."""
     paths: list[Path] = []
-    for pattern in f"{EARLIER_STATE}/*", f"{EARLIER_DATABASE}*", f"{PREVIOUS_COPY}*/**/*":
+    patterns = [f"{name}/*" for name in (EARLIER_STATE, CLASSIC_STATE)]
+    for pattern in *patterns, f"{EARLIER_DATABASE}*", f"{PREVIOUS_COPY}*/**/*":
         with suppress(OSError):
             paths += data_dir.glob(pattern)
     size = 0
