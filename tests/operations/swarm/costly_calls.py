@@ -13,6 +13,7 @@ from operations.swarm.features import action
 from operations.swarm.sick_hosts import write_with_new_client
 from operations.swarm.sqlite_syncs import temporary_files_only_in
 from operations.swarm.stalls import Stalls
+from paxos.runtime._driver.code_thread import CodeThread
 from paxos.runtime._driver.interrupts import QueryTimeout
 from paxos.runtime._monitors import slow_queries
 from paxos.sqlite._guard import Guard
@@ -26,8 +27,37 @@ CONTAINER_FILES = frozenset(module.__file__ for module in (containers, item_inde
 
 
 @contextmanager
+def _delaying_jobs(payload, seconds, on_run):
+    """Let the job that has this query take virtual time, as if its thread were computing."""
+    start = CodeThread.start
+    ends = {}
+
+    def start_late(thread, job):
+        payloads = [query.payload for query in job.queries] if job.is_query else []
+        if payload not in payloads:
+            start(thread, job)
+        elif index := payloads.index(payload):  # the next job begins with it
+            job.perform(lambda: len(job.results) == index)
+            thread._done(job, None)
+        else:
+            on_run()
+            job.running = 0
+            ends[job] = asyncio.get_running_loop().call_later(seconds, finish, thread, job)
+
+    def finish(thread, job):
+        with patch.object(app, "compute", lambda _: None):
+            start(thread, job)
+
+    def abandon(_thread, job):
+        ends.pop(job).cancel()
+
+    with patch.multiple(CodeThread, start=start_late, abandon=abandon):
+        yield
+
+
+@contextmanager
 def _computing_in_virtual_time(site, stalls):
-    """Let `app.compute` block its node. Yield the list of the nodes that have run it.
+    """Let `app.compute` block a classic node. Yield the list of the nodes that have run it.
 
     The node's own watchdog decides what to do. Its thread, socket and interrupt are stand-ins.
     """
@@ -61,13 +91,14 @@ def _computing_in_virtual_time(site, stalls):
 
 @action("!message_network")
 async def ask_slow_query(operator):
-    """A slow query is answered, and an endless one is refused. Each blocks one node, once."""
+    """A slow query is answered, and an endless one is refused. Each runs on one node, once."""
     seconds = operator.rng.choice([3, 6, ENDLESS])
     query = operator.clients.shop.forecast.call(seconds)
     stalls = Stalls(operator.site.network)
     with (
         _computing_in_virtual_time(operator.site, stalls) as blocked,
-        operator.expecting("it was interrupted"),
+        _delaying_jobs(query.payload, seconds, lambda: blocked.append(current_host().name)),
+        operator.expecting("it was interrupted|the query has run for more"),
     ):
         async with stalls.enabled(), operator.admin() as client:
             asking = error_of(client.ask(query, timeout=ENDLESS))

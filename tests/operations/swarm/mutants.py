@@ -236,7 +236,7 @@ def applies_new_rules_early():
 
 
 # If the query blocks a quorum for long, the concurrent write fails first.
-@mutant("ask_slow_query", "one query has blocked|unavailable")
+@mutant("ask_slow_query sqlite", "one query has blocked|unavailable")
 def ignores_slow_queries():
     return _without(SlowQueries, "check")
 
