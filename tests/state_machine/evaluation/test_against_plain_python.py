@@ -379,6 +379,12 @@ class World(TypedStateMachine):
                 )
             case 14:
                 return on_set(r, self.tags)
+            case choice:
+                return self.library_step(r, choice, k, n)
+        return None
+
+    def library_step(self, r, choice, k, n):
+        match choice:
             case 15:
                 self.counts[k] += 1
                 r.choice([self.counts.update, self.counts.subtract])([key(r), key(r)])

@@ -3,6 +3,7 @@
 import copy
 import heapq
 import json
+from collections import defaultdict
 from dataclasses import dataclass, field
 
 import pytest
@@ -369,3 +370,28 @@ def test_a_command_cannot_use_the_instance_that_init_has_kept():
     become_view(own, blueprint, tree, lambda: CONTEXT)
     evaluation = Evaluator(blueprint).command(tree.root, Router.route.call().payload, CONTEXT)
     assert "kept from `__init__`" in str(evaluation.error)
+
+
+def test_an_initial_value_gives_a_plain_dict_its_factory():
+    class Tally(TypedStateMachine):
+        counts: dict[str, int] = defaultdict(int)  # noqa: RUF012 - each instance gets a copy
+
+        @command
+        def add(self) -> int:
+            self.counts["a"] += 1
+            return self.counts["a"]
+
+    assert Leader(Tally).call(Tally.add.call()) == 1
+
+
+def test_a_command_cannot_assign_a_slot():
+    class Slotted(TypedStateMachine):
+        __slots__ = ("last",)
+        runs_on_every_node = False
+
+        @command
+        def note(self) -> None:
+            self.last = 1
+
+    with pytest.raises(MisuseError, match="last is not state"):
+        Leader(Slotted).call(Slotted.note.call())

@@ -122,6 +122,7 @@ class M(TypedStateMachine):
     ratios: dict[float, int]
     big: Item = Item(1, list(range(30)))
     n: int = 0
+    forgotten = {"a": []}
     floats: list[float]
     basket: Basket = Basket([Item(i) for i in range(9)])
     derived: dict[str, Derived] = {"a": Derived(5)}
@@ -232,7 +233,7 @@ AS_IN_PYTHON = [
     "self.derived['a'].cents += 1; r = self.derived['a'].euros",
     "other = copy.deepcopy(self); other.d['k1'] = 9; r = other.d['k1'], self.d['k1']",
     "self.local.append(1); r = self.local[-1]",
-    "r = type(self).__name__",
+    "r = type(self).__name__, self.forgotten",
 ]
 
 REFUSED = {
@@ -243,6 +244,7 @@ REFUSED = {
     "self.rows = [[0] * 3] * 3": "two places",
     "self.items['k1'].tags = self.l": "stored in both",
     "self.items['x'] = dataclasses.replace(self.items['k1'])": "two places",
+    "self.forgotten['a'].append(1)": "forgotten is not state",
     "self.cache = {}": "cache is not state",
     "self.local = [1]": "local is not state",
     "self.items['k1'].note = 'x'": "note is not a field",

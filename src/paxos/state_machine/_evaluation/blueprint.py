@@ -1,7 +1,8 @@
 """All that evaluation needs to know about a user's class and its fresh instance."""
 
+from collections import Counter, OrderedDict, defaultdict
 from contextvars import ContextVar
-from copy import deepcopy
+from copy import copy, deepcopy
 from typing import Any, Final
 
 from paxos.state_machine._classes.declaration import other_attributes
@@ -27,7 +28,7 @@ class Blueprint:
     def __init__(self, own: Any) -> None:
         self.cls: Any = type(own)
         self.hints = state_hints(self.cls)
-        self.initial = {name: deepcopy(getattr(own, name)) for name in self.hints}
+        self.initial = {name: _initial_value(own, name) for name in self.hints}
         self.others = {
             name: getattr(own, name) for name in other_attributes(own) if hasattr(own, name)
         }
@@ -58,6 +59,19 @@ class Blueprint:
             latest = list(self._layouts.items())[1 - _MAX_LAYOUTS :]
             self._layouts = {**dict(latest), stored: layout}
         return layout
+
+
+def _initial_value(own: Any, name: str) -> Any:
+    """Return a real container. An instance may hold `name: dict = Counter()` as a plain dict."""
+    value = deepcopy(getattr(own, name))
+    declared: Any = getattr(own.__class__, name, None)
+    if value.__class__ is not dict or declared.__class__ not in {defaultdict, Counter, OrderedDict}:
+        return value
+    special = copy(declared)
+    special.clear()
+    for key, item in value.items():
+        special[key] = item
+    return special
 
 
 def blueprint_of(own: Any) -> Blueprint:

@@ -22,7 +22,7 @@ from paxos.state_machine._evaluation.containers import (
     ListShape,
     SetShape,
 )
-from paxos.state_machine._evaluation.descriptions import Declared, Description, describe
+from paxos.state_machine._evaluation.descriptions import Declared, RecordClass, describe
 from paxos.state_machine._evaluation.hints import (
     Hint,
     alternatives,
@@ -115,7 +115,9 @@ class Builder:
         for shape in self._shapes:
             shape.finish()
         for shape in self._shapes:
-            if isinstance(shape, Keyed):
+            if isinstance(shape, Record):
+                shape.speed_up()
+            elif isinstance(shape, Keyed):
                 is_uniform = self._schema.declare_key_format(shape.key.place, _format_of(shape.key))
                 # A view finds a key by its bytes, so every release must encode equal keys alike.
                 shape.has_view = is_uniform and shape.key.is_exact and shape.kind is not frozenset
@@ -221,7 +223,7 @@ class Builder:
             shape.factory = factory or _factory_of(item)
         return shape
 
-    def _record(self, place: str, annotation: Any, description: Description, example: Any) -> Shape:
+    def _record(self, place: str, annotation: Any, description: RecordClass, example: Any) -> Shape:
         if description.tag is not None:
             place = f"{place}({description.tag[1]})"
         place = self._describing_place(place, annotation)
@@ -295,7 +297,7 @@ def stored_name(name: str, annotation: Any) -> str:
     return name if mark is None else mark.name
 
 
-def _steps_of(description: Description, names: list[str]) -> dict[str, Step]:
+def _steps_of(description: RecordClass, names: list[str]) -> dict[str, Step]:
     if not description.is_positional:
         return {name: encode(name) for name in names}
     first = 0 if description.tag is None else 1
@@ -332,11 +334,8 @@ def _settle_default(
         record.fields[index] = field._replace(default=stored.default)
         record.is_native &= stored.default in {None, default}
         is_shared = field.declared.factory is None and type(value) not in SCALARS
-        if (
-            is_shared
-            and default is not None
-            and any(it.is_mutable for it in field.shape.reachable())
-        ):
+        is_mutable = any(shape.is_mutable for shape in field.shape.reachable())
+        if default is not None and is_shared and is_mutable:
             record.is_native = False  # msgspec would give one default object to all records
 
 

@@ -131,12 +131,8 @@ class DictShape(Keyed):
         kind: type = value.__class__
         if not issubclass(kind, dict):
             raise self.misfit(value)
-        if kind is OrderedDict and self.is_native:  # msgspec would miss a `move_to_end`
-            stored_order = cast("Any", dict).keys(
-                value.copy() if isinstance(value, View) else value
-            )
-            if list(value) != list(stored_order):
-                raise self.misfit(value, "it would lose its order")
+        if kind is OrderedDict and self.is_native and _was_reordered(value):
+            raise self.misfit(value, "it would lose its order")
         if kind is defaultdict is self.kind and not self._has_same_defaults(value.default_factory):
             raise MisuseError(
                 f"the default_factory of {self.place} is not stored, and this one differs from "
@@ -268,6 +264,11 @@ class ListShape(Container):
 
 
 _decode_bound: Final[Callable[[Any], int | None]] = msgpack_decoder(int | None).decode
+
+
+def _was_reordered(ordered: Any) -> bool:
+    """Whether `move_to_end` has changed an `OrderedDict`, which msgspec would miss."""
+    return not isinstance(ordered, View) and [*ordered] != [*cast("Any", dict).keys(ordered)]
 
 
 def _with_whole_numbers(key: Any) -> Any:

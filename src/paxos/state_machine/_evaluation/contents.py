@@ -25,7 +25,7 @@ class Contents:
         """The keys of a dict, or the names of a record's attributes."""
 
         self.items: list[Any] = []
-        kind: type = type(value)
+        kind = _class_of(value)
         if issubclass(kind, dict):
             self.keys = list(value)
             self.items = list(value.values())
@@ -54,7 +54,7 @@ class Contents:
 
     def write_to(self, target: Any) -> None:
         """Give these contents to a mutable object of the same class."""
-        kind: type = type(target)
+        kind = _class_of(target)
         if issubclass(kind, dict):
             if list(target) != self.keys:  # a loop over it may be running
                 target.clear()
@@ -72,7 +72,7 @@ class Contents:
     def _write_attributes(self, record: Any) -> None:
         for name in getattr(record, "__dict__", {}).keys() - set(self.keys):
             del record.__dict__[name]
-        is_struct = isinstance(record, Struct)
+        is_struct = issubclass(_class_of(record), Struct)
         for name, item in zip(self.keys, self.items, strict=True):
             if is_struct and name in record.__struct_fields__:
                 force_setattr(record, name, item)
@@ -82,8 +82,21 @@ class Contents:
                 object.__setattr__(record, name, item)
 
 
+def _class_of(value: object) -> type:
+    """Unlike `isinstance`, this does not take a view for a container."""
+    return type(value)
+
+
+def is_mutable(value: object) -> bool:
+    """Whether a value is a record, or a container that can change."""
+    kind = type(value)
+    if issubclass(kind, dict | list | deque | set | bytearray | Struct):
+        return True
+    return any(hasattr(kind, mark) for mark in _RECORD_MARKS)
+
+
 def _attributes_of(value: Any) -> dict[str, Any]:
-    kind: Any = type(value)
+    kind: Any = _class_of(value)
     if issubclass(kind, Struct):
         names = list(kind.__struct_fields__)
     elif any(hasattr(kind, mark) for mark in _RECORD_MARKS):
@@ -98,7 +111,7 @@ def _attributes_of(value: Any) -> dict[str, Any]:
 
 def without_views(value: Any) -> Any:
     """Return a value with real containers in place of views. What has none is not copied."""
-    kind: type = type(value)
+    kind: Any = _class_of(value)
     if kind in SCALARS:
         return value
     if issubclass(kind, View):
@@ -107,7 +120,7 @@ def without_views(value: Any) -> Any:
     plain = list(map(without_views, contents.inner()))
     if all(map(is_, plain, contents.items)):
         return value
-    if issubclass(kind, tuple):
+    if tuple in kind.__mro__:
         return getattr(kind, "_make", kind)(plain)
     contents.items = plain
     duplicate = copy(value)

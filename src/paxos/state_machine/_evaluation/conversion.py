@@ -23,8 +23,8 @@ def convert(own: Any, schema: bytes, leaf_bytes: int) -> Generator[None, None, T
 
     `schema` and `leaf_bytes` come from the entry. The classic state does not change.
     """
-    hints = state_hints(type(own))
-    layout = Layout(type(own), hints, dict.fromkeys(hints), None)
+    hints = state_hints(own.__class__)
+    layout = Layout(own.__class__, hints, dict.fromkeys(hints), None)
     heads = {b"\x92" + encode(name): name for name in hints}
     cutter = _Cutter(leaf_bytes)
     nodes: dict[str, Node] = {}
@@ -56,7 +56,7 @@ class _Cutter:
             return split(part, self._leaf_bytes, depth)
         node: Any = _children_of(earlier) if isinstance(earlier, bytes) else earlier
         shape = declared.of_node(node)
-        children = entries_in(_children_of(part))
+        children: Any = entries_in(_children_of(part))
         if isinstance(shape, ListShape):
             node += [split(item, self._leaf_bytes, depth + 1) for item in children.values()]
         elif isinstance(shape, DictShape):

@@ -90,7 +90,7 @@ def _copy_structs(structs: list[Any]) -> list[Any]:
 def _copy_models(cls: Any, models: list[Any]) -> list[Any]:
     copies = _new_objects(cls, len(models))
     columns: dict[str, Iterable[object]] = {
-        "__dict__": map(dict[str, Any].copy, map(vars, models)),
+        "__dict__": map(dict, map(vars, models)),
         "__pydantic_fields_set__": map(set, repeat(set(cls.model_fields))),
         "__pydantic_extra__": repeat(None),
         "__pydantic_private__": repeat(None),

@@ -27,7 +27,7 @@ class Declared(NamedTuple):
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Description:
+class RecordClass:
     """What the library needs to know about a class of records."""
 
     cls: Any
@@ -70,13 +70,13 @@ class Description:
         return {0 if self.is_positional else encode(name): encode(value)}
 
 
-def describe(cls: Any) -> Description | None:
+def describe(cls: Any) -> RecordClass | None:
     """Return None if this is not a class of records."""
-    if not isinstance(cls, type):
+    if not hasattr(cls, "__mro__"):
         return None
-    if issubclass(cls, Struct):
+    if Struct in cls.__mro__:
         return _struct(cls)
-    if dataclasses.is_dataclass(cls):
+    if hasattr(cls, "__dataclass_fields__"):
         return _dataclass(cls)
     if is_model_class(cls):
         return _model(cls)
@@ -97,13 +97,13 @@ def cached_properties(cls: type) -> set[str]:
     }
 
 
-def _struct(cls: Any) -> Description:
+def _struct(cls: Any) -> RecordClass:
     config = cls.__struct_config__
     fields = [
         Declared(each.name, each.encode_name, each.type, each.default, _given(each.default_factory))
         for each in structs.fields(cls)
     ]
-    return Description(
+    return RecordClass(
         cls=cls,
         fields=fields,
         build=lambda values: cls(**values),
@@ -116,7 +116,7 @@ def _struct(cls: Any) -> Description:
     )
 
 
-def _dataclass(cls: Any) -> Description:
+def _dataclass(cls: Any) -> RecordClass:
     hints = _hints(cls)
     fields: list[Declared] = []
     for each in dataclasses.fields(cls):
@@ -126,7 +126,7 @@ def _dataclass(cls: Any) -> Description:
     needs_arguments = any(isinstance(hint, dataclasses.InitVar) for hint in hints.values())
     post_init = None if needs_arguments else getattr(cls, "__post_init__", None)
     compares_all = all(each.compare for each in dataclasses.fields(cls))
-    return Description(
+    return RecordClass(
         cls=cls,
         fields=fields,
         build=partial(_build_object, cls, post_init),
@@ -137,7 +137,7 @@ def _dataclass(cls: Any) -> Description:
     )
 
 
-def _attrs_class(cls: Any) -> Description:
+def _attrs_class(cls: Any) -> RecordClass:
     hints = _hints(cls)
     declared = cls.__attrs_attrs__
     fields: list[Declared] = []
@@ -152,7 +152,7 @@ def _attrs_class(cls: Any) -> Description:
         fields.append(field)
     post_init = getattr(cls, "__attrs_post_init__", None)
     compares_all = all(each.eq and each.eq_key is None for each in declared)
-    return Description(
+    return RecordClass(
         cls=cls,
         fields=fields,
         build=partial(_build_object, cls, post_init),
@@ -164,7 +164,7 @@ def _attrs_class(cls: Any) -> Description:
     )
 
 
-def _model(cls: Any) -> Description:
+def _model(cls: Any) -> RecordClass:
     if not cls.__pydantic_complete__:
         cls.model_rebuild()
     fields: list[Declared] = []
@@ -180,7 +180,7 @@ def _model(cls: Any) -> Description:
             field = field._replace(factory=each.default_factory)
         fields.append(field)
     has_other_values = cls.__private_attributes__ or cls.model_config.get("extra") == "allow"
-    return Description(
+    return RecordClass(
         cls=cls,
         fields=fields,
         build=partial(_build_model, cls),
@@ -190,24 +190,24 @@ def _model(cls: Any) -> Description:
     )
 
 
-def _named_tuple(cls: Any) -> Description:
+def _named_tuple(cls: Any) -> RecordClass:
     hints = _hints(cls)
     fields = [
         Declared(name, name, hints.get(name, Any), cls._field_defaults.get(name, NODEFAULT))
         for name in cls._fields
     ]
-    return Description(
+    return RecordClass(
         cls=cls,
         fields=fields,
         build=lambda values: cls._make(values[name] for name in cls._fields),
         is_frozen=True,
-        compares_fields=cls.__eq__ is tuple.__eq__,
+        compares_fields=cls.__eq__.__qualname__ == "tuple.__eq__",
         is_positional=True,
     )
 
 
-def _typed_dict(cls: Any) -> Description:
-    return Description(cls=cls, fields=list(_keys_of(cls)), build=dict)
+def _typed_dict(cls: Any) -> RecordClass:
+    return RecordClass(cls=cls, fields=list(_keys_of(cls)), build=dict)
 
 
 def _keys_of(cls: Any) -> Iterator[Declared]:

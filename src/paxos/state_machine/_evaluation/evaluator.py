@@ -2,12 +2,13 @@
 
 from collections.abc import Callable
 from sys import getrefcount
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from paxos.errors import MisuseError
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._evaluation.blueprint import IN_COMMAND, Blueprint
-from paxos.state_machine._evaluation.call import Call, Context, NeedsViews, Plan
+from paxos.state_machine._evaluation.constants import READ_CONSTANTS, check_constants
+from paxos.state_machine._evaluation.execution import Context, Execution, NeedsViews, Plan
 from paxos.state_machine._evaluation.kept import Kept, check_unchanged
 from paxos.state_machine._evaluation.layout import Layout
 from paxos.state_machine._evaluation.records import ORIGINS, check_unknown_fields
@@ -30,6 +31,7 @@ PLAN_CALLS: Final = 100
 """For how many calls a method gets real containers, once it has needed them."""
 
 _USUAL: Final = Plan()
+_new: Final[Callable[[type], Any]] = object.__new__
 
 
 class Evaluation(NamedTuple):
@@ -112,7 +114,6 @@ class Evaluator:
 
     def _evaluate(self, root: Root, context: Context, task: Task) -> Evaluation:
         seen: Seen = {}
-        evaluation: Evaluation
         try:
             layout = self._layout_for(root)
             if layout.needs_origins or self._blueprint.others:
@@ -124,7 +125,7 @@ class Evaluator:
                 self._kept.add(seen)
         except BaseException as error:  # noqa: BLE001 - the caller sorts them out
             return Evaluation(error=error)
-        return evaluation
+        return cast("Evaluation", evaluation)
 
     def _run(
         self,
@@ -145,9 +146,9 @@ class Evaluator:
         cache = layout.cache if seen is None else None
         first = plan = self._plan_for(task.method) if self._plans else _USUAL
         while True:
-            call = Call(root, layout.attributes, context, plan, cache, reads)
-            machine = object.__new__(self._blueprint.running_class)
-            state = machine.__dict__
+            call = Execution(root, layout.attributes, context, plan, cache, reads)
+            machine = _new(self._blueprint.running_class)
+            state: dict[str, Any] = machine.__dict__
             state[RUNNING] = call
             state["active_version"] = context.active_version
             result = None
@@ -180,7 +181,7 @@ class Evaluator:
         return plan
 
     def _commit(
-        self, task: Task, call: Call, machine: Any, additions: Root, seen: Seen
+        self, task: Task, call: Execution, machine: Any, additions: Root, seen: Seen
     ) -> Evaluation:
         """Run a command, and find its changes."""
         seen.clear()
@@ -213,7 +214,7 @@ class Evaluator:
         may_exceed = task.traits.adds_data is False
         return Evaluation(data, result, error, tuple(call.effects), changes.growth, may_exceed)
 
-    def _inspect(self, call: Call, state: dict[str, Any], seen: Seen) -> list[tuple[Any, Any]]:
+    def _inspect(self, call: Execution, state: dict[str, Any], seen: Seen) -> list[tuple[Any, Any]]:
         """Return the shape and path, and the value, of each attribute that a command has used."""
         touched: list[tuple[Any, Any]] = []
         blueprint = self._blueprint
@@ -224,6 +225,8 @@ class Evaluator:
             if attribute is not None:
                 attribute[0].inspect(value, seen)
                 touched.append((attribute, value))
+            elif name == READ_CONSTANTS:
+                check_constants(blueprint.cls.__name__, value)
             elif name not in blueprint.others or blueprint.others[name] is not value:
                 raise MisuseError(
                     f"{blueprint.cls.__name__}.{name} is not state, so its new value would be "

@@ -81,9 +81,10 @@ def substituted(annotation: Any, given: Mapping[Any, Any]) -> Any:
 
 def type_arguments(annotation: Any) -> dict[Any, Any]:
     """Return the values of the type variables of a generic class and its bases."""
-    cls = get_origin(annotation) or annotation
+    cls: Any = get_origin(annotation) or annotation
     given = dict(zip(getattr(cls, "__parameters__", ()), get_args(annotation), strict=False))
-    for base in vars(cls).get("__orig_bases__", cls.__bases__):
+    bases: tuple[Any, ...] = cls.__dict__.get("__orig_bases__", cls.__bases__)
+    for base in bases:
         origin = get_origin(base) or base
         if isinstance(origin, type) and origin is not Generic:
             given = type_arguments(substituted(base, given)) | given

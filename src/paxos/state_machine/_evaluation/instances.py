@@ -2,9 +2,11 @@
 
 from collections.abc import Iterable
 from copy import deepcopy
+from types import MemberDescriptorType
 from typing import Any, NoReturn
 
 from paxos.errors import MisuseError
+from paxos.state_machine._evaluation.constants import constants_of
 from paxos.state_machine._evaluation.contents import without_views
 from paxos.state_machine._typed.effects import effect_attributes
 from paxos.state_machine._typed.running import RUNNING
@@ -65,6 +67,16 @@ class _Attribute:
         return value
 
 
+class _EmptySlot:
+    """Hides a slot, so that an assignment goes to the instance's `vars`, where it is noticed."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __get__(self, machine: object, owner: type) -> NoReturn:
+        raise AttributeError(self._name)
+
+
 def running_class(cls: type, initial: dict[str, Any], others: dict[str, Any]) -> type:
     """Return the class of the instance that one call runs on. `others` are not state."""
 
@@ -73,7 +85,11 @@ def running_class(cls: type, initial: dict[str, Any], others: dict[str, Any]) ->
             raise MisuseError(f"{name} cannot be deleted: set it to an empty value instead")
         object.__delattr__(machine, name)
 
-    members: dict[str, Any] = {name: staticmethod(value) for name, value in others.items()}
+    members: dict[str, Any] = dict(constants_of(cls))
+    for base in cls.__mro__:
+        slots = [name for name, it in vars(base).items() if isinstance(it, MemberDescriptorType)]
+        members |= {name: _EmptySlot(name) for name in slots}
+    members |= {name: staticmethod(value) for name, value in others.items()}
     members |= {name: _Attribute(name, value) for name, value in initial.items()}
     return subclass_of(cls, initial, members | {"__delattr__": delete})
 

@@ -60,5 +60,5 @@ def check_unchanged(before: Before, seen: Seen) -> None:
 
 
 def _is_small(value: Any) -> bool:
-    kind: type = type(value)
+    kind: type = value.__class__
     return not issubclass(kind, dict | list | set | deque | bytearray) or len(value) <= MAX_ITEMS

@@ -2,7 +2,6 @@
 
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import (
-    Callable,
     ItemsView,
     Iterable,
     Iterator,
@@ -117,14 +116,13 @@ class MapView(BaseView):
         return value
 
     def _encoded_keys(self, *, backward: bool) -> Iterator[bytes]:
-        order: Callable[[Any], Iterator[bytes]] = reversed if backward else iter
-        stored = order(self._node)
+        stored: Iterator[bytes] = reversed(self._node) if backward else iter(self._node)
         if self._gone:
             stored = filterfalse(self._gone.__contains__, stored)
         if not self._added:
             return stored
-        added = order(list(self._added))
-        return chain(added, stored) if backward else chain(stored, added)
+        added = list(self._added)
+        return chain(reversed(added), stored) if backward else chain(stored, added)
 
     def _scan(self, wanted: _Wanted, *, backward: bool = False) -> Iterator[Any]:
         return chain.from_iterable(self._runs(wanted, len(self), backward=backward))
@@ -157,7 +155,7 @@ class MapView(BaseView):
     def _stored_runs(self, wanted: _Wanted) -> Iterator[_Run]:
         """The fastest scan, of an unchanged map. It looks up no key, and may not even read one."""
         is_tracked = self._call.tracks(self._shape.item)
-        stored_keys = iter(self._node)
+        stored_keys: Iterator[bytes] = iter(self._node)
         for position, nodes in runs_of(iter(self._node.values())):
             if wanted is _Wanted.VALUES and not is_tracked:
                 values = self._call.open_run(self._shape.item, nodes, (self._path, position))
@@ -242,7 +240,7 @@ class MapView(BaseView):
 class DictView(MapView, MutableMapping[Any, Any]):
     __slots__ = ()
 
-    __setitem__ = MapView._put  # type: ignore[assignment]
+    __setitem__ = MapView._put  # pyright: ignore[reportAssignmentType] - it saves a call
 
     def __getitem__(self, key: Any) -> Any:
         data = self._encoded(key)
@@ -320,10 +318,12 @@ class _Keys(View, KeysView[Any]):
     _mapping: Any
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self._mapping)
+        keys: Iterator[Any] = self._mapping._scan(_Wanted.KEYS)
+        return keys
 
     def __reversed__(self) -> Iterator[Any]:
-        return reversed(self._mapping)
+        keys: Iterator[Any] = self._mapping._scan(_Wanted.KEYS, backward=True)
+        return keys
 
     def __repr__(self) -> str:
         return repr(self.copy())

@@ -3,12 +3,13 @@
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from copy import deepcopy
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, TypedDict, cast
 
-from msgspec import NODEFAULT, UNSET, ValidationError, msgpack
+from msgspec import NODEFAULT, UNSET, Raw, ValidationError, msgpack
 
+from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
-from paxos.state_machine._evaluation.descriptions import Declared, Description, cached_properties
+from paxos.state_machine._evaluation.descriptions import Declared, RecordClass, cached_properties
 from paxos.state_machine._evaluation.shapes import Anything, Seen, Shape, encode
 from paxos.state_machine._tree.nodes import (
     NIL,
@@ -44,7 +45,7 @@ class Unknown(NamedTuple):
     """Whether this code has declared that it no longer needs the field."""
 
 
-class Origin(NamedTuple):
+class Decoded(NamedTuple):
     """The stored form of a record that the running command has decoded."""
 
     record: Any
@@ -53,7 +54,7 @@ class Origin(NamedTuple):
     unknown: dict[Step, Node]
 
 
-ORIGINS: Final = ContextVar[dict[int, Origin] | None]("origins", default=None)
+ORIGINS: Final = ContextVar[dict[int, Decoded] | None]("origins", default=None)
 """By the ID of each record that holds more than its fields. Only a command needs them."""
 
 
@@ -65,7 +66,7 @@ class Record(Shape):
 
     has_records = True
 
-    def __init__(self, place: str, annotation: Any, description: Description) -> None:
+    def __init__(self, place: str, annotation: Any, description: RecordClass) -> None:
         super().__init__(place, annotation, dict if description.is_dict else description.cls)
         self.description = description
         self.fields: list[Field] = []
@@ -83,6 +84,10 @@ class Record(Shape):
         self._extra = Anything(f"an extra field of {place}", Any, object)
         self._extra.finish()
         self._inspected: list[Field] | None = None
+        self._order = [field.name for field in description.fields]
+        self._decode_fields: Callable[[bytes], dict[str, Any]] | None = None
+        self._foreign: list[Field] = []
+        """The fields that `_decode_fields` leaves encoded."""
 
     def define(self, fields: list[Field], unknown: dict[Step, Unknown]) -> None:
         """Set the fields. This is a step of its own, because they may refer to this shape."""
@@ -93,6 +98,18 @@ class Record(Shape):
         self.is_native &= self.description.is_native and not self.keeps_origin
         self.is_canonical &= self.description.post_init is None and not self.keeps_origin
         self.is_exact &= self.description.compares_fields and not unknown
+
+    def speed_up(self) -> None:
+        """Let msgspec decode the native fields, if it can. All shapes must be finished."""
+        has_plain_names = all(field.step == encode(field.name) for field in self.fields)
+        is_special = self.keeps_origin or self.has_extras or self._tag or self.kind is dict
+        if self.is_native or is_special or not has_plain_names:
+            return
+        self._foreign = [field for field in self.fields if field.shape.encode is not encode]
+        types = {field.name: field.shape.annotation for field in self.fields}
+        types |= {field.name: Raw for field in self._foreign}
+        fields = cast("Any", TypedDict)(self.kind.__name__, types, total=False)
+        self._decode_fields = msgpack_decoder(fields).decode
 
     @property
     def has_only_fields(self) -> bool:
@@ -109,7 +126,7 @@ class Record(Shape):
     def _derives_attributes(self) -> bool:
         if self.description.post_init is None:
             return False
-        assigned = [vars(base).get("__static_attributes__", ()) for base in self.kind.__mro__]
+        assigned = [base.__dict__.get("__static_attributes__", ()) for base in self.kind.__mro__]
         return not self._attributes.issuperset(name for names in assigned for name in names)
 
     def may_be(self, node: Node) -> bool:
@@ -142,7 +159,7 @@ class Record(Shape):
             entries.update(self._carried(origin))
         return self._row_of(entries) if self.description.is_positional else map_of(entries)
 
-    def _carried(self, origin: Origin) -> Iterator[tuple[Step, bytes]]:
+    def _carried(self, origin: Decoded) -> Iterator[tuple[Step, bytes]]:
         """Match unknown fields by name, because the record may come from another place."""
         steps = {field.name: step for step, field in self.unknown.items()}
         for step, node in origin.unknown.items():
@@ -159,6 +176,12 @@ class Record(Shape):
         return array_of(items)
 
     def _decode(self, data: bytes) -> Any:
+        if self._decode_fields is not None:
+            values = self._decode_fields(data)
+            if list(values) == self._order:
+                for field in self._foreign:
+                    values[field.name] = field.shape.decode(bytes(values[field.name]))
+                return self.description.build(values)
         node: Any = items_of(data) if self.description.is_positional else entries_of(data)
         return self.open(node, lambda shape, leaf, _: shape.decode(leaf))
 
@@ -182,7 +205,7 @@ class Record(Shape):
         origins = ORIGINS.get() if self.keeps_origin else None
         if origins is not None:
             unknown = {step: entries[step] for step in self.unknown if step in entries}
-            origins[id(record)] = Origin(record, self, node, unknown)
+            origins[id(record)] = Decoded(record, self, node, unknown)
         return record
 
     def _default_of(self, field: Field) -> Any:
@@ -202,8 +225,8 @@ class Record(Shape):
 
     def _as_record(self, value: Any) -> Any:
         """Accept a plain tuple for a named one, which it equals."""
-        if type(value) is tuple and issubclass(self.kind, tuple):
-            return cast("Any", self.kind)(*cast("tuple[Any, ...]", value))
+        if value.__class__ is tuple and tuple in self.kind.__mro__:
+            return self.kind(*value)
         return value
 
     def inspect(self, value: Any, seen: Seen) -> None:
@@ -256,7 +279,9 @@ class Record(Shape):
         return _is_same(self._others_of(record)[name], as_read.get(name, UNSET))
 
     def _others_of(self, record: Any) -> dict[str, Any]:
-        others = {name: item for name, item in vars(record).items() if name not in self._attributes}
+        others = {
+            name: item for name, item in record.__dict__.items() if name not in self._attributes
+        }
         if self._has_private:
             others.update(record.__pydantic_private__ or {})
         return others
@@ -264,11 +289,11 @@ class Record(Shape):
 
 def entries_in(node: Any) -> Mapping[Any, Node]:
     """Return the children of a record's branch, by step."""
-    entries: Mapping[Any, Node] = node if node.__class__ is dict else dict(enumerate(node))
+    entries: Mapping[Any, Node] = node if node.__class__ is dict else dict(enumerate[Node](node))
     return entries
 
 
-def check_unknown_fields(origins: dict[int, Origin], seen: Seen) -> None:
+def check_unknown_fields(origins: dict[int, Decoded], seen: Seen) -> None:
     """Fail if a command has dropped a record with unknown fields, and made a new one like it.
 
     A copy that `dataclasses.replace` has made looks just like that, so neither guess is safe.

@@ -2,12 +2,12 @@
 
 from collections.abc import Iterator
 
-from paxos.state_machine._evaluation.call import Call
 from paxos.state_machine._evaluation.contents import without_views
+from paxos.state_machine._evaluation.execution import Execution
 from paxos.state_machine._evaluation.shapes import Shape
 
 
-def suspects(error: BaseException, call: Call) -> set[Shape]:
+def suspects(error: BaseException, call: Execution) -> set[Shape]:
     """Return the shape of the latest view that may have caused this error, if there is one.
 
     C code says no more than the name of the type that it got, or of the one that it wanted.
@@ -39,7 +39,7 @@ def _causes(error: BaseException | None) -> Iterator[BaseException]:
         error = error.__cause__ or error.__context__
 
 
-def _text_of(error: BaseException, call: Call) -> str:
+def _text_of(error: BaseException, call: Execution) -> str:
     refused = set(call.refused)  # printing a view here is no reason to run again
     try:
         return str(error)

@@ -8,9 +8,9 @@ from weakref import finalize
 
 from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.blueprint import IN_COMMAND, Blueprint
-from paxos.state_machine._evaluation.call import Call, Context, Plan
 from paxos.state_machine._evaluation.contents import without_views
 from paxos.state_machine._evaluation.evaluator import Evaluator
+from paxos.state_machine._evaluation.execution import Context, Execution, Plan
 from paxos.state_machine._evaluation.instances import subclass_of
 from paxos.state_machine._tree.nodes import LEAF_BYTES, is_smaller, join
 from paxos.state_machine._tree.tree import Tree
@@ -24,15 +24,15 @@ MAX_COPY_BYTES: Final = 256 << 10
 
 def become_view(own: Any, blueprint: Blueprint, tree: Tree, context: Callable[[], Context]) -> None:
     """Drop the classic state of an instance. From now on, it can only read the tree."""
-    state = vars(own)
+    state: dict[str, Any] = own.__dict__
     for name in blueprint.hints:
         state.pop(name, None)
     if Changes.KEY in state:
         state[Changes.KEY].accept({})
+    was_view = RUNNING in state
     state[RUNNING] = _Standing(blueprint, tree, context)
-    members = {name: _Attribute(name, value) for name, value in blueprint.initial.items()}
-    if not isinstance(vars(type(own)).get("__paxos_view__"), _Attribute):
-        members["__paxos_view__"] = _Attribute("", None)
+    if not was_view:
+        members = {name: _Attribute(name, value) for name, value in blueprint.initial.items()}
         object.__setattr__(own, "__class__", subclass_of(blueprint.cls, blueprint.hints, members))
 
 
@@ -42,7 +42,7 @@ class _Attribute:
         self._initial = initial
 
     def __get__(self, machine: Any, owner: type) -> Any:
-        return self._initial if machine is None else vars(machine)[RUNNING].read(self._name)
+        return self._initial if machine is None else machine.__dict__[RUNNING].read(self._name)
 
     def __set__(self, machine: object, value: object) -> None:
         _refuse_change()
@@ -70,7 +70,7 @@ class _Standing:
             node = root[path[0]]  # type: ignore[index]  # it is a key
             if is_smaller(node, MAX_COPY_BYTES):
                 node = join(node)
-            call = Call(root, layout.attributes, self._context(), Plan(), layout.cache)
+            call = Execution(root, layout.attributes, self._context(), Plan(), layout.cache)
         except BaseException:
             shared.release()
             raise

@@ -7,8 +7,8 @@ from paxos.errors import MisuseError
 from paxos.state_machine._classes.calls import decode_call, encode_result
 from paxos.state_machine._classes.methods import traits_of
 from paxos.state_machine._classes.traits import Traits
-from paxos.state_machine._evaluation.call import Call
 from paxos.state_machine._evaluation.contents import without_views
+from paxos.state_machine._evaluation.execution import Execution
 from paxos.state_machine._evaluation.shapes import SCALARS, View
 
 _DEFAULT_TRAITS: Final = Traits()
@@ -26,7 +26,7 @@ class Task(Protocol):
         """The options of `@command`."""
         ...
 
-    def run(self, call: Call, machine: Any) -> Any:
+    def run(self, call: Execution, machine: Any) -> Any:
         """Return a result that has no view."""
 
 
@@ -41,7 +41,7 @@ class Invocation:
         self.method, self._arguments = decode_call(cls, kind, payload, active_version)
         self.traits = traits_of(self.method)
 
-    def run(self, call: Call, machine: Any) -> bytes:
+    def run(self, call: Execution, machine: Any) -> bytes:
         """Call the method with new arguments, because an earlier run may have changed them."""
         arguments = self._arguments
         self._arguments = None
@@ -52,7 +52,7 @@ class Invocation:
             return encode_result(self.method, result)
         return self._encode_with_views(result, call)
 
-    def _encode_with_views(self, result: Any, call: Call) -> bytes:
+    def _encode_with_views(self, result: Any, call: Execution) -> bytes:
         """Search a result for views only if it needs that, because most have none."""
         refused = set(call.refused)
         try:
@@ -72,7 +72,7 @@ class Function:
     def __init__(self, function: Callable[[Any], Any]) -> None:
         self._function = function
 
-    def run(self, call: Call, machine: Any) -> Any:
+    def run(self, call: Execution, machine: Any) -> Any:
         """Call the function."""
         result = self._function(machine)
         return machine.__deepcopy__({}) if result is machine else call.plain(result)

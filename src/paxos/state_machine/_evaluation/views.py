@@ -101,8 +101,8 @@ class BaseView(View):
 
     __hash__ = None  # type: ignore[assignment]  # as in any mutable container
 
-    @property
-    def __class__(self) -> type:  # type: ignore[override]  # it cannot be assigned
+    @property  # type: ignore[misc]  # it cannot be assigned
+    def __class__(self) -> type:  # pyright: ignore[reportIncompatibleMethodOverride] - read-only
         kind: type = self._shape.kind
         return kind
 

@@ -50,9 +50,8 @@ class Changes:
     def _write_large(self, shape: Shape, old: Node | None, data: bytes, path: Path) -> None:
         node = split(data, self.leaf_bytes, len(path))
         if isinstance(old, dict) and isinstance(node, dict) and isinstance(shape, SetShape):
-            node = {
-                key: child for key, child in old.items() if key in node
-            } | node  # any order will do
+            kept = {key: child for key, child in old.items() if key in node}
+            node = kept | node  # a set may have any order
         self.found += differences(old, node, path)
 
     def _update_record(self, shape: Shape, old: Node, value: Any, path: Path) -> bool:

@@ -63,7 +63,7 @@ class NeedsViews(BaseException):
     """Ends a run that would spend quadratic time on saving real containers."""
 
 
-class Call:
+class Execution:
     """Opens nodes as values, and keeps what the user's code has done besides changing them."""
 
     __slots__ = (
@@ -189,7 +189,7 @@ class Call:
             raise NeedsViews
         effects = len(self.effects)
         try:
-            with self.undo.savepoint((vars(machine), *args, *kwargs.values())):
+            with self.undo.savepoint((machine.__dict__, *args, *kwargs.values())):
                 return method.function(machine, *args, **kwargs)
         except Exception:
             del self.effects[effects:]
