@@ -31,11 +31,11 @@ from paxos.state_machine._classes.application import (
     TypedStateMachine,
 )
 from paxos.state_machine._classes.codecs import (
-    CONTAINERS,
     container_of,
     refuse_unknown_fields,
     stored_form,
 )
+from paxos.state_machine._classes.rewriting import CONTAINERS
 from paxos.state_machine._encoding.schemas import signature_without_self
 from paxos.state_machine._errors import CommandError, notes_of
 from paxos.state_machine._typed.annotations import origin_of

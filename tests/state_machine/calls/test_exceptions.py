@@ -12,10 +12,18 @@ import pytest
 
 from paxos.errors import FaultError, MisuseError
 from paxos.objects import LockLostError
-from paxos.state_machine import CommandError, SessionExpiredError, UnknownCommandError
+from paxos.state_machine import (
+    CommandError,
+    SessionExpiredError,
+    TypedStateMachine,
+    UnknownCommandError,
+    command,
+    query,
+)
 from paxos.state_machine._calls.error_details import MAX_DETAILS_BYTES
 from paxos.state_machine._calls.error_outcomes import outcome_of_error
 from paxos.state_machine._calls.sessions import DetailedOutcome, Verdict
+from paxos.testing import LocalCluster
 
 
 class OutOfStockError(ValueError):
@@ -139,3 +147,38 @@ def test_stored_details_keep_their_meaning():
     got = raised((Verdict.REJECTED, b"FileNotFoundError: gone", bytes.fromhex(fixture.read_text())))
     assert isinstance(got, FileNotFoundError)
     assert (str(got), got.args, got.filename) == ("gone", (2, "No such file"), "a.txt")
+
+
+class Failing(TypedStateMachine):
+    count: int = 0
+
+    @command
+    def fail(self, index: int) -> None:
+        self.count += 1
+        raise RAISED[index]
+
+    @query
+    def get(self) -> int:
+        return self.count
+
+
+RAISED = [
+    OutOfStockError("tea", 2),
+    KeyError("tea"),
+    RuntimeError("why"),
+    MisuseError("why"),
+    PermissionError("why"),
+    TimeoutError("why"),
+    StopIteration("why"),
+    asyncio.CancelledError("why"),
+]
+
+
+def test_a_client_raises_each_error_once_and_the_command_is_undone():
+    with LocalCluster(Failing) as cluster:
+        for index, error in enumerate(RAISED):
+            with pytest.raises(CommandError) as caught:
+                cluster.call(Failing.fail.call(index))
+            expected = received(error)
+            assert (type(caught.value), str(caught.value)) == (type(expected), str(expected))
+        assert cluster.ask(Failing.get.call()) == 0

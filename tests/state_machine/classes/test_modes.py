@@ -4,11 +4,11 @@ import inspect
 
 import pytest
 
-from paxos.errors import MisuseError
+from paxos.errors import FaultError, MisuseError
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import EmptyMachine
 from paxos.sqlite import SQLiteStateMachine
-from paxos.state_machine import MachineError, Replica, TypedStateMachine, command, query
+from paxos.state_machine import Replica, StateMachine, TypedStateMachine, command, query
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._classes.mode import Mode, mode_of, why_classic, why_not_classic
 from paxos.state_machine._source.lint import warnings_of
@@ -103,23 +103,40 @@ def test_the_source_of_a_class_that_runs_once_is_not_read(monkeypatch):
     assert not [*warnings_of(Counting)]
 
 
-def test_a_replica_cannot_replay_a_call_of_a_class_with_a_set():
+class Wrapper(StateMachine):
+    machine_name = "Tags"
+
+    def __init__(self):
+        self.inner = Tags()
+
+    def apply(self, command):
+        return self.inner.apply(command)
+
+    def snapshot(self):
+        return self.inner.snapshot()
+
+    def restore(self, chunks):
+        self.inner.restore(chunks)
+
+
+@pytest.mark.parametrize("make", [Tags, Wrapper])
+def test_a_replica_cannot_replay_a_call_of_a_class_with_a_set(make):
     assert "Tags.tags" in why_not_classic(Tags)
-    with pytest.raises(MachineError, match=r"Tags\.tags.*the class that wrote this data"):
-        apply_next(Replica(Tags), plain(Listed.add.call("a").payload))
+    with pytest.raises(FaultError, match=r"Tags\.tags"):
+        apply_next(Replica(make), plain(Listed.add.call("a").payload))
 
 
-def test_a_class_with_a_set_refuses_a_classic_snapshot_with_data():
+@pytest.mark.parametrize("make", [Tags, Wrapper])
+def test_a_class_with_a_set_refuses_a_classic_snapshot_with_data(make):
     old = Replica(Listed)
     apply_next(old, plain(Listed.add.call("a").payload))
-    with pytest.raises(Exception, match="the class that wrote this data"):
-        restarted(old, Tags)
+    with pytest.raises(FaultError, match=r"Tags\.tags"):
+        restarted(old, make)
 
 
-@pytest.mark.parametrize("cls", [Listed, Tags])
-def test_a_class_with_a_set_loads_a_snapshot_without_data(cls):
+def test_a_class_with_a_set_loads_its_own_snapshot_before_its_first_record():
     call = Tags.count.call()
-    assert call.decode(restarted(Replica(cls), Tags).query(call.payload).value()) == 0
+    assert call.decode(restarted(Replica(Tags), Tags).query(call.payload).value()) == 0
 
 
 def test_a_plain_instance_with_a_set_runs_encoded_calls_and_has_snapshots():

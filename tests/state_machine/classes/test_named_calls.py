@@ -50,6 +50,11 @@ class Options(TypedDict):
     name: str
 
 
+@dataclass(frozen=True)
+class Key:
+    name: str
+
+
 class Row(NamedTuple):
     name: str
 
@@ -122,6 +127,11 @@ VALUES = [
     (Model, Model(name="a")),
     (dict[str, Model | None], {"a": Model(name="a")}),
     (Loose, Loose("a")),
+    (Counter[Key] | None, Counter({Key("a"): 2})),
+    (
+        list[defaultdict[str, OrderedDict[Key, int]]],
+        [defaultdict(OrderedDict, a=OrderedDict({Key("a"): 1}))],
+    ),
     (Annotated[list[Literal["a"]], {"unhashable": []}], ["a"]),
     (Options, {"name": "a"}),
     (Node, Node("a", [Node("b", [Node("c")])])),

@@ -346,6 +346,38 @@ def test_a_command_may_use_but_not_assign_what_init_has_set():
     assert machine.lines == ["a"]
 
 
+def test_a_change_of_a_class_attribute_without_an_annotation_fails_the_command():
+    cls = type("Forgetful", (Simple,), {"orders": {"a": [1]}})
+    with pytest.raises(MisuseError, match=r"Forgetful\.orders is not state"):
+        call(cls().run, lambda state: state.orders["a"].append(2))
+    assert cls.orders == {"a": [1]}
+
+
+class Tally(TypedStateMachine):
+    words: dict[str, int] = Counter("a")  # noqa: RUF012 - each instance gets a copy
+    places: dict[str, list[int]]
+
+    def __init__(self):
+        self.places = defaultdict(list)
+
+    @command
+    def add(self, word: str) -> str:
+        self.words[word] += 1
+        self.places[word].append(1)
+        return self.words.most_common()[0][0]
+
+
+def test_the_initial_value_gives_the_kind_of_a_dict():
+    tally = Tally()
+    assert [tally.add("b"), tally.add("b")] == ["a", "b"]
+    assert tally.places == {"b": [1, 1]}
+
+
+def test_a_replay_sees_a_plain_dict_whatever_its_initial_value():
+    (outcome,) = apply_next(Replica(Tally), plain(Tally.add.call("b").payload))
+    assert outcome.answer.endswith(b"KeyError")
+
+
 def test_a_query_leaves_no_key_in_a_defaultdict():
     machine = Rich()
     assert call(machine.read, lambda state: state.sums[1]) == 7

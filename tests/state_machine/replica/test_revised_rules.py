@@ -26,6 +26,8 @@ def has_version_8(machine):
 
 
 class InMemory(TypedStateMachine):
+    runs_on_every_node = True
+
     @command
     def is_revised(self) -> bool:
         return has_revised_rules(self)

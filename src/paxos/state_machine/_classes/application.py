@@ -50,7 +50,11 @@ from paxos.state_machine._classes.methods import (
     traits_of,
     validates_first,
 )
-from paxos.state_machine._classes.plain_shapes import plain_attributes, plain_jobs
+from paxos.state_machine._classes.plain_shapes import (
+    empty_special_dicts,
+    plain_attributes,
+    plain_jobs,
+)
 from paxos.state_machine._classes.without_log import WithoutLog
 from paxos.state_machine._encoding.chunking import encode_lazily
 from paxos.state_machine._encoding.joining import Strings, decode_parts, join_parts
@@ -269,6 +273,9 @@ class TypedStateMachine(StateMachine):
         changes = Changes(cls._attributes, always_undoes=cls._always_undoes)
         for name, shape in cls._attributes.items():
             setattr(machine, name, shape.hold(shape.first(), changes.journal))
+        if cls._declaration.may_run_once:
+            initial = {name: getattr(cls, name, None) for name in cls._attributes}
+            changes.initial_kinds = empty_special_dicts(initial, cls._attributes)
         vars(machine)[Changes.KEY] = changes
         changes.accept(vars(machine))
         return machine
@@ -397,6 +404,7 @@ def _checking_state(init: Callable[..., None]) -> Callable[..., None]:
                 if others and machine.runs_on_every_node is None:
                     raise MisuseError(machine._declaration.ask_for_flag(machine))
                 changes.allow(others, may_assign=bool(machine.runs_on_every_node))
+            changes.initial_kinds |= empty_special_dicts(machine.__dict__, changes.attributes)
             changes.accept({})  # treat every attribute as unchecked
             changes.settle(machine.__dict__)
 

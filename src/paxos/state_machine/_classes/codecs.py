@@ -11,11 +11,16 @@ from typing import Any, Final, Literal, TypeVar, get_args, get_type_hints
 
 import msgspec
 from msgspec import ValidationError, inspect
+from msgspec.msgpack import Ext
 
 from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
-from paxos.state_machine._classes.newer_fields import without_unknown_fields
+from paxos.state_machine._classes.rewriting import (
+    CONTAINERS,
+    with_sealed_containers,
+    without_unknown_fields,
+)
 from paxos.state_machine._encoding.encoded import Record
 from paxos.state_machine._encoding.schemas import types_in
 from paxos.state_machine._typed.annotations import origin_of, plain_type
@@ -32,9 +37,6 @@ T = TypeVar("T")
 INVALID: Final = (TypeError, AttributeError, OverflowError, *UNREADABLE)
 """What encoding or decoding raises for a value that does not fit its type."""
 
-CONTAINERS: Final = (deque, Counter, defaultdict, OrderedDict)
-"""The containers that msgspec cannot decode by itself."""
-
 _DEFAULT_DICT: Final[type[defaultdict[Any, Any]]] = defaultdict
 _FACTORIES: Final = (list, dict, set, int, float, str, bool, deque, Counter, OrderedDict)
 _OPAQUE: Final = (inspect.CustomType, inspect.ExtType, inspect.RawType, inspect.MemoryViewType)
@@ -48,7 +50,7 @@ class Codec(VersionedCodec[T]):
         self.annotation = annotation
         self.newest = 1
         self.decoder = decoder_for(annotation)
-        self.decode = self.decoder.decode
+        self.decode = partial(decode_with, self.decoder)
         classes = [origin_of(plain_type(part)) for part in parts_of(annotation)]
         self.has_models = any(map(is_model_class, classes))
         self._has_ordered_dicts = OrderedDict in classes
@@ -89,15 +91,14 @@ def _check_intact(value: object, decoded: object) -> None:
 
 def refuse_unknown_fields(data: bytes, annotation: Any) -> None:
     """Raise `ValidationError` for a field that a type lacks, except inside `CONTAINERS`."""
-    unknown: list[str] = []
-    without_unknown_fields(data, _info_of(annotation), unknown)
+    _, unknown = without_unknown_fields(data, _info_of(annotation))
     if unknown:
         raise ValidationError(f"Object contains unknown field `{unknown[0]}`")
 
 
 def _check_all_fields(data: bytes, annotation: Any) -> None:
     refuse_unknown_fields(data, annotation)
-    _cached(_exact_decoder, annotation).decode(data)  # for the records inside `CONTAINERS`
+    decode_with(_cached(_exact_decoder, annotation), data)  # for the records inside `CONTAINERS`
 
 
 def decoder_for(annotation: Any) -> msgspec.msgpack.Decoder[Any]:
@@ -105,16 +106,25 @@ def decoder_for(annotation: Any) -> msgspec.msgpack.Decoder[Any]:
     return msgpack_decoder(annotation, dec_hook=_load)
 
 
-def decode_known(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
-    """Decode a value, and skip the fields of newer code even where its type forbids them."""
+def decode_with(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
+    """Decode a value with the result of `decoder_for`."""
     try:
         return decoder.decode(data)
     except ValidationError:
-        unknown: list[str] = []
-        known = without_unknown_fields(data, _info_of(decoder.type), unknown)
+        raise
+    except msgspec.DecodeError:  # perhaps only a key that is a record
+        return decoder.decode(with_sealed_containers(data, _info_of(decoder.type)))
+
+
+def decode_known(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
+    """Decode a value, and skip the fields of newer code even where its type forbids them."""
+    try:
+        return decode_with(decoder, data)
+    except ValidationError:
+        known, unknown = without_unknown_fields(data, _info_of(decoder.type))
         if not unknown:
             raise
-    return decoder.decode(known)
+    return decode_with(decoder, known)
 
 
 def _exact_decoder(annotation: Any) -> msgspec.msgpack.Decoder[Any]:
@@ -126,7 +136,7 @@ def _load(annotation: Any, data: object, *, is_exact: bool = False) -> object:
     if origin_of(annotation) not in CONTAINERS:
         return load_model(annotation, data)
     stored_type = stored_form(annotation)
-    encoded = msgspec.msgpack.encode(data)
+    encoded = bytes(data.data) if isinstance(data, Ext) else msgspec.msgpack.encode(data)
     items = decode_known(_cached(decoder_for, stored_type), encoded)
     if is_exact:
         _check_all_fields(encoded, stored_type)

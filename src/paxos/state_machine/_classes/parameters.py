@@ -21,6 +21,7 @@ from paxos.state_machine._classes.codecs import (
     INVALID,
     Codec,
     check_type,
+    decode_with,
     decoder_for,
     field_hints,
     parts_of,
@@ -61,7 +62,8 @@ class Parameters:
         self.struct: type[Struct] = msgspec.defstruct(
             self._name, fields, kw_only=True, forbid_unknown_fields=True
         )
-        self._decode = decoder_for(self.struct).decode
+        self._decoder = decoder_for(self.struct)
+        self._decode = self._decoder.decode
         codecs = {name: Codec[Any](hints[name]) for name in self.names}
         self._special = {name: codec for name, codec in codecs.items() if not codec.is_plain}
         self.result = Codec[Any](hints["return"])
@@ -119,12 +121,13 @@ class Parameters:
 
     def decode(self, data: bytes | Raw) -> Struct:
         """Decode a map of arguments. Raises one of `INVALID` if it has anything unknown."""
-        arguments: Struct = self._decode(data)
-        if self._special:
-            for name, value in split_map(data).items():
-                codec = self._special.get(name)
-                if codec is not None and codec.has_records:
-                    codec.check_fields(bytes(value), getattr(arguments, name))
+        if not self._special:
+            return self._decode(data)
+        arguments = decode_with(self._decoder, bytes(data))
+        for name, value in split_map(data).items():
+            codec = self._special.get(name)
+            if codec is not None and codec.has_records:
+                codec.check_fields(bytes(value), getattr(arguments, name))
         return arguments
 
     def is_known(self, data: bytes | Raw, version: int) -> bool:

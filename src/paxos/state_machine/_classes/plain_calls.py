@@ -1,7 +1,7 @@
 """Runs a direct call on a plain instance, as in a unit test, by the rules of a cluster's leader."""
 
 from collections.abc import Callable
-from copy import deepcopy
+from copy import copy, deepcopy
 from functools import partial
 from typing import Any, Final
 
@@ -12,9 +12,11 @@ from paxos.errors import MisuseError
 from paxos.state_machine._classes.codecs import INVALID
 from paxos.state_machine._classes.declaration import other_attributes
 from paxos.state_machine._classes.parameters import Parameters
+from paxos.state_machine._classes.plain_shapes import special_dict_shape
 from paxos.state_machine._classes.traits import Traits
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._typed.aliases import check_no_aliases
+from paxos.state_machine._typed.constants import SavedConstants
 from paxos.state_machine._typed.undo import NEWEST, Changes, Journal, State
 
 _EVERY_VERSION: Final = NEWEST - 1
@@ -59,6 +61,7 @@ def run_query(machine: object, traits: Traits, call: Callable[[], Any]) -> Any:
         traits.parameters.encode_result(result)
         return deepcopy(result) if journal.undo else result
 
+    _use_initial_kinds(state, changes)
     return changes.run_and_undo(state, run)
 
 
@@ -72,17 +75,33 @@ def run_command(machine: object, traits: Traits, call: Callable[[], Any]) -> Any
         journal.runs_once = True
         journal.undoes_rejected = traits.is_atomic is not False
         journal.version = _EVERY_VERSION
+        constants = SavedConstants(type(machine))
         try:
             result = call()
         except CommandError:
             if traits.is_atomic is False:
                 _check_changes(state, changes)
             raise
+        finally:
+            constants.check()
         traits.parameters.encode_result(result)
         _check_changes(state, changes)
         return result
 
+    _use_initial_kinds(state, changes)
     return changes.run(state, run)
+
+
+def _use_initial_kinds(state: State, changes: Changes) -> None:
+    """Give a `dict` attribute the class of its initial value, which the classic rules ignore."""
+    for name, initial in changes.initial_kinds.items():
+        if hasattr(changes.attributes[name], "kind"):
+            continue
+        shape = special_dict_shape(changes.attributes[name], type(initial))
+        if shape is not None:
+            value = copy(initial)
+            value.update(deepcopy(state[name]))
+            changes.reshape(state, shape, shape.hold(value, changes.journal))
 
 
 def _check_changes(state: State, changes: Changes) -> None:

@@ -5,6 +5,7 @@ as a model, is copied when a command reads it.
 """
 
 from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Mapping
 from contextlib import suppress
 from copy import deepcopy
 from functools import partial
@@ -16,7 +17,6 @@ from msgspec.structs import force_setattr
 from paxos.codec._decoders import type_info
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.codecs import (
-    CONTAINERS,
     INVALID,
     Codec,
     check_type,
@@ -25,6 +25,7 @@ from paxos.state_machine._classes.codecs import (
     parts_of,
     stored_form,
 )
+from paxos.state_machine._classes.rewriting import CONTAINERS
 from paxos.state_machine._encoding.schemas import classic_shape, state_annotations
 from paxos.state_machine._typed import more_containers
 from paxos.state_machine._typed.annotations import kind_of, origin_of, plain_type
@@ -49,6 +50,26 @@ def plain_jobs(name: str, job_type: Any, where: str) -> Shape:
     """Return the shape of the jobs of an outbox."""
     check_type(job_type, where)
     return Shape(name=name, codec=Codec(job_type))
+
+
+def special_dict_shape(declared: Shape, kind: type) -> Shape | None:
+    """Return the shape of a `dict` attribute that is of this kind, or None if it cannot be."""
+    key, value = get_args(declared.codec.annotation)
+    if kind is Counter and plain_type(value) is not int:
+        return None
+    generic: Any = kind
+    return _shape(declared.name, generic[key] if kind is Counter else generic[key, value], ())
+
+
+def empty_special_dicts(values: dict[str, Any], shapes: Mapping[str, Shape]) -> dict[str, Any]:
+    """Return an empty copy of each special dict among the values of plain `dict` attributes."""
+    found: dict[str, Any] = {}
+    for name, shape in shapes.items():
+        is_plain_dict = type(shape) is CollectionShape and shape.is_dict
+        if is_plain_dict and type(values.get(name)) in _DICT_CLASSES:
+            found[name] = values[name].copy()
+            found[name].clear()
+    return found
 
 
 def _attribute(cls: type, name: str, annotation: Any) -> Shape:

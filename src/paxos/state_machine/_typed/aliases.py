@@ -36,7 +36,7 @@ def check_no_aliases(state: State, changes: Changes) -> None:
         return
     found: dict[int, str] = {}
     for name in changes.attributes:
-        for value in _mutables_in(state.get(name)):
+        for value in mutables_in(state.get(name)):
             if id(value) in found:
                 where = " and ".join(dict.fromkeys([found[id(value)], name]))
                 raise MisuseError(
@@ -62,7 +62,7 @@ class _NewValues:
             return True  # `heapq` adds values without telling the journal
         found = set[int]()
         for new in self._added():
-            for value in _mutables_in(new.value):
+            for value in mutables_in(new.value):
                 if id(value) in found or self._is_also_at_home(value, new):
                     return True
                 found.add(id(value))
@@ -128,8 +128,8 @@ def _is_heap(shape: object) -> bool:
     return isinstance(shape, CollectionShape) and shape.may_be_heap and shape.inside is not None
 
 
-def _mutables_in(root: object) -> Iterator[Any]:
-    """Yield the mutable objects in a value, without telling the journal. Stop at a repeated one."""
+def mutables_in(root: object) -> Iterator[Any]:
+    """Yield the mutable objects in a value, without telling the journal."""
     values: list[Any] = [root]
     for value in values:  # grows during the loop
         kind = value.__class__

@@ -243,6 +243,7 @@ class Changes:
         "_unlogged_attributes",
         "always_undoes",
         "effects",
+        "initial_kinds",
         "journal",
         "others",
     )
@@ -258,6 +259,11 @@ class Changes:
 
         self.others = frozenset[str]()
         """The attributes that are not state, and that no command may assign."""
+
+        self.initial_kinds: dict[str, Any] = {}
+        """For each `dict` attribute whose initial value is a `defaultdict`, a `Counter` or an
+        `OrderedDict`, an empty one. The attribute itself is a plain dict, as a classic class has it.
+        """
 
         self._shapes = attributes
         self._names = {*attributes, "active_version", self.KEY}
@@ -483,6 +489,12 @@ class Changes:
         self._names |= names
         if not may_assign:
             self.others |= names
+
+    def reshape(self, state: State, shape: Shape, value: object) -> None:
+        """Replace a container attribute by one of another shape, between two commands."""
+        self._shapes = {**self._shapes, shape.name: shape}
+        state[shape.name] = value
+        self._settled[shape.name] = value
 
     def accept(self, state: State) -> None:
         """Accept the state without checks, as when it comes from a snapshot."""
