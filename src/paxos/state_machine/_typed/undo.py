@@ -262,7 +262,7 @@ class Changes:
 
         self.initial_kinds: dict[str, Any] = {}
         """For each `dict` attribute whose initial value is a `defaultdict`, a `Counter` or an
-        `OrderedDict`, an empty one. The attribute itself is a plain dict, as a classic class has it.
+        `OrderedDict`, an empty one. The attribute itself is a plain dict, as in a classic class.
         """
 
         self._shapes = attributes
