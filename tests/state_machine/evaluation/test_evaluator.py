@@ -395,3 +395,15 @@ def test_a_command_cannot_assign_a_slot():
 
     with pytest.raises(MisuseError, match="last is not state"):
         Leader(Slotted).call(Slotted.note.call())
+
+
+@dataclass(frozen=True)
+class FrozenError(Exception):
+    heap: list[int]
+
+
+def test_a_frozen_error_reaches_the_caller():
+    leader = shop(ORDERS)
+    call = Shop.run.call("raise FrozenError(self.heap)")
+    error = leader.evaluator.command(leader.tree.root, call.payload, CONTEXT).error
+    assert error.heap == list(range(2000))

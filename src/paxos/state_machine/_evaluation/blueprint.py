@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from paxos.state_machine._classes.declaration import other_attributes
 from paxos.state_machine._classes.mode import state_hints
+from paxos.state_machine._evaluation.cache import ScanCache
 from paxos.state_machine._evaluation.descriptions import cached_properties
 from paxos.state_machine._evaluation.instances import ended_class, running_class
 from paxos.state_machine._evaluation.layout import Layout
@@ -37,6 +38,7 @@ class Blueprint:
         self.transient = {RUNNING, "active_version", *cached_properties(self.cls)}
         """What else an instance may hold at the end of a command."""
 
+        self.cache = ScanCache()
         self._layouts: dict[bytes | None, Layout] = {}
 
     @cached_property

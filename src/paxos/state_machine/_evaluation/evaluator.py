@@ -31,7 +31,7 @@ PLAN_CALLS: Final = 100
 """For how many calls a method gets real containers, once it has needed them."""
 
 _USUAL: Final = Plan()
-_new: Final[Callable[[type], Any]] = object.__new__
+_new: Final = cast("Callable[[type], Any]", object.__new__)
 
 
 class Evaluation(NamedTuple):
@@ -143,7 +143,7 @@ class Evaluator:
         additions = layout.additions(root, self._leaf_bytes)
         if additions:
             root = root | additions
-        cache = layout.cache if seen is None else None
+        cache = self._blueprint.cache if seen is None else None
         first = plan = self._plan_for(task.method) if self._plans else _USUAL
         while True:
             call = Execution(root, layout.attributes, context, plan, cache, reads)
@@ -160,7 +160,7 @@ class Evaluator:
             except (Exception, NeedsViews) as error:
                 call.refused = call.refused or suspects(error, call)
                 if not call.refused and not call.needs_views:
-                    remove_views(error)
+                    remove_views(error, call)
                     raise
             finally:
                 call.close()
@@ -196,7 +196,7 @@ class Evaluator:
         except CommandError as raised:
             if task.traits.is_atomic is not False or suspects(raised, call):
                 raise
-            remove_views(raised)
+            remove_views(raised, call)
             error = raised
         touched = self._inspect(call, machine.__dict__, seen)
         if origins:

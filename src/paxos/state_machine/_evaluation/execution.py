@@ -208,7 +208,12 @@ class Execution:
 
     def plain(self, value: Any) -> Any:
         """Return a value without views."""
-        return without_views(value) if self.views else value
+        if not self.views:
+            return value
+        if value is not self.views[0]:
+            return without_views(value)
+        contents = value.copy()
+        return contents if len(self.views) == 1 else without_views(contents)
 
 
 def _stays_whole(shape: Record, node: Node) -> bool:

@@ -4,7 +4,6 @@ from collections.abc import Mapping
 from typing import Any
 
 from paxos.state_machine._evaluation.builder import Builder, stored_name
-from paxos.state_machine._evaluation.cache import ScanCache
 from paxos.state_machine._evaluation.records import Record
 from paxos.state_machine._evaluation.schema import SCHEMA, Schema
 from paxos.state_machine._evaluation.shapes import Shape, encode
@@ -37,7 +36,6 @@ class Layout:
         self.schema = schema.finish()
         """The stored schema, with all that this class adds."""
 
-        self.cache = ScanCache()
         self.renames = builder.has_renames
         shapes = [part for shape, _ in self.attributes.values() for part in shape.reachable()]
         self.needs_origins = any(isinstance(it, Record) and it.keeps_origin for it in shapes)

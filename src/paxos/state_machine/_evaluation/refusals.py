@@ -1,6 +1,7 @@
 """Finds out whether an error arose only because code got a view instead of a real container."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 
 from paxos.state_machine._evaluation.contents import without_views
 from paxos.state_machine._evaluation.execution import Execution
@@ -24,11 +25,14 @@ def suspects(error: BaseException, call: Execution) -> set[Shape]:
     return set()
 
 
-def remove_views(error: BaseException) -> None:
+def remove_views(error: BaseException, call: Execution) -> None:
     """Let an error outlive its call."""
+    if not call.views:
+        return
     for cause in _causes(error):
-        cause.args = without_views(cause.args)
-        vars(cause).update(without_views(vars(cause)))
+        with suppress(RecursionError):  # it refers to itself
+            object.__setattr__(cause, "args", without_views(cause.args))  # it may be frozen
+            cause.__dict__.update(without_views(cause.__dict__))
 
 
 def _causes(error: BaseException | None) -> Iterator[BaseException]:

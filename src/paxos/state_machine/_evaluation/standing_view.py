@@ -70,7 +70,9 @@ class _Standing:
             node = root[path[0]]  # type: ignore[index]  # it is a key
             if is_smaller(node, MAX_COPY_BYTES):
                 node = join(node)
-            call = Execution(root, layout.attributes, self._context(), Plan(), layout.cache)
+            call = Execution(
+                root, layout.attributes, self._context(), Plan(), self._blueprint.cache
+            )
         except BaseException:
             shared.release()
             raise
