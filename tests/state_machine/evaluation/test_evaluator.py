@@ -375,9 +375,14 @@ def test_a_command_cannot_use_the_instance_that_init_has_kept():
 def test_an_initial_value_gives_a_plain_dict_its_factory():
     class Tally(TypedStateMachine):
         counts: dict[str, int] = defaultdict(int)  # noqa: RUF012 - each instance gets a copy
+        groups: dict[str, list[int]]
+
+        def __init__(self):
+            self.groups = defaultdict(list)
 
         @command
         def add(self) -> int:
+            self.groups["a"].append(1)
             self.counts["a"] += 1
             return self.counts["a"]
 

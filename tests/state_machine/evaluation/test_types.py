@@ -117,6 +117,10 @@ class Wrapper[T](BaseModel):
     content: T
 
 
+class Reminder(BaseModel):
+    due: pydantic.FutureDate
+
+
 class Names(RootModel[list[str]]):
     pass
 
@@ -159,6 +163,7 @@ CASES = [
     (Home, Home(pets=[Dog(), Cat()]), "it.pets.append(Dog())"),
     (Wrapper[list[int]], Wrapper[list[int]](content=[1]), "it.content.append(2)"),
     (Wrapper[Any], Wrapper[Any](content={"a": [1.5]}), "it.content['a'].append(None)"),
+    (Reminder, Reminder.model_construct(due=date(2000, 1, 1)), ""),
     (Names, Names(["a"]), "it.root.append('b')"),
     (Validated, Validated(1), "it.n += 1"),
 ]

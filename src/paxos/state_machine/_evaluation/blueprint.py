@@ -1,11 +1,11 @@
 """All that evaluation needs to know about a user's class and its fresh instance."""
 
-from collections import Counter, OrderedDict, defaultdict
 from contextvars import ContextVar
 from copy import copy, deepcopy
 from typing import Any, Final
 
 from paxos.state_machine._classes.declaration import other_attributes
+from paxos.state_machine._classes.methods import changes_of
 from paxos.state_machine._classes.mode import state_hints
 from paxos.state_machine._evaluation.cache import ScanCache
 from paxos.state_machine._evaluation.descriptions import cached_properties
@@ -66,11 +66,10 @@ class Blueprint:
 def _initial_value(own: Any, name: str) -> Any:
     """Return a real container. An instance may hold `name: dict = Counter()` as a plain dict."""
     value = deepcopy(getattr(own, name))
-    declared: Any = getattr(own.__class__, name, None)
-    if value.__class__ is not dict or declared.__class__ not in {defaultdict, Counter, OrderedDict}:
+    empty = changes_of(own).initial_kinds.get(name)
+    if empty is None:
         return value
-    special = copy(declared)
-    special.clear()
+    special: Any = copy(empty)
     for key, item in value.items():
         special[key] = item
     return special

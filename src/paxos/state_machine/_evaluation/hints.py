@@ -1,6 +1,7 @@
 """Reduces an annotation to the alternatives that it allows."""
 
 from collections.abc import Iterator, Mapping
+from datetime import date, datetime
 from types import NoneType
 from typing import (
     Annotated,
@@ -21,6 +22,17 @@ from typing import (
 from msgspec import UnsetType
 
 _WRAPPERS: Final = (Final, Required, NotRequired, ReadOnly)
+
+_VALIDATED: Final[dict[str, type]] = {
+    "AwareDatetime": datetime,
+    "NaiveDatetime": datetime,
+    "PastDatetime": datetime,
+    "FutureDatetime": datetime,
+    "PastDate": date,
+    "FutureDate": date,
+    "EmailStr": str,
+}
+"""Pydantic's names for checks of plain values. A stored value may no longer pass them."""
 
 
 class Hint(NamedTuple):
@@ -59,6 +71,8 @@ def alternatives(annotation: Any, marks: tuple[object, ...] = ()) -> Iterator[Hi
         yield from alternatives(annotation.__bound__ or Any, marks)
     elif hasattr(annotation, "__supertype__"):
         yield from alternatives(annotation.__supertype__, marks)
+    elif getattr(annotation, "__module__", "").startswith("pydantic."):
+        yield Hint(_VALIDATED.get(getattr(annotation, "__name__", ""), annotation), marks)
     elif annotation is not UnsetType:
         yield Hint(NoneType if annotation is None else annotation, marks)
 
