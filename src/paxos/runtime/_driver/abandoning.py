@@ -30,7 +30,8 @@ class Abandoned(BaseException):
     def __init__(self) -> None:
         """Python calls this on the interrupted thread."""
         super().__init__("the node has abandoned this call")
-        _end_loops(sys._getframe().f_back)  # pyright: ignore[reportPrivateUsage] - documented
+        frame = sys._getframe(1)  # pyright: ignore[reportPrivateUsage] - Python documents it
+        _end_loops(frame)
 
 
 def abandon_thread(ident: int) -> None:
