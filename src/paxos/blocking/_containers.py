@@ -330,7 +330,7 @@ class Dict(SharedObject, Generic[K, V]):
     if not TYPE_CHECKING:
 
         def keys(self) -> NoReturn:
-            """Raise `TypeError`, or `dict` would take each key for a key and a value."""
+            """Raise `TypeError`, so that `dict` and `**` name the method to call."""
             raise TypeError(f"{self!r} is not a Python dict: call its method `copy`")
 
     def watch(

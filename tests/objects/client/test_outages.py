@@ -70,7 +70,7 @@ def public_calls(cluster: Any) -> Iterator[tuple[str, Callable[[], Any]]]:
                 continue
             known = {"name": "lock", "lock": "lock", "claim": Claim(1, 1, "", 1)}
             known |= {"keys": [1], "job": "ready-0-00000000", "queues": [targets[blocking.Queue]]}
-            known["seen"] = {1: None}
+            known |= {"seen": {1: None}, "entries": {1: 1}}
             known["function"] = lambda tx: tx.queue[int]("queue").put(1)
             known["call"] = Tally.add.call() if name == "call" else Tally.get.call()
             _, *parameters = inspect.signature(function).parameters.values()

@@ -6,7 +6,14 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 import pytest
 from msgspec import defstruct
-from pydantic import ConfigDict, RootModel, create_model
+from pydantic import (
+    BaseModel,
+    ConfigDict,
+    RootModel,
+    create_model,
+    model_serializer,
+    model_validator,
+)
 
 from paxos import MisuseError
 from paxos.objects import DecodeError
@@ -149,6 +156,38 @@ def test_the_extra_fields_of_a_model_are_not_taken_for_renamed_ones():
     cls = a_model(extra="allow")("cents", int)
     data = StoredCoder(Any).encode({"owner": "ann", "color": "red"})
     assert StoredCoder(cls).decode(data) == cls(owner="ann", color="red")
+
+
+class Wrapped(BaseModel):
+    owner: str
+    balance: int = 0
+
+    @model_serializer(mode="wrap")
+    def with_version(self, handler):
+        return handler(self) | {"version": 1}
+
+
+def test_a_rename_is_an_error_also_in_a_model_with_its_own_serializer():
+    data = StoredCoder(Any).encode({"owner": "ann", "cents": 500, "version": 1})
+    with pytest.raises(MisuseError, match="lacks the field 'balance'"):
+        StoredCoder(Wrapped).decode(data)
+
+
+def test_the_names_that_a_serializer_chooses_are_not_taken_for_a_rename():
+    class Short(BaseModel):
+        balance: int = 0
+
+        @model_serializer
+        def shortened(self):
+            return {"b": self.balance}
+
+        @model_validator(mode="before")
+        @classmethod
+        def lengthened(cls, data):
+            return {"balance": data["b"]} if "b" in data else data
+
+    coder = StoredCoder(Short)
+    assert coder.decode(coder.encode(Short(balance=5))) == Short(balance=5)
 
 
 Old = a_dataclass("cents", int)

@@ -340,9 +340,6 @@ class LayoutBuilder:
         return _checked(record)
 
     def _of_model(self, cls: Any) -> Layout:
-        decorators = cls.__pydantic_decorators__
-        if decorators.model_serializers:  # its stored form can be anything
-            return OPAQUE
         if cls.__pydantic_root_model__:
             root = _Union([])
             self._built[cls] = root

@@ -47,12 +47,24 @@ class StoredCoder(Coder[T]):
         try:
             value = super().decode(self._with_own_names(data))
         except MisuseError:
-            self._check_renames(data)  # if that is the cause, its message has the remedy
+            _check_renames(
+                self.differences(data)
+            )  # if that is the cause, its message has the remedy
             raise
         # Encoding is much faster than the check, but can exhaust an iterator in a model.
         if self.has_models or self._renames or not self.is_encoding_of(data, value):
-            self._check_renames(data)
+            _check_renames(self._changes_in(data, value))
         return value
+
+    def _changes_in(self, data: bytes, value: T) -> list[Difference]:
+        """Like `differences`, but without those that a model's own serializers make."""
+        found = self.differences(data)
+        if not self.has_models or not any(each.missing and each.unknown for each in found):
+            return found
+        own: list[Difference] = []
+        with suppress(TypeError, OverflowError):  # a validator may set any value
+            own = self.differences(self.with_stored_names(encode_in_order(value)))
+        return [each for each in found if each not in own]
 
     def is_encoding_of(self, data: bytes, value: T) -> bool:
         """Whether `data` is exactly what this code would store for a decoded value."""
@@ -82,17 +94,18 @@ class StoredCoder(Coder[T]):
                 return self.layout.renamed(data, is_stored=True)
         return data
 
-    def _check_renames(self, data: bytes) -> None:
-        for record, missing, unknown in self.differences(data):
-            undeclared = [slot for slot in unknown if slot not in record.removed]
-            if missing and undeclared and not record.keeps_unknown:
-                old = name_of(undeclared[0])
-                raise UndeclaredChangeError(
-                    f"a stored {record.cls.__name__} lacks the field {name_of(missing[0])!r}, and "
-                    f"has the unknown field {old!r}. If it was renamed, declare the new one as "
-                    f"`Annotated[..., StoredAs({old!r})]`. If it was removed, add "
-                    f"`__paxos_removed__ = ({old!r},)` to the class"
-                ) from None
+
+def _check_renames(differences: list[Difference]) -> None:
+    for record, missing, unknown in differences:
+        undeclared = [slot for slot in unknown if slot not in record.removed]
+        if missing and undeclared and not record.keeps_unknown:
+            old = name_of(undeclared[0])
+            raise UndeclaredChangeError(
+                f"a stored {record.cls.__name__} lacks the field {name_of(missing[0])!r}, and "
+                f"has the unknown field {old!r}. If it was renamed, declare the new one as "
+                f"`Annotated[..., StoredAs({old!r})]`. If it was removed, add "
+                f"`__paxos_removed__ = ({old!r},)` to the class"
+            ) from None
 
 
 class UndeclaredChangeError(MisuseError):
