@@ -6,6 +6,7 @@ import random
 from collections.abc import Iterator
 from typing import Any
 
+from objects.clock_commands import clock_calls
 from paxos.objects._machine.queue_admin import checksum_of
 from paxos.objects._machine.records import Retry, Source, Stored
 
@@ -57,6 +58,11 @@ def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
             timed.append(calls.put_fitting.call(name, "dict", key, b"", value, ttl, number == 1))
             entries = [(key, value), (b"0", value)]
             timed.append(calls.put_many.call(name, "dict", entries, ttl, number == 1))
+            timed += clock_calls(objects, rng)
+            windows = b"old", b"new"
+            timed.append(calls.hit_sliding.call("w", "dict", windows, 0.5, 9, [1, number], 1000))
+            timed.append(calls.hit_moving.call("m", "dict", key, objects.now, 9, [number], 1000))
+            timed.append(calls.end_delays_early.call(queue, "queue", 1))
         if objects.active_version >= 7:
             timed += [calls.record_time.call(objects.unix_time // 2), calls.reset_time.call()] * 2
         yield rng.choice(

@@ -122,6 +122,16 @@ def test_a_snapshot_of_version_7_loads_with_its_failed_timer() -> None:
     assert objects.query(bytes.fromhex(query)).hex() == answered
 
 
+def test_a_snapshot_of_version_9_loads_with_its_hidden_keys() -> None:
+    written = json.loads((FIXTURES / "state-9.json").read_text())
+    objects = Objects()
+    objects.active_version = 9
+    objects.restore(map(bytes.fromhex, written["snapshot"]))
+    assert objects.unconfirmed_gap().timers == 3
+    for query, answered in written["queries"]:
+        assert objects.query(bytes.fromhex(query)).hex() == answered
+
+
 def test_a_snapshot_of_version_4_loads_with_its_running_suspects() -> None:
     written = json.loads((FIXTURES / "state-4.json").read_text())
     snapshot = [bytes.fromhex(chunk) for chunk in written["snapshot"]]

@@ -58,6 +58,8 @@ def more_calls(rng, last_change):
         Objects.item.call(1, 1),
         Objects.delivery.call(1, 1),
         Objects.first_in_line.call("x"),
+        Objects.sample_keys.call(*place[:2]),
+        Objects.values_since.call(*place[:2], [place[2]], last_change),
         Objects.changed_locks.call([("x", 0)]),
         Objects.since.call(*place[:2], last_change - rng.randrange(7)),
         Objects.news.call([Watched(*place[:2], last_change - rng.randrange(7))]),
