@@ -91,6 +91,18 @@ async def test_the_first_call_after_downtime_sees_no_expired_key(
 
 
 @on_local_nodes
+async def test_a_transaction_sees_no_expired_key(cluster):
+    async def add_one(transaction):
+        tokens = transaction.dict[str, int]("tokens")
+        await tokens.set("short", await tokens.get("short", 0) + 1)
+
+    tokens = await with_tokens(cluster)
+    await restart_after(cluster, HOUR)
+    await cluster.transact(add_one)
+    assert await tokens.get("short") == 1
+
+
+@on_local_nodes
 async def test_an_expired_counter_starts_again(cluster):
     await cluster.counter("hits").add(5, ttl=600)
     await restart_after(cluster, HOUR)

@@ -48,10 +48,10 @@ def test_a_clock_is_reported_regularly_and_after_a_jump(step, reports):
     assert len(node.reports) == reports
 
 
-def test_a_class_that_needs_no_time_causes_no_report_and_no_warning(caplog):
+def test_a_node_without_timers_of_its_own_reports_its_clock_for_the_objects(caplog):
     node = Node(make=Ledger)
     node.tick_at(RIGHT + HOUR)
-    assert (node.reports, caplog.messages) == ([], [])
+    assert (len(node.reports), len(caplog.messages)) == (1, 1)
 
 
 @pytest.mark.parametrize(
