@@ -57,14 +57,14 @@ def test_a_burst_is_admitted_exactly_up_to_the_limit(links, monkeypatch, strateg
 
 
 @pytest.mark.long
-def test_a_hit_that_conflicts_until_its_deadline_is_refused(links):
+def test_a_hit_that_has_room_is_admitted_however_many_workers_compete(links):
     async def scenario(cluster, _):
         async with programs(cluster, *map(str, range(20))) as clients:
             await asyncio.gather(*(client.counter("connected").add() for client in clients))
             limiters = [limiter_of("moving-window", client, timeout=0.5) for client in clients]
             links.round_trip = 0.05
             hits = await asyncio.gather(*(it.hit(parse("100/hour")) for it in limiters))
-            assert set(hits) == {True, False}
+            assert set(hits) == {True}
 
     run(scenario)
 

@@ -7,6 +7,8 @@ import asyncio
 import random
 import sys
 import time
+from contextlib import suppress
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
@@ -21,8 +23,10 @@ from limits.storage import storage_from_string
 from objects.clusters.test_cluster import joined
 from objects.local import on_local_nodes, programs
 from paxos import MisuseError
+from paxos.blocking import LockLostError
 from paxos.contrib import limits
 from paxos.contrib.limits import AsyncPaxosStorage, PaxosStorage
+from paxos.objects._machine.integrations import add_hit, hits_after
 from paxos.testing import AsyncLocalCluster, LocalCluster
 from runtime.event_loop import in_real_time
 from runtime.log_loopback import LogLoopback
@@ -122,8 +126,8 @@ def test_a_large_moving_window_uses_little_space_and_never_overadmits(
     hits, times = [], []
     for _ in range(3000):
         clock.now += rng.expovariate(20)
-        hits = limits._recent(hits, 60)
-        limits._add_hit(hits, 1)
+        hits = hits_after(hits, int((clock.now - 60) * 1e6))
+        add_hit(hits, int(clock.now * 1e6), 1)
         times.append(clock.now)
         _, count = limits._moving_window(hits, 60)
         assert sum(at > clock.now - 60 for at in times) <= count
@@ -169,19 +173,20 @@ async def test_a_child_can_hit_a_window_that_was_in_use_at_the_fork(one: LogLoop
 
 FORK_DURING_HIT = """
 import os, sys, threading
+from paxos.blocking import LockLostError
 from paxos.contrib import limits
 
 storage = limits.PaxosStorage(sys.argv[1], timeout=30)
 entered, forked = threading.Event(), threading.Event()
-add_hit = limits._add_hit
+hit_moving = limits.hit_moving
 
-def pause(*args):
-    limits._add_hit = add_hit
+def pause(*args, **options):
+    limits.hit_moving = hit_moving
     entered.set()
     forked.wait()
-    return add_hit(*args)
+    return hit_moving(*args, **options)
 
-limits._add_hit = pause
+limits.hit_moving = pause
 threading.Thread(target=storage.acquire_entry, args=("alice", 5, 600)).start()
 entered.wait()
 pid = os.fork()
@@ -212,6 +217,8 @@ def test_integrations_import_only_public_names() -> None:
                     continue
                 if node.module == f"paxos._history.{path.parent.name}":  # its own old data
                     continue
+                if node.module == "paxos.objects._integrations":  # the commands made for them
+                    continue
                 assert node.module.count(".") <= 1
                 public = {*import_module(node.module).__all__, "blocking", "objects"}
                 assert {alias.name for alias in node.names} <= public
@@ -221,3 +228,55 @@ def test_a_negative_cost_earns_no_credit_in_a_moving_window(paxos_cluster: Local
     limiter = strategies.MovingWindowRateLimiter(PaxosStorage(cluster=paxos_cluster))
     limiter.hit(THREE, "alice", cost=-100)
     assert [limiter.hit(THREE, "alice") for _ in range(4)] == [True, True, True, False]
+
+
+def test_a_stored_negative_cost_earns_no_credit(paxos_cluster: LocalCluster) -> None:
+    hits = paxos_cluster.dict[str, list[tuple[int, int]]]("limits:hits")
+    hits.set(THREE.key_for("alice"), [(int(time.time() * 1e6), -100)])
+    limiter = strategies.MovingWindowRateLimiter(PaxosStorage(cluster=paxos_cluster))
+    assert limiter.get_window_stats(THREE, "alice").remaining == 3
+    assert [limiter.hit(THREE, "alice") for _ in range(4)] == [True, True, True, False]
+
+
+@pytest.mark.parametrize("strategy", ["fixed-window", "sliding-window-counter"])
+def test_a_negative_cost_is_a_refund_in_a_counter_as_with_redis(
+    paxos_cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, strategy: str
+) -> None:
+    follow_clock(monkeypatch, paxos_cluster)
+    limiter = strategies.STRATEGIES[strategy](PaxosStorage(cluster=paxos_cluster))
+    hits = [limiter.hit(THREE, cost=cost) for cost in (3, -1, 1, 1)]
+    assert hits == [True, True, True, False]
+
+
+@pytest.mark.parametrize("strategy", ["moving-window", "sliding-window-counter"])
+def test_a_hit_is_one_command_and_a_flood_only_reads(
+    paxos_cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, strategy: str
+) -> None:
+    follow_clock(monkeypatch, paxos_cluster)
+    limiter = strategies.STRATEGIES[strategy](PaxosStorage(cluster=paxos_cluster))
+    limiter.hit(THREE, "another user")
+    client = paxos_cluster.async_cluster.client
+    requests: list[str] = []
+
+    def record(send: Any, *args: Any, **options: Any) -> Any:
+        requests.append(send.__name__)
+        return send(*args, **options)
+
+    for name in ("submit", "query"):
+        monkeypatch.setattr(client, name, partial(record, getattr(client, name)))
+    assert sum(limiter.hit(THREE) for _ in range(6)) == 3
+    assert requests == ["submit"] * 4 + ["query"] * 2
+
+
+@each_strategy
+def test_a_lost_lock_of_the_caller_does_not_fence_a_hit(
+    paxos_cluster: LocalCluster, strategy: str
+) -> None:
+    limiter = strategies.STRATEGIES[strategy](PaxosStorage(cluster=paxos_cluster))
+    outcomes: list[bool] = []
+    with suppress(LockLostError), paxos_cluster.lock("mine"):
+        paxos_cluster.force_release(paxos_cluster.contenders("mine")[0])
+        outcomes.append(limiter.hit(THREE, cost=3))
+        limiter.clear(THREE)
+        outcomes.append(limiter.hit(THREE, cost=3))
+    assert outcomes == [True, True]

@@ -6,19 +6,23 @@ from typing import Any
 from msgspec.msgpack import encode
 
 from paxos.objects._client.client import ObjectClient
+from paxos.objects._client.fences import unfenced
 from paxos.objects._containers.dicts import Dict
 from paxos.objects._machine.integrations import Hits, admit, hits_after
 from paxos.objects._machine.machine import Objects
 from paxos.objects._queues.queues import Queue
-from paxos.state_machine._values.serializers import milliseconds
+from paxos.runtime._client.inquiries import ask_metrics
+from paxos.state_machine._typed.durations import milliseconds
 
 __all__ = [
     "Hits",
     "admit",
+    "capacity_of",
     "end_delays_early",
     "hit_moving",
     "hit_sliding",
     "hits_after",
+    "unfenced",
     "waiting_counts",
 ]
 
@@ -39,7 +43,7 @@ async def hit_sliding(
     call = Objects.hit_sliding.call(
         counts.name, counts.kind, (previous, current), overlap, limit, costs, ttl_ms
     )
-    return await cluster.change(call)
+    return await cluster.change(call, holding=False)
 
 
 async def hit_moving(
@@ -55,7 +59,7 @@ async def hit_moving(
     """Decide hits on a moving window, at a time in microseconds."""
     ttl_ms = milliseconds("expiry", ttl)
     call = Objects.hit_moving.call(hits.name, hits.kind, encode(key), now, limit, costs, ttl_ms)
-    return await cluster.change(call)
+    return await cluster.change(call, holding=False)
 
 
 async def waiting_counts(
@@ -67,4 +71,11 @@ async def waiting_counts(
 
 async def end_delays_early(cluster: ObjectClient, queue: Queue[Any], count: int) -> None:
     """Make some of the delayed items of a queue ready."""
-    await cluster.change(Objects.end_delays_early.call(queue.name, queue.kind, count))
+    call = Objects.end_delays_early.call(queue.name, queue.kind, count)
+    await cluster.change(call, holding=False)
+
+
+async def capacity_of(cluster: ObjectClient) -> int:
+    """Return how many bytes all objects may take together, or 0 if there is no limit."""
+    metrics = await ask_metrics(cluster.client, timeout=cluster.timeout)
+    return metrics.memory.objects_limit_bytes

@@ -9,18 +9,18 @@ Importing this module registers the schemes `paxos://` and `async+paxos://`:
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from itertools import accumulate
-from math import floor
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from msgspec import UNSET, UnsetType
 
 from paxos import MisuseError, PaxosError, blocking, objects
 from paxos.contrib.limits._batches import GRACE, Batcher, timeout_error
+from paxos.objects._integrations import Hits, admit, hit_moving, hit_sliding, hits_after
 from paxos.runtime import Cluster, find_cluster
 
 try:
@@ -35,15 +35,15 @@ __all__ = ["AsyncPaxosStorage", "PaxosStorage"]
 
 _T = TypeVar("_T")
 
-_Hits: TypeAlias = list[tuple[int, int]]
-"""The time in microseconds and the cost of each hit in a moving window, oldest first."""
-
 _Timeout: TypeAlias = float | timedelta | UnsetType | None
 
 _MICROSECONDS: Final = 1_000_000
 
-_MAX_HITS: Final = 200
-"""How many hits a moving window stores separately. This bounds the size of each write."""
+_MAX_FULL: Final = 10_000
+"""How many windows a storage remembers as full."""
+
+_MAX_REFUND: Final = 1 << 32
+"""The largest negative cost in a sliding window, so that a batch cannot overflow its count."""
 
 _TIMEOUT: Final = 2.0
 """The default timeout in seconds. It outlasts a failover, and requests wait for it in an outage."""
@@ -60,9 +60,10 @@ class _SlidingWindow(NamedTuple):
     seconds_left: float
     """The time until the current window ends."""
 
-    def room(self, limit: int, previous: int) -> int:
-        """Return the limit of the current window, given the count of the previous one."""
-        return limit - floor(previous * self.seconds_left / self.expiry)
+    @property
+    def overlap(self) -> float:
+        """The share of the previous window that still counts."""
+        return self.seconds_left / self.expiry
 
     def describe(self, counts: dict[str, int]) -> tuple[int, float, int, float]:
         """Return the count and the remaining seconds of each window, as `limits` expects them."""
@@ -79,36 +80,12 @@ def _sliding_window(key: str, expiry: int) -> _SlidingWindow:
     return _SlidingWindow(previous, current, expiry, expiry - now % expiry)
 
 
-def _recent(hits: _Hits, expiry: int) -> _Hits:
-    start = (time.time() - expiry) * _MICROSECONDS
-    return [(at, cost) for at, cost in hits if at > start]
-
-
-def _moving_window(hits: _Hits, expiry: int) -> tuple[float, int]:
+def _moving_window(hits: Hits, expiry: int) -> tuple[float, int]:
     """Return the time of the oldest hit in the window, and the total cost."""
-    hits = _recent(hits, expiry)
-    oldest = hits[0][0] / _MICROSECONDS if hits else time.time()
+    now = time.time()
+    hits = hits_after(hits, int((now - expiry) * _MICROSECONDS))
+    oldest = hits[0][0] / _MICROSECONDS if hits else now
     return oldest, sum(cost for _, cost in hits)
-
-
-def _add_hit(hits: _Hits, amount: int) -> None:
-    hits.append((int(time.time() * _MICROSECONDS), amount))
-    hits.sort()  # the clocks of workers may differ
-    if len(hits) > _MAX_HITS:
-        _merge_densest(hits)
-
-
-def _merge_densest(hits: _Hits) -> None:
-    """Merge a hit into the next one, where they are densest. It then counts slightly longer."""
-    times = [at for at, _ in hits]
-
-    def gap_without(index: int) -> int:
-        return times[index + 1] - times[index - 1]
-
-    index = min(range(1, len(hits) - 1), key=gap_without)
-    _, earlier_cost = hits.pop(index)
-    later_time, later_cost = hits[index]
-    hits[index] = later_time, earlier_cost + later_cost
 
 
 def _check_cost(cost: float) -> int:
@@ -117,18 +94,6 @@ def _check_cost(cost: float) -> int:
         if int(cost) == cost:
             return int(cost)
     raise MisuseError(f"the cost of a hit must be a whole number, not {cost!r:.100}")
-
-
-def _admit(costs: list[int], room: int) -> tuple[list[int], int]:
-    """Return whether each hit still fits after the earlier ones, and the cost of those that do."""
-    verdicts: list[int] = []
-    total = 0
-    for cost in costs:
-        fits = total + cost <= room
-        verdicts.append(fits)
-        if fits:
-            total += cost
-    return verdicts, total
 
 
 class _Limits:
@@ -140,8 +105,10 @@ class _Limits:
         self._timeout = cluster.timeout if timeout is None or timeout is UNSET else timeout
         self._cluster = cluster
         self._counts = cluster.dict[str, int](f"{key_prefix}:counts")
-        self._hits = cluster.dict[str, _Hits](f"{key_prefix}:hits")
+        self._hits = cluster.dict[str, Hits](f"{key_prefix}:hits")
         self._batchers: dict[object, Batcher] = {}
+        self._full: dict[str, None] = {}
+        """The windows that refused their latest hit. A flood on them must not fill the log."""
 
     async def _with_deadline(self, call: Awaitable[_T], *, writes: bool = False) -> _T:
         """Apply one deadline to all the waits and round trips of a call."""
@@ -152,15 +119,14 @@ class _Limits:
             raise timeout_error(self._timeout, writes=writes) from None
 
     async def _hit(
-        self, cost: int, decide: Callable[..., Awaitable[list[int] | None]], *window: object
+        self, cost: int, decide: Callable[..., Awaitable[Sequence[int]]], *window: object
     ) -> int:
         """Return the result of one hit, which `decide(*window, costs)` computes in a batch."""
         cost = _check_cost(cost)
         name = asyncio.get_running_loop(), decide, window  # a forked child has another loop
         batcher = self._batchers.get(name)
         if batcher is None or batcher.has_ended:
-            random = self._cluster.client.rng.random
-            batcher = Batcher(partial(decide, *window), self._counts.size, random, self._timeout)
+            batcher = Batcher(partial(decide, *window), self._counts.size, self._timeout)
             self._batchers[name] = batcher
         try:
             return await batcher.hit(cost)
@@ -168,33 +134,40 @@ class _Limits:
             if not batcher.waiting and self._batchers.get(name) is batcher:
                 del self._batchers[name]
 
+    def _note_if_full(self, key: str, verdicts: list[bool]) -> None:
+        self._full.pop(key, None)
+        if not verdicts[-1]:
+            self._full[key] = None
+        if len(self._full) > _MAX_FULL:
+            del self._full[next(iter(self._full))]
+
     async def ping(self) -> None:
         await self._with_deadline(self._counts.size())
 
     async def reset(self) -> int:
         async def delete() -> int:
             count = await self._counts.size() + await self._hits.size()
-            await self._counts.delete()
-            await self._hits.delete()
+            await self._counts.delete(holding=False)
+            await self._hits.delete(holding=False)
             return count
 
         return await self._with_deadline(delete(), writes=True)
 
     async def clear(self, key: str) -> None:
-        removals = asyncio.gather(self._counts.pop(key), self._hits.pop(key))
-        await self._with_deadline(removals, writes=True)
+        removals = [each.pop(key, holding=False) for each in (self._counts, self._hits)]
+        await self._with_deadline(asyncio.gather(*removals), writes=True)
 
     # Fixed windows.
 
     async def hit_fixed(self, key: str, expiry: int, cost: int) -> int:
         cost = _check_cost(cost)
         if cost.bit_length() > 32:  # send it alone, because it might overflow a batch's total
-            increment = self._counts.increment(key, cost, ttl=expiry)
+            increment = self._counts.increment(key, cost, ttl=expiry, holding=False)
             return await self._with_deadline(increment, writes=True)
         return await self._hit(cost, self._decide_fixed, key, expiry)
 
     async def _decide_fixed(self, key: str, expiry: int, costs: list[int]) -> list[int]:
-        after = await self._counts.increment(key, sum(costs), ttl=expiry)
+        after = await self._counts.increment(key, sum(costs), ttl=expiry, holding=False)
         before = after - sum(costs)
         return [before + added for added in accumulate(costs)]
 
@@ -209,19 +182,23 @@ class _Limits:
 
     async def hit_moving(self, key: str, limit: int, expiry: int, cost: int) -> bool:
         cost = max(0, _check_cost(cost))  # as with Redis, a hit earns no credit
+        cost = min(cost, limit + 1)  # a huge one could not be encoded
         return bool(await self._hit(cost, self._decide_moving, key, limit, expiry))
 
     async def _decide_moving(
         self, key: str, limit: int, expiry: int, costs: list[int]
-    ) -> list[int] | None:
-        stored = await self._hits.get(key)
-        hits = _recent(stored or [], expiry)
-        verdicts, total = _admit(costs, limit - sum(cost for _, cost in hits))
-        if not total:
-            return verdicts
-        _add_hit(hits, total)
-        is_written = await self._hits.compare_and_set(key, stored, hits, ttl=expiry)
-        return verdicts if is_written else None
+    ) -> list[bool]:
+        if key in self._full:
+            _, used = _moving_window(await self._hits.get(key, []), expiry)
+            verdicts, _ = admit(costs, limit - used)
+            if not any(verdicts):
+                return verdicts
+        now = int(time.time() * _MICROSECONDS)
+        verdicts = await hit_moving(
+            self._cluster, self._hits, key, now, limit=limit, costs=costs, ttl=expiry
+        )
+        self._note_if_full(key, verdicts)
+        return verdicts
 
     async def get_moving(self, key: str, expiry: int) -> tuple[float, int]:
         hits = await self._with_deadline(self._hits.get(key))
@@ -230,19 +207,29 @@ class _Limits:
     # Sliding windows.
 
     async def hit_sliding(self, key: str, limit: int, expiry: int, cost: int) -> bool:
+        cost = _check_cost(cost)
+        if cost < -_MAX_REFUND:
+            raise MisuseError(f"the cost of a hit must be at least {-_MAX_REFUND}, not {cost}")
+        if cost > limit:  # as with Redis, even after a refund
+            return False
         return bool(await self._hit(cost, self._decide_sliding, key, limit, expiry))
 
     async def _decide_sliding(
         self, key: str, limit: int, expiry: int, costs: list[int]
-    ) -> list[int] | None:
+    ) -> list[bool]:
         window = _sliding_window(key, expiry)
-        counts = await self._counts.get_many([window.previous_key, window.current_key])
-        room = window.room(limit, counts.get(window.previous_key, 0))
-        verdicts, total = _admit(costs, max(0, room - counts.get(window.current_key, 0)))
-        if not total:
-            return verdicts
-        count = await self._counts.increment(window.current_key, total, ttl=2 * expiry, limit=room)
-        return None if count is None else verdicts
+        keys = window.previous_key, window.current_key
+        if key in self._full:
+            previous, _, current, _ = window.describe(await self._counts.get_many(keys))
+            verdicts, _ = admit(costs, limit - int(previous * window.overlap) - current)
+            if not any(verdicts):
+                return verdicts
+        ttl = 2 * expiry
+        verdicts = await hit_sliding(
+            self._cluster, self._counts, keys, window.overlap, limit=limit, costs=costs, ttl=ttl
+        )
+        self._note_if_full(key, verdicts)
+        return verdicts
 
     async def get_sliding(self, key: str, expiry: int) -> tuple[int, float, int, float]:
         window = _sliding_window(key, expiry)
@@ -252,7 +239,8 @@ class _Limits:
     async def clear_sliding(self, key: str, expiry: int) -> None:
         window = _sliding_window(key, expiry)
         keys = [window.previous_key, window.current_key]
-        await self._with_deadline(asyncio.gather(*map(self._counts.pop, keys)), writes=True)
+        removals = [self._counts.pop(each, holding=False) for each in keys]
+        await self._with_deadline(asyncio.gather(*removals), writes=True)
 
 
 def _open_client(

@@ -1,15 +1,15 @@
 """Decides concurrent hits in batches, and ends each hit at its own deadline."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from copy import copy
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from paxos import PaxosError, objects
 
-_Decide: TypeAlias = Callable[[list[int]], Awaitable[list[int] | None]]
-"""Takes the costs of a batch of hits, and returns their results, or None after a conflict."""
+_Decide: TypeAlias = Callable[[list[int]], Awaitable[Sequence[int]]]
+"""Takes the costs of a batch of hits, and returns their results."""
 
 GRACE: Final = 0.05
 """Seconds added to a deadline, so that the client's own, more detailed error comes first."""
@@ -64,8 +64,6 @@ class _Hit:
     cost: int
     deadline: float
     result: asyncio.Future[int] = field(default_factory=asyncio.Future[int])
-    has_conflicted: bool = False
-    """Whether the cluster has answered, but another client had changed the window first."""
 
 
 def _undecided(hits: Iterable[_Hit]) -> list[_Hit]:
@@ -76,16 +74,11 @@ class Batcher:
     """Decides the hits on one window. Hits that arrive during one batch form the next."""
 
     def __init__(
-        self,
-        decide: _Decide,
-        ping: Callable[[], Awaitable[object]],
-        random: Callable[[], float],
-        timeout: float,
+        self, decide: _Decide, ping: Callable[[], Awaitable[object]], timeout: float
     ) -> None:
         self.waiting: dict[_Hit, None] = {}  # an ordered set
         self._decide = decide
         self._ping = ping
-        self._random = random
         self._timeout = timeout
         self._stopwatch = _Stopwatch(interval=(timeout + GRACE) / 10)
         self._outage: PaxosError | None = None
@@ -123,8 +116,6 @@ class Batcher:
         outage = self._outage
         if isinstance(outage, objects.UnreachableError):
             hit.result.set_exception(_UnreachableTimeoutError(str(outage), detail=outage.detail))
-        elif hit.has_conflicted:  # a burst across many workers is not a storage failure
-            hit.result.set_result(False)
         else:
             hit.result.set_exception(copy(outage) or timeout_error(self._timeout, writes=True))
 
@@ -146,15 +137,7 @@ class Batcher:
                     hit.result.set_exception(own_error)
 
     async def _attempt(self, batch: list[_Hit]) -> None:
-        clock = asyncio.get_running_loop().time
-        started = clock()
         results = await self._decide([hit.cost for hit in batch])
-        if results is None:
-            for hit in self.waiting:
-                hit.has_conflicted = True
-            # The backoff grows with the load. If it grew with each loss, a client could starve.
-            await asyncio.sleep(self._random() * (clock() - started))
-            return
         for hit, result in zip(batch, results, strict=True):
             if not hit.result.done():
                 hit.result.set_result(result)

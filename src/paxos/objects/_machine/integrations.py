@@ -6,6 +6,7 @@ from typing import Final, TypeAlias
 
 from msgspec.msgpack import decode, encode
 
+from paxos.codec._decoders import msgpack_decoder
 from paxos.objects._machine.queues import DELAYED, QueueStore
 from paxos.objects._machine.state import SAFE_DEFAULTS
 from paxos.state_machine._classes.application import command, query, validates_first
@@ -15,6 +16,8 @@ Hits: TypeAlias = list[tuple[int, int]]
 
 MAX_HITS: Final = 200
 """How many hits a moving window stores separately. This bounds the size of each write."""
+
+_HITS: Final = msgpack_decoder(Hits)
 
 
 class IntegrationStore(QueueStore):
@@ -46,7 +49,7 @@ class IntegrationStore(QueueStore):
     ) -> list[bool]:
         """Add hits to a window of length `ttl`. `now` is the client's time in microseconds."""
         stored = self.get(name, kind, key)
-        hits = [] if stored is None else hits_after(decode(stored, type=Hits), now - 1000 * ttl)
+        hits = [] if stored is None else hits_after(_HITS.decode(stored), now - 1000 * ttl)
         verdicts, total = admit(costs, limit - sum([cost for _, cost in hits]))
         if total > 0:
             add_hit(hits, now, total)
