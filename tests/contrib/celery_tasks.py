@@ -11,7 +11,7 @@ from celery import Celery
 
 def make_app(url):  # noqa: C901 - a flat list of tasks
     app = Celery("shop", broker=url, backend=url, set_as_current=False)
-    app.conf.update(task_acks_late=True, result_backend_always_retry=True)
+    app.conf.update(task_acks_late=True)
     app.conf.update(json.loads(os.environ.get("SETTINGS", "{}")))
 
     @app.task(name="add", shared=False)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 from celery import Celery
@@ -72,8 +73,13 @@ def consume(connection, *queues, **options):
     return consumer, messages
 
 
+def _ignore(*_):
+    pass
+
+
 def start_receiving(connection):
-    """Make the consumers of a connection wait for their queues, which must be empty."""
+    """Make a connection receive in the background, as in a worker. Its queues must be empty."""
+    connection.register_with_event_loop(SimpleNamespace(add_reader=_ignore, remove=_ignore))
     with pytest.raises(TimeoutError):
         connection.drain_events(timeout=0)
 
@@ -323,7 +329,8 @@ def test_an_item_that_is_not_a_message_is_logged_and_discarded(
     worker.drain_events(timeout=WAIT)
     assert [message.payload for message in messages] == ["task"]
     (record,) = (record for record in caplog.records if record.levelno == logging.ERROR)
-    assert item in record.getMessage()
+    assert f"{len(item)} characters" in record.getMessage()
+    assert item not in record.getMessage()
 
 
 @pytest.mark.long

@@ -4,7 +4,6 @@ import gc
 import threading
 import time
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
 from itertools import product
 from types import SimpleNamespace
 
@@ -13,7 +12,18 @@ from celery import Celery
 from kombu import Connection, Exchange, Queue
 from kombu.exceptions import OperationalError
 
-from contrib.test_celery import TASKS, URL, WAIT, app, connect, consume, get, get_all, publish
+from contrib.test_celery import (
+    TASKS,
+    URL,
+    WAIT,
+    app,
+    connect,
+    consume,
+    get,
+    get_all,
+    publish,
+    start_receiving,
+)
 from contrib.test_celery_workers import Deployment, running, wait_until
 from paxos import FaultError, MisuseError
 from paxos.contrib.celery import _channel, _messages, _options, _receiver, _worker
@@ -40,13 +50,8 @@ def drain(connection, messages, count):
 
 def move_wall_clock(monkeypatch, seconds):
     clock = SimpleNamespace(time=lambda: time.time() + seconds)
-    calendar = SimpleNamespace(
-        now=lambda zone: datetime.fromtimestamp(clock.time(), zone),
-        fromisoformat=datetime.fromisoformat,
-    )
-    for module in (_channel, _messages, _worker):
+    for module in (_channel, _messages):
         monkeypatch.setattr(module, "time", clock)
-    monkeypatch.setattr(_messages, "datetime", calendar)
 
 
 @pytest.mark.parametrize("option", ["global_keyprefix", "key_prefix"])
@@ -167,13 +172,14 @@ def test_a_busy_worker_sends_the_acknowledgments_that_it_has_collected(
     if cause != "time":
         monkeypatch.setattr(_receiver, "_LINGER", 3600)
     worker = connect("worker")
-    publish(worker, *range(5))
     channel = worker.default_channel
+    start_receiving(worker)
+    publish(worker, *range(5))
     channel.min_batch = 4
     _, messages = consume(worker, TASKS, prefetch_count=5)
     for _ in range(5):
         worker.drain_events(timeout=WAIT)
-    receiver = channel._receiver
+    receiver = channel.receiver
     messages[0].ack()
     wait_until(lambda: cause == "time" or receiver._is_lingering)
     count = 4 if cause == "room" else 3
@@ -225,11 +231,17 @@ def test_an_abandoned_queue_loses_only_transient_messages_that_are_not_tasks(
     cases = product(["auto_delete", "exclusive"], [0, 9], [1, 2], [{}, AS_TASK])
     for number, (flag, priority, mode, task) in enumerate(cases):
         queue = Queue(f"q{number}", Exchange("work"), f"q{number}", **{flag: True})
+        consume(sender, queue)
         publish(sender, "kept", queue=queue, priority=priority, delivery_mode=mode, **task)
         expected[queue] = ["kept"] if task or mode == 2 else []
     sender.close()
     temporary = paxos_cluster.set[str]("celery:temporary-queues")
-    wait_until(lambda: temporary.copy() == {queue.name for queue in expected if expected[queue]})
+
+    def is_swept():
+        worker.default_channel.lifetimes.sweep()
+        return not temporary.size()
+
+    wait_until(is_swept)
     assert {queue: get_all(worker, queue) for queue in expected} == expected
 
 
@@ -253,22 +265,6 @@ def test_a_monitor_that_keeps_up_gets_events_although_clocks_differ(connect, mon
     monkeypatch.setattr(_channel, "time", SimpleNamespace(time=lambda: 0.0))
     publish(monitor, 2, queue=events)
     assert drain(monitor, messages, 1) == [1, 2]
-
-
-@pytest.mark.parametrize("was_checked", [True, False])
-@pytest.mark.parametrize("outage", [0, 5, 100, 3590, 9000])
-def test_a_task_is_ready_by_its_eta_after_any_outage(
-    paxos_cluster, app, monkeypatch, outage, was_checked
-):
-    app.send_task("later", eta=datetime.now(UTC) + timedelta(seconds=3600))
-    with connection_with(paxos_cluster) as worker:
-        store = worker.default_channel.store
-        if was_checked:
-            list(_worker.correct_delays(store, "celery"))
-        move_wall_clock(monkeypatch, outage)  # while the log's clock is stopped
-        list(_worker.correct_delays(store, "celery"))
-        (job,) = store.queue("celery").jobs()
-    assert 3500 - outage <= (job.ready_in or 0) <= max(0, 3600 - outage)
 
 
 def test_delay_waits_out_only_one_timeout_and_works_again_after_the_outage(tmp_path, running):

@@ -69,7 +69,7 @@ def kill_until(deployment, done):
 
 def stored_items(deployment):
     """Return the sizes of the objects that hold anything about tasks."""
-    routing = ("celery:bindings", "celery:temporary-queues")
+    routing = ("celery:bindings", "celery:queues", "celery:temporary-queues")
     return {
         info.name: info.size
         for info in deployment.cluster.list_objects()

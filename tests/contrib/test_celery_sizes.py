@@ -8,7 +8,7 @@ from celery.app.trace import build_tracer
 from kombu import Exchange, Queue
 from kombu.exceptions import DecodeError
 
-from contrib.test_celery import TASKS, WAIT, app, connect, get, get_all, publish
+from contrib.test_celery import TASKS, WAIT, app, connect, consume, get, get_all, publish
 from contrib.test_celery_backend import (
     callbacks,
     finish,
@@ -94,10 +94,11 @@ def test_nothing_remains_if_the_reader_leaves_during_an_upload(
 ):
     monkeypatch.setattr(SharedClient, "try_in_background", lambda _, call: call())
     reader = connect("reader")
-    queue(reader).declare()
+    consume(reader, queue)
     interleave(monkeypatch, *step, reader.close)
     connect("sender").Producer(exchange=queue.exchange).publish(LARGE, queue.routing_key)
-    maintain_queue(app)
+    for _ in range(2):  # the first round deletes the queue, and the second what it referred to
+        maintain_queue(app)
     assert not leftovers(paxos_cluster)
     assert not bodies(paxos_cluster)
 

@@ -1,6 +1,7 @@
 """What the backends keep in a cluster, which later releases must still read.
 
-Each fixture is a dump that a release wrote: 0.5.0 for number 1, 0.6.0 for 2 to 4, and 0.7.0 for 5.
+Each fixture is a dump that a release wrote: 0.5.0 for number 1, 0.6.0 for 2 to 4, 0.7.0 for 5,
+and 1.0.0 for 6.
 """
 
 import json
@@ -18,7 +19,8 @@ from cli.test_objects import cluster, node, paxos
 from contrib.test_celery_backend import callbacks, finish, repair, take_requests
 from paxos._history.celery import delete_unowned_bodies
 from paxos.contrib import limits
-from paxos.contrib.celery import PaxosBackend, _messages, _worker
+from paxos.contrib.celery import PaxosBackend, _messages, _revocations
+from paxos.contrib.celery._revocations import Revocations
 from paxos.contrib.limits import PaxosStorage
 
 __all__ = ["cluster", "node", "paxos"]
@@ -29,7 +31,7 @@ FIXTURES = Path(__file__).parent / "fixtures"
 UPLOAD_KEY = "420f6de3de3741daa030720d905148c6"
 THREE = parse("3/day")
 ORDERS = Queue("orders", Exchange("shop", "topic"), "order.*")
-REPLIES = Queue("replies", Exchange("answers"), "mine", auto_delete=True)
+REPLIES = Queue("replies", Exchange("answers"), "mine", auto_delete=True, expires=600)
 
 
 @pytest.fixture
@@ -125,12 +127,12 @@ def test_a_stored_result_is_found(backend, paxos):
 def test_celery_uses_the_objects_and_keys_of_the_fixture(connection, backend, paxos, tmp_path):
     """Messages and results contain random IDs and times, so their values are not compared."""
     producer = connection.Producer(exchange=ORDERS.exchange)
-    producer.publish({"tea": 3}, routing_key="order.new", declare=[ORDERS, REPLIES])
+    producer.publish({"tea": 3}, routing_key="order.new", declare=[ORDERS])
     backend.mark_as_done("task-1", 42)
     paxos("dump", str(tmp_path / "dump"))
-    REPLIES(connection).delete()  # its ephemeral binding must not outlive this test
-    written = lines_of(tmp_path / "dump")
+    written = [line for line in lines_of(tmp_path / "dump") if line["name"] != "celery:queues"]
     frozen = lines_of(FIXTURES / "celery-1.jsonl")
+    frozen = [line for line in frozen if line["name"] != "celery:temporary-queues"]
     for line in written + frozen:
         if line["name"] != "celery:bindings":
             line.pop("value", None)
@@ -172,21 +174,6 @@ def test_a_stored_event_keeps_its_age(cluster, monkeypatch):
     assert _messages.age_of(_messages.peek(event.item)) == pytest.approx(60)
 
 
-@pytest.mark.parametrize(
-    ("name", "outage", "is_corrected"),
-    [("corrected", 0, False), ("corrected", 3600, True), ("interrupted", 0, True)],
-)
-def test_a_stored_clock_marker_shows_whether_delays_need_correction(
-    loaded_store, monkeypatch, name, outage, is_corrected
-):
-    written_at = 1_800_000_000
-    monkeypatch.setattr(_worker, "time", SimpleNamespace(time=lambda: written_at + outage))
-    queue = loaded_store.queue(name)
-    queue.put(json.dumps({"headers": {"eta": "1970-01-01T00:00:00+00:00"}}), delay=7200)
-    list(_worker.correct_delays(loaded_store, name))
-    assert (queue.stats().delayed == 0) == is_corrected
-
-
 def test_a_stored_partial_upload_is_not_deleted_as_an_orphan(loaded_store):
     chunks = loaded_store.large_bodies("celery#large").chunks
     delete_unowned_bodies(chunks, lambda: loaded_store.may_need_bodies("celery#large"))
@@ -221,3 +208,32 @@ def test_a_stored_nested_chord_does_not_call_its_errback_again(app_with_parts):
     repair(app_with_parts)
     assert app_with_parts.AsyncResult("outer").state == "FAILURE"
     assert [request.task for request in take_requests(app_with_parts)] == ["stamped"]
+
+
+@pytest.mark.usefixtures("cluster")
+def test_declarations_and_revocations_are_stored_as_in_the_fixture(
+    app, paxos, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(_revocations, "time", SimpleNamespace(time=lambda: 1_800_000_000.5))
+    with app.connection() as connection:
+        REPLIES(connection).declare()
+        Queue("two\nlines", Exchange("answers"), "key")(connection).declare()
+    app.control.revoke("task-1")
+    app.control.revoke_by_stamped_headers({"batch": [7, "eight"]})
+    paxos("dump", str(tmp_path / "dump"))
+    written, frozen = (lines_of(it) for it in (tmp_path / "dump", FIXTURES / "celery-6.jsonl"))
+    for line in written + frozen:
+        line.pop("delay", None)  # it counts down
+    assert written == frozen
+
+
+def test_a_stored_declaration_makes_its_queue_exist(connection, paxos):
+    paxos("load", str(FIXTURES / "celery-6.jsonl"))
+    assert connection.default_channel.queue_declare("replies", passive=True).message_count == 0
+
+
+def test_a_stored_revocation_covers_its_tasks(connection, paxos):
+    paxos("load", str(FIXTURES / "celery-6.jsonl"))
+    revocations = Revocations(connection.default_channel.store)
+    assert revocations.task_ids() == ["task-1"]
+    assert revocations.covers({"headers": {"id": "other", "stamps": {"batch": 7}}})

@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeAlias, TypeVar, cast
+from weakref import WeakSet
 
 from celery import Celery, exceptions, states
 from celery.app.defaults import DEFAULTS
@@ -25,7 +26,7 @@ from vine import promise
 
 from paxos import FaultError, MisuseError
 from paxos.contrib.celery._chords import CALLED_ERRBACKS, Chords
-from paxos.contrib.celery._client import FATAL_ERRORS
+from paxos.contrib.celery._client import FATAL_ERRORS, running_task
 from paxos.contrib.celery._options import (
     BACKEND_OPTIONS,
     checked_url,
@@ -37,6 +38,7 @@ from paxos.contrib.celery._options import (
 from paxos.contrib.celery._store import CeleryStore
 from paxos.contrib.celery._values import check_size
 from paxos.contrib.celery._waiting import ResultWatcher
+from paxos.objects._integrations import unfenced
 
 T = TypeVar("T")
 
@@ -44,6 +46,10 @@ _Meta: TypeAlias = dict[str, Any]
 """A task's state, with its result."""
 
 log = logging.getLogger("paxos.contrib.celery")
+
+
+worker_apps = WeakSet[Celery]()
+"""The applications that have a worker in this process."""
 
 
 class _FoundKey(str):
@@ -91,6 +97,17 @@ class PaxosBackend(KeyValueStoreBackend):
         self._chords = Chords(self, transport_options)
         self._last_unfinished: dict[str, bytes] = {}
         """The latest state that this process has stored, unless it was a final one."""
+
+    @property
+    def always_retry(self) -> bool:
+        """Whether calls wait out an outage. By default a worker's do, so that no result is lost."""
+        if self._always_retry or self.app.conf.value_set_for("result_backend_always_retry"):
+            return self._always_retry
+        return self.app in worker_apps or running_task() is not None
+
+    @always_retry.setter
+    def always_retry(self, value: bool) -> None:
+        self._always_retry = bool(value)
 
     def as_uri(self, include_password: bool = False) -> str:
         """Return the URL. It never contains a secret."""
@@ -158,14 +175,17 @@ class PaxosBackend(KeyValueStoreBackend):
         request: Any = None,
         **options: Any,
     ) -> Any:
-        """Store a result. An exception that is too large is replaced, so that its task fails."""
+        """Store a result. A failure that cannot be stored is replaced, so that its task fails."""
         try:
             return super().store_result(task_id, result, state, traceback, request, **options)
-        except MisuseError as error:
+        except (EncodeError, MisuseError) as error:
             if state not in states.EXCEPTION_STATES:
                 raise
-            # Store the size error instead, and omit the traceback.
-            return super().store_result(task_id, error, state, None, request, **options)
+            reason = error
+        # Store the reason instead. With `result_extended`, the arguments may be at fault too.
+        with suppress(EncodeError):
+            return super().store_result(task_id, reason, state, None, request, **options)
+        return super().store_result(task_id, reason, state, None, None, **options)
 
     def _store_result(
         self,
@@ -359,6 +379,7 @@ class PaxosBackend(KeyValueStoreBackend):
         """Whether `result_backend_always_retry` applies. Every write here is idempotent."""
         return isinstance(exc, FaultError)
 
+    @unfenced()  # the caller may hold a lock of a given cluster
     def _with_reconnect(self, call: Callable[[], T]) -> T:
         """Make a call, and repeat it with a new client if the old one cannot continue."""
         store = self._store

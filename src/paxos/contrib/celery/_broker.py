@@ -6,13 +6,14 @@
 
 from __future__ import annotations
 
+import math
 import socket
 import time
 import weakref
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 from celery import _state as celery_state
 from kombu import pools
@@ -24,6 +25,7 @@ from kombu.utils.collections import eqhash
 from paxos import MisuseError
 from paxos.contrib.celery._channel import Channel
 from paxos.contrib.celery._client import CONNECTION_ERRORS
+from paxos.contrib.celery._lifetimes import Lifetimes
 from paxos.contrib.celery._options import (
     BROKER_OPTIONS,
     Options,
@@ -31,7 +33,11 @@ from paxos.contrib.celery._options import (
     require_tls,
     warn_of_unused,
 )
+from paxos.contrib.celery._receiver import RECEIVE_TIMEOUT, Receiver, receive_for
 from paxos.contrib.celery._store import CeleryStore
+
+_SHORT_WAIT: Final = 0.1
+"""Seconds after which a waiting thread checks whether a full channel has room again."""
 
 _apps_with_finalizer = weakref.WeakSet[object]()
 
@@ -95,13 +101,13 @@ class PaxosTransport(virtual.Transport):
         # kombu replaces the transport when it reconnects. This remembers an outage meanwhile.
         connection._paxos_client = self.store.client
         _free_pools_with_their_apps(connection)
-        read = self.store.bindings.size
+        self.lifetimes = Lifetimes(self.store)
+        read = self.lifetimes.bindings.stored.size
         try:
             # A task waits instead, because the rest of its workflow depends on what it sends.
             if celery_state.get_current_worker_task() is None:
                 self.store.client.fail_if_down(read)
-            with self.store.client.observing():
-                read()
+            self.store.client.call(read)
         except BaseException:
             self.store.close()
             raise
@@ -119,7 +125,10 @@ class PaxosTransport(virtual.Transport):
             if self._hub is not None:
                 self._hub.remove(self._wakeup_reader)
             _close_sockets(self._wakeup_reader, self._wakeup_writer)
-            self.store.close()
+            try:
+                self.lifetimes.close()
+            finally:
+                self.store.close()
 
     def call_in_drain(self, call: Callable[[], bool]) -> None:
         """Have the draining thread make a call, which returns whether it delivered a message.
@@ -132,20 +141,48 @@ class PaxosTransport(virtual.Transport):
 
     def drain_events(self, connection: PaxosTransport, timeout: float | None = None) -> None:
         """Deliver one message, or raise `TimeoutError`."""
-        start = time.monotonic()
+        time_left = math.inf if timeout is None else max(0.0, timeout)
+        has_tried = False
         while True:
             while self._calls:
                 call = self._calls.popleft()
                 if call():
                     return
-            elapsed = time.monotonic() - start
-            if not self._wait_for_wakeup(None if timeout is None else max(0, timeout - elapsed)):
+            if has_tried and time_left <= 0:
                 raise TimeoutError(f"no message arrived within {timeout} seconds")
+            has_tried = True
+            start = time.monotonic()
+            waited = self._wait(min(time_left, RECEIVE_TIMEOUT))
+            time_left -= max(waited, time.monotonic() - start)  # a test's clock may be virtual
+
+    def _wait(self, seconds: float) -> float:
+        """Wait for messages. Return for how long none arrived, or 0 if there may be some."""
+        receivers = self._receivers() if self._hub is None else []
+        for receiver in receivers:
+            receiver.check_session()
+        asking = [receiver for receiver in receivers if receiver.has_room()]
+        if not asking:
+            return 0.0 if self._wait_for_wakeup(seconds) else seconds
+        if len(asking) < len(receivers):
+            seconds = min(seconds, _SHORT_WAIT)
+        asking.sort(key=lambda receiver: receiver.served_at)
+        return 0.0 if receive_for(asking, seconds) else seconds
+
+    def _receivers(self) -> list[Receiver]:
+        receivers = [channel.receiver for channel in list(self.channels)]
+        return [receiver for receiver in receivers if receiver is not None]
 
     def register_with_event_loop(self, connection: PaxosTransport, loop: Hub) -> None:
         """Deliver messages on the event loop of a worker."""
         self._hub = loop
         loop.add_reader(self._wakeup_reader, self._on_wakeup)
+        self._start_threads()
+
+    def _start_threads(self) -> None:
+        """An event loop wants messages at all times, and not only during `drain_events`."""
+        if self._hub is not None:
+            for receiver in self._receivers():
+                receiver.start_thread()
 
     def _on_wakeup(self) -> None:
         self._wait_for_wakeup(0)

@@ -12,19 +12,27 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, NamedTuple
 
+from amqp.protocol import queue_declare_ok_t
+from kombu.exceptions import ChannelError, ContentDisallowed, DecodeError
 from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
-from kombu.utils import json
+from kombu.utils import json, uuid
 
 from paxos import FaultError, PaxosError, blocking
 from paxos.contrib.celery import _messages as messages
+from paxos.contrib.celery._bindings import Binding
+from paxos.contrib.celery._client import running_task
 from paxos.contrib.celery._finished import MessageID, finished_messages
+from paxos.contrib.celery._lifetimes import Declaration, Lifetimes
 from paxos.contrib.celery._messages import Payload
-from paxos.contrib.celery._options import max_bytes, queue_order
-from paxos.contrib.celery._receiver import Receiver
-from paxos.contrib.celery._store import CONTROL, Binding, CeleryStore
+from paxos.contrib.celery._names import CONTROL, check_queue_name
+from paxos.contrib.celery._options import max_bytes, queue_order, seconds_of
+from paxos.contrib.celery._receiver import Receiver, put_back
+from paxos.contrib.celery._revocations import Revocations
+from paxos.contrib.celery._store import CeleryStore
 from paxos.contrib.celery._values import MAX_BYTES, check_size
 
 _LEASE_ADVICE: Final = (
@@ -62,9 +70,14 @@ class Channel(virtual.Channel):
     def __init__(self, connection: Any, **options: Any) -> None:
         super().__init__(connection, **options)
         self.store: CeleryStore = connection.store
+        self.lifetimes: Lifetimes = connection.lifetimes
         self.queue_order = queue_order(connection.client.transport_options)
         self.min_batch = 1
         """How many messages it pays to take at once, because the consumer has work meanwhile."""
+
+        self._on_revoked: Callable[[str], object] | None = None
+        self.is_worker = False
+        """Whether scheduled tasks stay in the cluster until they are almost due."""
 
         self._unacknowledged: dict[str, _Delivery] = {}
         """The delivery of each tag, oldest first."""
@@ -76,7 +89,7 @@ class Channel(virtual.Channel):
         self._next_report = 0.0
         self._message_ttls: dict[str, float] = {}
         self._last_background_ack: blocking.ReceivedJob[str] | None = None
-        self._receiver: Receiver | None = None
+        self.receiver: Receiver | None = None
         self._is_start_pending = False
         # There is nothing to restore at exit, and this hook would keep the channel alive.
         self.qos._on_collect.cancel()
@@ -87,44 +100,73 @@ class Channel(virtual.Channel):
         """Pass options such as `message_ttl` on to `_new_queue`."""
         return to_rabbitmq_queue_arguments(arguments, **options)
 
+    def queue_declare(self, queue: str | None = None, passive: bool = False, **options: Any) -> Any:
+        """Create a queue, or only check that it exists. Return its name and size."""
+        queue = queue or f"amq.gen-{uuid()}"
+        check_queue_name(queue)
+        if not passive:
+            self.store.client.call(partial(self._new_queue, queue, **options))
+        elif not self.store.client.call(partial(self.lifetimes.exists, queue)):
+            text = f"NOT_FOUND - no queue {queue!r}"
+            raise ChannelError(text, (50, 10), "Channel.queue_declare", "404")
+        return queue_declare_ok_t(queue, self._size(queue), 0)
+
     def _new_queue(self, queue: str, arguments: Any = None, **options: Any) -> None:
-        if options.get("auto_delete") or options.get("exclusive"):
-            self.store.declared_temporary.add(queue)
-        if arguments and arguments.get("x-message-ttl"):
-            self._message_ttls[queue] = float(arguments["x-message-ttl"]) / 1000
+        message_ttl = _seconds(arguments, "x-message-ttl")
+        if message_ttl is not None:
+            self._message_ttls[queue] = message_ttl
+        declaration = Declaration(
+            bool(options.get("auto_delete")), _seconds(arguments, "x-expires")
+        )
+        self.lifetimes.declare(queue, declaration, is_exclusive=bool(options.get("exclusive")))
 
     def _is_broadcast(self, exchange: str, queue: str) -> bool:
-        is_temporary = queue in self.store.declared_temporary or queue.endswith(CONTROL)
-        return is_temporary and self.typeof(exchange).type == "fanout"
+        return self.lifetimes.is_temporary(queue) and self.typeof(exchange).type == "fanout"
 
-    def _queue_bind(self, exchange: str, routing_key: str, pattern: str | None, queue: str) -> None:
-        try:
-            if self._is_broadcast(exchange, queue):
-                self.store.subscribe(exchange, routing_key or "", queue)
-            else:
-                self.store.bind(exchange, Binding(routing_key or "", pattern, queue))
-        except BaseException:  # kombu has already recorded the binding, and would skip a retry
-            self.state.binding_delete(queue, exchange, routing_key)
-            raise
-        if self.consumes(queue):
+    def queue_bind(
+        self,
+        queue: str,
+        exchange: str | None = None,
+        routing_key: str = "",
+        arguments: Any = None,
+        **_: Any,
+    ) -> None:
+        """Add a route. Unlike kombu, do so again, because the queue may have ended meanwhile."""
+        check_queue_name(queue)
+        exchange = exchange or "amq.direct"
+        is_new = not self.state.has_binding(queue, exchange, routing_key)
+        if not self._is_broadcast(exchange, queue):
+            binding = self._binding(queue, exchange, routing_key)
+            self.store.client.call(partial(self.lifetimes.bind, exchange, binding))
+        elif is_new:
+            subscribe = partial(self.lifetimes.subscribe, exchange, routing_key or "", queue)
+            self.store.client.call(subscribe)
+        self.state.binding_declare(queue, exchange, routing_key, arguments)
+        if is_new and self.consumes(queue):
             self._replace_receiver()
+
+    def _binding(self, queue: str, exchange: str, routing_key: str | None) -> Binding:
+        return Binding(
+            *self.typeof(exchange).prepare_bind(queue, exchange, routing_key or "", None)
+        )
 
     def queue_unbind(
         self, queue: str, exchange: Any = None, routing_key: str = "", *_: Any, **__: Any
     ) -> None:
         """Remove a route."""
+        check_queue_name(queue)
         self.state.binding_delete(queue, exchange, routing_key)
-        if self._is_broadcast(exchange, queue):
-            queue = self.store.subscriptions.get(queue, queue)
-        self.store.unbind(exchange, routing_key or "", queue)
+        self.store.client.call(partial(self.lifetimes.unbind, exchange, routing_key or "", queue))
 
     def get_table(self, exchange: str) -> list[Binding]:
         """Return the routes from an exchange."""
-        return self.store.bindings_of(exchange)
+        routes = self.store.client.call(partial(self.lifetimes.bindings.of_exchange, exchange))
+        return list(dict.fromkeys(route.binding for route in routes))
 
     def sources(self, queue: str) -> list[str]:
         """Return the stored queues that hold a queue's messages, in the order of delivery."""
-        copy = self.store.subscriptions.get(queue)
+        check_queue_name(queue)
+        copy = self.lifetimes.subscriptions.get(queue)
         if copy is None:
             return self.store.levels(queue)
         exchanges = [binding.exchange for binding in self.state.queue_bindings(queue)]
@@ -133,24 +175,28 @@ class Channel(virtual.Channel):
         return [copy, *self.store.levels(queue)]
 
     def _size(self, queue: str) -> int:
-        with self.store.client.observing():
-            return sum(self.store.queue(name).size() for name in self.sources(queue))
+        return self.store.client.call(partial(self.store.size, self.sources(queue)))
 
     def _purge(self, queue: str) -> int:
-        count = 0
-        for name in self.sources(queue):
-            stats = self.store.queue(name).stats()
-            self.store.delete_queue(name)
-            count += stats.ready + stats.delayed
+        sources = self.sources(queue)
+        count = self._size(queue)
+        for name in sources:
+            self.store.client.call(partial(self.store.delete_queue, name))
         return count
 
-    def _delete(self, queue: str, exchange: str, routing_key: str, *_: Any, **__: Any) -> None:
-        if self._is_broadcast(exchange, queue):
-            self.store.unsubscribe(queue)
-            return
-        self.store.unbind(exchange, routing_key or "", queue)
-        for name in self.store.levels(queue):
-            self.store.delete_queue(name)
+    def queue_delete(
+        self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any
+    ) -> None:
+        """Delete a queue with its messages and bindings."""
+        check_queue_name(queue)
+        if self.store.client.call(partial(self.lifetimes.delete, queue, if_empty=if_empty)):
+            self.state.queue_bindings_delete(queue)
+
+    def exchange_delete(self, exchange: str, *_: Any, **__: Any) -> None:
+        """As with Redis, delete the empty queues that this connection has bound to an exchange."""
+        for queue in {key.queue for key in self.state.bindings if key.exchange == exchange}:
+            self.queue_delete(queue, if_empty=True)
+        self.state.exchanges.pop(exchange, None)
 
     # Publishing.
 
@@ -160,8 +206,18 @@ class Channel(virtual.Channel):
         """Route a message, and wait until it is durable."""
         if messages.is_transient(message):
             message[messages.SENT_AT] = time.time()
-        with self.store.client.observing():
-            super().basic_publish(message, exchange, routing_key, **options)
+        if exchange:
+            self.lifetimes.sweep_soon()  # a route may lead to a queue that has expired
+        else:
+            check_queue_name(routing_key)
+            self._note_if_reply(routing_key)
+        super().basic_publish(message, exchange, routing_key, **options)
+
+    def _note_if_reply(self, queue: str) -> None:
+        task = running_task()
+        if task is not None and task.request.reply_to == queue:
+            expires = seconds_of("result_expires", task.app.conf.result_expires) or None
+            self.store.client.call(partial(self.lifetimes.note_reply, queue, expires))
 
     def _put(self, queue: str, message: Payload, **_: Any) -> None:
         text = json.dumps(message)
@@ -170,9 +226,13 @@ class Channel(virtual.Channel):
             check_size(f"this message for the queue {queue!r}", size, self._max_bytes)
         name = self.store.level_for(queue, self._get_message_priority(message))
         if len(text) > MAX_BYTES:
-            self._put_in_parts(queue, name, message)
+            put = partial(self._put_in_parts, queue, name, message)
         else:
-            self.store.queue(name).put(text, delay=messages.delay_of(message))
+            put = partial(self._put_text, name, text, message)
+        self.store.client.call(put)
+
+    def _put_text(self, name: str, text: str, message: Payload) -> None:
+        self.store.queue(name).put(text, delay=messages.delay_of(message))
 
     def _put_in_parts(self, queue: str, name: str, message: Payload) -> None:
         content = message["body"]
@@ -182,7 +242,7 @@ class Channel(virtual.Channel):
             envelope = messages.summary_of(message)
         with self.store.uploading(queue, name, json.dumps(content).encode()) as key:
             item = json.dumps(envelope | {messages.LARGE_BODY: key})
-            self.store.queue(name).put(item, delay=messages.delay_of(message))
+            self._put_text(name, item, message)
 
     def _grows_with_workflow(self, message: Payload) -> bool:
         """Whether a message carries later steps or a chord's results, and so has no size limit."""
@@ -190,53 +250,77 @@ class Channel(virtual.Channel):
             return False
         if messages.IS_CALLBACK.get():
             return True
-        body: Any = self.Message(message, channel=self, accept=[message["content-type"]]).decode()
-        match body:
+        match self._body_of(message):
             case [_, _, dict() as later_steps]:
                 return any(later_steps.values())
             case _:
                 return False
 
+    def _body_of(self, message: Payload) -> Any:
+        return self.Message(message, channel=self, accept=[message["content-type"]]).decode()
+
     def _put_fanout(self, exchange: str, message: Payload, routing_key: str, **_: Any) -> None:
         if messages.is_task(message):  # its sender declares the queue too, but never reads it
-            for queue in list(self.store.subscriptions):
-                self._unsubscribe_if_unused(queue)
+            for queue in list(self.lifetimes.subscriptions):
+                if not self._has_consumer(queue):
+                    self.lifetimes.unsubscribe(queue)
+        if exchange.endswith(CONTROL):  # first, so that a worker that starts now misses nothing
+            with suppress(ContentDisallowed, DecodeError):
+                command = self._body_of(message)
+                self.store.client.call(partial(Revocations(self.store).record, command))
         queues = {binding.queue for binding in self.get_table(exchange)}
         for queue in queues:
             self._put(queue, message)
 
     # Consuming.
 
+    def serve_worker(self, on_revoked: Callable[[str], object]) -> None:
+        """Consume for a worker. Its function gets a revoked task's ID before the task arrives."""
+        self.is_worker = True
+        self._on_revoked = on_revoked
+        self._replace_receiver()
+
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Callable[..., object], consumer_tag: str, **_: Any
     ) -> None:
         """Start to deliver a queue's messages."""
-        if queue not in self.store.subscriptions:
-            for exchange, routing_key, _arguments in self.state.queue_bindings(queue):
-                if self._is_broadcast(exchange, queue):
-                    self.store.subscribe(exchange, routing_key or "", queue)
+        check_queue_name(queue)
+        self.store.client.call(partial(self._begin_consuming, queue))
         self._consumer_by_tag[consumer_tag] = _Consumer(queue, no_ack, callback)
         self._replace_receiver()
+
+    def _begin_consuming(self, queue: str) -> None:
+        known: list[tuple[str, Binding]] = []
+        for exchange, routing_key, _ in list(self.state.queue_bindings(queue)):
+            if self._is_broadcast(exchange, queue):
+                self.lifetimes.subscribe(exchange, routing_key or "", queue)
+            else:
+                known.append((exchange, self._binding(queue, exchange, routing_key)))
+        self.lifetimes.begin_consuming(queue, known)
 
     def basic_cancel(self, consumer_tag: str) -> None:
         """Stop a consumer. It keeps the messages that it has received."""
         consumer = self._consumer_by_tag.pop(consumer_tag, None)
         if consumer is not None:
             self._replace_receiver()
-            self._unsubscribe_if_unused(consumer.queue)
+            if not self._has_consumer(consumer.queue):
+                self.lifetimes.end_consuming(consumer.queue)
 
     def consumes(self, queue: str) -> bool:
         """Whether this channel has a consumer of a queue."""
         return any(consumer.queue == queue for consumer in self._consumer_by_tag.values())
 
-    def _unsubscribe_if_unused(self, queue: str) -> None:
-        if not any(channel.consumes(queue) for channel in self.connection.channels):
-            self.store.unsubscribe(queue)
+    def acknowledges(self) -> bool:
+        """Whether all consumers acknowledge their messages, so that a prefetch count applies."""
+        return not any(consumer.no_ack for consumer in list(self._consumer_by_tag.values()))
+
+    def _has_consumer(self, queue: str) -> bool:
+        return any(channel.consumes(queue) for channel in self.connection.channels)
 
     def _replace_receiver(self) -> None:
-        if self._receiver is not None:
-            self._receiver.stop()
-            self._receiver = None
+        if self.receiver is not None:
+            self.receiver.stop()
+            self.receiver = None
         if self._consumer_by_tag and not self._is_start_pending:
             # Not yet: more queues may follow, and a replaced receiver can reorder messages.
             self._is_start_pending = True
@@ -246,12 +330,12 @@ class Channel(virtual.Channel):
         self._is_start_pending = False
         names = [consumer.queue for consumer in self._consumer_by_tag.values()]
         if names:
-            self._receiver = Receiver(self, names, self.connection.call_in_drain)
-            self._receiver.start()
+            self.receiver = Receiver(self, names, self.connection.call_in_drain)
+            self.connection._start_threads()
         return False
 
     def _wake_receiver(self) -> None:
-        receiver = self._receiver
+        receiver = self.receiver
         if receiver is not None:
             receiver.wake()
 
@@ -262,15 +346,16 @@ class Channel(virtual.Channel):
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> virtual.Message | None:
         """Return the next message of a queue, or None."""
-        sources = [self.store.queue(name) for name in self.sources(queue)]
+        names = self.sources(queue)
+        sources = [self.store.queue(name) for name in names]
+        with self.store.client.observing():
+            self.lifetimes.note_get(queue)
         while True:
-            try:
-                job = self.store.cluster.receive(sources, timeout=0, ordered=True)
-            except blocking.UnavailableError:
-                raise
-            except TimeoutError:
-                return None
-            if self.has_expired(queue, job):
+            job = self.store.receive_now(sources)
+            if job is None:
+                if not self.store.hand_out_scheduled(names, 1):
+                    return None
+            elif self.has_expired(queue, job):
                 job.ack(wait=False)
             elif message := self._accept(job, no_ack):
                 return message
@@ -303,11 +388,12 @@ class Channel(virtual.Channel):
             sender_tag = properties.get("delivery_tag")
             properties["delivery_tag"] = self._next_delivery_tag()
             message = self.Message(payload, channel=self)
-        except PaxosError:  # a large body could not be read
+            self._report_if_revoked(payload)
+        except PaxosError:  # the cluster could not be read
             job.release()
             raise
-        except Exception:  # left in the queue, this item would stop every worker in turn
-            log.exception("discarding an item of %r that is not a message: %r", job.queue, job.item)
+        except Exception as error:  # noqa: BLE001 - left in the queue, it would stop every worker
+            _log_discarded(job, error)
             job.ack()
             return None
         may_repeat = no_ack and messages.is_transient(payload)
@@ -328,6 +414,13 @@ class Channel(virtual.Channel):
             self._unacknowledged[tag] = delivery
             self.qos.append(message, tag)
         return message
+
+    def _report_if_revoked(self, payload: Payload) -> None:
+        """A scheduled task may wait for longer than any worker remembers its revocation."""
+        if self._on_revoked is None or not messages.has_eta(payload):
+            return
+        if Revocations(self.store).covers(payload):
+            self._on_revoked(payload["headers"]["id"])
 
     def _load(self, job: blocking.ReceivedJob[str]) -> Payload:
         payload: Payload = json.loads(job.item)
@@ -408,7 +501,7 @@ class Channel(virtual.Channel):
             return
         try:
             if requeue:
-                delivery.job.release()
+                put_back(delivery.job)
             else:
                 self._acknowledge(delivery)
         finally:
@@ -425,7 +518,7 @@ class Channel(virtual.Channel):
                 self.store.delete_body(self._source_of(job), delivery.large_body)
         elif delivery.may_repeat:
             self._last_background_ack = job
-            receiver = self._receiver
+            receiver = self.receiver
             if receiver is None:
                 job.ack(wait=False)
             else:
@@ -443,3 +536,15 @@ class Channel(virtual.Channel):
         if acknowledged is not None:
             with suppress(FaultError):  # the message will be delivered again
                 acknowledged.ack()
+
+
+def _log_discarded(job: blocking.ReceivedJob[str], error: Exception) -> None:
+    """The item may be secret, and so may the text of the error."""
+    what = f"{len(job.item)} characters, {type(error).__name__}"
+    log.error("discarding an item of %r that is not a message (%s)", job.queue, what)
+
+
+def _seconds(arguments: Any, name: str) -> float | None:
+    """Return an argument of a queue that is given in milliseconds."""
+    milliseconds = seconds_of(name, (arguments or {}).get(name))
+    return milliseconds / 1000 if milliseconds else None

@@ -1,16 +1,24 @@
 """What a cluster stores about the chords in progress. Every step here can be repeated."""
 
+import re
+from collections.abc import Generator
+from contextlib import contextmanager
 from typing import Final
 
 from paxos import blocking
 from paxos.contrib.celery._store import CeleryStore
 from paxos.contrib.celery._values import LargeValues
+from paxos.objects._integrations import unfenced
 
 _UNSIZED: Final = -1
 """In place of a size: the chord's tasks are still being sent."""
 
 _CLOSED: Final = -2
 """In place of a size: the chord has ended, and its state is being removed."""
+
+
+_LIKE_ADDED: Final = re.compile(r":added:*\Z")
+"""Such a group ID gets another colon, so that it does not name the set of another chord."""
 
 
 def chord_sizes(store: CeleryStore) -> blocking.Dict[str, int]:
@@ -26,6 +34,8 @@ class ChordState:
         self._cluster = store.cluster
         self._large_results = store.large_results
         self._name = f"{store.prefix}:chord:{group_id}"
+        if _LIKE_ADDED.search(group_id):
+            self._name += ":"
         self._sizes = chord_sizes(store)
         self._alive = self._cluster.dict[str, bool](f"{store.prefix}:live-chords")
         """A key for each chord, which expires if the chord makes no progress."""
@@ -36,9 +46,11 @@ class ChordState:
 
         self._added = self._cluster.set[str](f"{self._name}:added")
 
-    def lock(self) -> blocking.ThreadBlock[blocking.HeldLock]:
-        """Return the lock under which the chord ends. If its holder dies, another takes over."""
-        return self._cluster.lock(self._name)
+    @contextmanager
+    def lock(self) -> Generator[blocking.HeldLock]:
+        """Hold the lock under which the chord ends. If its holder dies, another takes over."""
+        with self._cluster.lock(self._name) as held, unfenced():  # errbacks may run in the block
+            yield held
 
     def open(self, ttl: float | None) -> None:
         """Start to accept parts. A chord that is sent again while it runs keeps its parts."""

@@ -1,5 +1,9 @@
 """One client for all of a process's connections and backends that have the same settings."""
 
+# Celery has no type annotations.
+# mypy: disable-error-code="import-untyped, no-untyped-call"
+# pyright: basic
+
 from __future__ import annotations
 
 import logging
@@ -9,18 +13,34 @@ import time
 from collections import deque
 from collections.abc import Callable, Generator, Hashable
 from contextlib import contextmanager, suppress
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from weakref import WeakSet, WeakValueDictionary
+
+from celery import _state as celery_state
 
 from paxos import FaultError, blocking
 from paxos.contrib.celery._finished import finished_messages
 from paxos.contrib.celery._options import Options, seconds_of
+from paxos.objects._integrations import unfenced
+
+T = TypeVar("T")
 
 FATAL_ERRORS: Final = blocking.ClusterMismatchError, blocking.SessionExpiredError
 """The errors after which only a new client can continue."""
 
 CONNECTION_ERRORS: Final = (FaultError, *FATAL_ERRORS)
 """The errors after which Celery should connect again."""
+
+OUTAGE_ERRORS: Final = (
+    blocking.OverloadedError,
+    blocking.UnavailableError,
+    blocking.UnknownOutcomeError,
+    blocking.UnreachableError,
+)
+"""The errors that end once the cluster responds again."""
+
+_CHORE_PERIOD: Final = 10.0
+"""The minimum seconds between two runs of a chore."""
 
 _OUTAGE_TTL: Final = 5.0
 """Seconds for which a call that timed out is evidence of an outage."""
@@ -75,6 +95,12 @@ def use_reserve(**_: Any) -> None:
             client.cluster.use_reserve()
 
 
+def running_task() -> Any:
+    """Return the task that a worker runs in this thread, or None."""
+    task: Any = celery_state.get_current_worker_task()
+    return None if task is None or task.request.is_eager else task
+
+
 class SharedClient:
     """An open cluster, and what its users have learned about an outage."""
 
@@ -89,6 +115,7 @@ class SharedClient:
         self._background: threading.Thread | None = None
         self._cleaner: threading.Thread | None = None
         self._cleanups: deque[Callable[[], object]] = deque(maxlen=_MAX_CLEANUPS)
+        self._chores_due: dict[str, float] = {}
 
     def release(self, user: object) -> None:
         """Close the cluster if this was its last user. This is idempotent.
@@ -112,7 +139,8 @@ class SharedClient:
     def observing(self) -> Generator[None]:
         """Learn from the calls in this block whether the cluster responds."""
         try:
-            yield
+            with unfenced():  # the caller may hold a lock of a given cluster
+                yield
         except FATAL_ERRORS as error:
             self.retire(error)
             raise
@@ -121,6 +149,19 @@ class SharedClient:
             self._failed_at = time.monotonic()
             raise
         self._failure = ""
+
+    def call(self, call: Callable[[], T]) -> T:
+        """Make a call of the broker. A task waits out an outage, or else its workflow is lost."""
+        while True:
+            try:
+                with self.observing():
+                    return call()
+            except OUTAGE_ERRORS as error:
+                task = running_task()
+                if task is None or not task.app.conf.task_publish_retry:
+                    raise
+                log.warning("no answer from the broker, retrying: %s", error)
+            time.sleep(_RETRY_DELAY)
 
     def _is_down(self) -> bool:
         is_recent = time.monotonic() < self._failed_at + _OUTAGE_TTL or _is_running(self._probe)
@@ -170,6 +211,13 @@ class SharedClient:
         """Start a call that may be slow and may be skipped, unless the previous one still runs."""
         if not _is_running(self._background):
             self._background = _start_thread(lambda: self._attempt(call))
+
+    def try_now_and_then(self, name: str, chore: Callable[[], object]) -> None:
+        """Start a chore in the background, unless this client is new or has done so recently."""
+        now = time.monotonic()
+        if now >= self._chores_due.setdefault(name, now + _CHORE_PERIOD):
+            self._chores_due[name] = now + _CHORE_PERIOD
+            self.try_in_background(chore)
 
     def _attempt(self, call: Callable[[], object]) -> bool:
         """Make a call. Return False if it failed, but may succeed later."""

@@ -61,7 +61,7 @@ def _only(fields: dict[str, Any], *names: str) -> dict[str, Any]:
 
 def is_task(payload: Payload) -> bool:
     """Whether a message is a Celery task."""
-    return "task" in payload["headers"]
+    return "task" in (payload.get("headers") or ())
 
 
 def is_transient(payload: Payload) -> bool:
@@ -70,6 +70,16 @@ def is_transient(payload: Payload) -> bool:
         return payload["properties"]["delivery_mode"] == _TRANSIENT and not is_task(payload)
     except _MALFORMED:
         return False
+
+
+def is_disposable(payload: Payload) -> bool:
+    """Whether a message ends with its queue's consumers. Another thread may wait for a reply."""
+    return is_transient(payload) and not payload["properties"].get("correlation_id")
+
+
+def has_eta(payload: Payload) -> bool:
+    """Whether a message is a scheduled task."""
+    return is_task(payload) and bool(payload["headers"].get("eta"))
 
 
 def age_of(payload: Payload) -> float:

@@ -1,19 +1,25 @@
-"""The thread that takes a channel's jobs from the cluster."""
+"""Taking a channel's jobs from the cluster, only while somebody waits for them.
+
+`drain_events` takes them itself. An event loop must not block, so a thread takes them for it.
+"""
 
 import logging
 import math
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import chain, zip_longest
 from typing import Any, Final, Protocol
 
-from paxos import blocking
+from paxos import FaultError, blocking
+from paxos.contrib.celery._client import OUTAGE_ERRORS
+from paxos.contrib.celery._messages import delay_of, peek
+from paxos.contrib.celery._names import EVENTS, is_private
 from paxos.contrib.celery._store import CeleryStore
 
-_RECEIVE_TIMEOUT: Final = 1.0
+RECEIVE_TIMEOUT: Final = 1.0
 """Seconds after which a waiting receiver checks whether it was stopped, or has lost its session."""
 
 _MAX_BATCH: Final = 100
@@ -30,16 +36,18 @@ class _Channel(Protocol):
     store: CeleryStore
     queue_order: str
     min_batch: int
+    is_worker: bool
 
     @property
     def qos(self) -> Any: ...
     def sources(self, queue: str) -> list[str]: ...
+    def acknowledges(self) -> bool: ...
     def check_session(self) -> None: ...
     def has_expired(self, queue: str, job: blocking.ReceivedJob[str], max_age: float) -> bool: ...
     def deliver(self, queue: str, job: blocking.ReceivedJob[str]) -> bool: ...
 
 
-class Receiver(threading.Thread):
+class Receiver:
     """Receives the jobs of a channel's queues, and passes them to the thread that drains events.
 
     It is at most one batch ahead of that thread. It waits through outages, because Celery responds
@@ -52,8 +60,8 @@ class Receiver(threading.Thread):
         names: list[str],
         call_in_drain: Callable[[Callable[[], bool]], None],
     ) -> None:
-        super().__init__(name="paxos-celery-receiver", daemon=True)
         self._channel = channel
+        self.store = channel.store
         self._qos = channel.qos
         self._call_in_drain = call_in_drain
         if channel.queue_order == "sorted":
@@ -64,10 +72,18 @@ class Receiver(threading.Thread):
         """The stored queues of each queue. The first queue has the next turn."""
 
         self._name_of = {source.name: name for name in names for source in self._sources[name]}
-        is_private = channel.store.declared_temporary.issuperset(names)
-        self._default_batch = _MAX_BATCH if is_private else 1
-        """Without a prefetch count, a batch could take jobs away from idle consumers."""
+        self._is_private = all(
+            name.startswith(EVENTS) or all(map(is_private, channel.sources(name))) for name in names
+        )
+        """Whether no other consumer could want the messages, so that batches do no harm."""
 
+        self.scheduled_in: list[str] = []
+        """The stored queues whose scheduled tasks this consumer gets at once, as with Redis."""
+
+        if not channel.is_worker and not self._is_private:
+            self.scheduled_in = [source for name in names for source in channel.sources(name)]
+        self.served_at = -math.inf
+        self._thread: threading.Thread | None = None
         self._changed = threading.Condition()
         self._undelivered: deque[blocking.ReceivedJob[str]] = deque()
         self._finished: list[blocking.ReceivedJob[str]] = []
@@ -83,29 +99,40 @@ class Receiver(threading.Thread):
 
         self._batch_sent_after = -math.inf
 
-    def run(self) -> None:
-        """Receive jobs until `stop`."""
+    def start_thread(self) -> None:
+        """Receive jobs in the background, until `stop`."""
+        if self._thread is None:
+            name = "paxos-celery-receiver"
+            self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+            self._thread.start()
+
+    def _run(self) -> None:
         try:
             while not self._is_stopped:
-                self._channel.check_session()
+                self.check_session()
                 if self._wait_for_room():
-                    self._hand_over(self._receive())
+                    receive_for([self], RECEIVE_TIMEOUT)
         except Exception as error:  # noqa: BLE001 - the draining thread raises it
             self._call_in_drain(partial(self._raise, error))
+
+    def check_session(self) -> None:
+        """Raise `LockLostError` if the channel has lost its unacknowledged messages."""
+        self._channel.check_session()
 
     def _wait_for_room(self) -> bool:
         with self._changed:
             self._drop_expired()
-            if not self._changed.wait_for(self._has_room, _RECEIVE_TIMEOUT):
+            if not self._changed.wait_for(self.has_room, RECEIVE_TIMEOUT):
                 return False
             self._is_lingering = True
-            self._changed.wait_for(self._has_room, _LINGER)
+            self._changed.wait_for(self.has_room, _LINGER)
             self._is_lingering = False
             self._send_acknowledgments()
-            return self._has_room() and not self._is_stopped
+            return self.has_room() and not self._is_stopped
 
-    def _has_room(self) -> bool:
-        if self._undelivered or self._is_delivering:
+    def has_room(self) -> bool:
+        """Whether the channel can take another message."""
+        if self._undelivered or (self._is_delivering and self._thread is not None):
             return False
         room: int | None = self._qos.can_consume_max_estimate()
         needed = self._channel.min_batch if self._is_lingering else 1
@@ -123,36 +150,47 @@ class Receiver(threading.Thread):
             job.ack(wait=False)
         self._finished.clear()
 
-    def _receive(self) -> list[blocking.ReceivedJob[str]]:
+    def queues(self) -> list[blocking.Queue[str]]:
+        """Return the stored queues, in the order in which to serve them."""
         by_priority = chain.from_iterable(zip_longest(*self._sources.values()))
-        queues = [queue for queue in by_priority if queue is not None]
-        limit = min(self._qos.can_consume_max_estimate() or self._default_batch, _MAX_BATCH)
-        cluster = self._channel.store.cluster
-        start = time.monotonic()
-        try:
-            jobs = cluster.receive_many(queues, limit, timeout=_RECEIVE_TIMEOUT, ordered=True)
-        except blocking.UnavailableError as error:
-            if not self._is_unavailable:
-                log.warning("no answer about new tasks, retrying: %s", error)
-            self._is_unavailable = True
-            return []
-        except TimeoutError, blocking.OverloadedError:
-            jobs = []
+        return [queue for queue in by_priority if queue is not None]
+
+    def limit(self) -> int:
+        """Return how many jobs the consumers have asked for."""
+        room: int | None = self._qos.can_consume_max_estimate()
+        if room and (self._is_private or self._channel.acknowledges()):
+            return min(room, _MAX_BATCH)
+        return _MAX_BATCH if self._is_private else 1
+
+    def note_outage(self, error: FaultError) -> None:
+        """Log the start of an outage."""
+        if not self._is_unavailable:
+            log.warning("no answer about new tasks, retrying: %s", error)
+        self._is_unavailable = True
+
+    def accept(
+        self, jobs: list[blocking.ReceivedJob[str]], empty_at: float | None
+    ) -> list[blocking.ReceivedJob[str]]:
+        """Take over the jobs of this channel's queues, and return the others."""
         self._is_unavailable = False
         self._batch_sent_after = self._last_empty
-        if len(jobs) < limit / 2:  # the size limit can shorten a batch too
-            self._last_empty = start
+        if empty_at is not None:
+            self._last_empty = empty_at
+        own = [job for job in jobs if job.queue in self._name_of]
+        if own:
+            self.served_at = time.monotonic()
         if self._channel.queue_order == "round_robin":
-            for job in jobs:
+            for job in own:
                 name = self._name_of[job.queue]
                 self._sources[name] = self._sources.pop(name)  # move it to the end
-        return jobs
+        self._hand_over(own)
+        return [job for job in jobs if job.queue not in self._name_of]
 
     def _hand_over(self, jobs: list[blocking.ReceivedJob[str]]) -> None:
         with self._changed:
             self._undelivered += jobs
             if jobs and not self._is_stopped:
-                self._channel.check_session()  # or else a task could return as it is finishing
+                self.check_session()  # or else a task could return as it is finishing
             self._schedule_delivery()
         if self._is_stopped:
             self.stop()  # it was stopped while it waited, so return these jobs too
@@ -196,11 +234,14 @@ class Receiver(threading.Thread):
     def wake(self) -> None:
         """Check again whether the channel has room for a message."""
         with self._changed:
-            if self._has_room():
-                self._changed.notify()
+            if not self.has_room():
+                return
+            self._changed.notify()
+        if self._thread is None:
+            self._call_in_drain(_deliver_nothing)
 
     def stop(self) -> None:
-        """Deliver nothing more. The thread ends by itself."""
+        """Deliver nothing more. A thread ends by itself."""
         with self._changed:
             self._is_stopped = True
             self._is_lingering = False
@@ -209,4 +250,52 @@ class Receiver(threading.Thread):
             jobs = list(self._undelivered)
             self._undelivered.clear()
         for job in reversed(jobs):  # each goes to the front of its queue
-            job.release()
+            put_back(job)
+
+
+def put_back(job: blocking.ReceivedJob[str]) -> None:
+    """Return a message to the front of its queue, or to its schedule."""
+    job.release(delay=delay_of(peek(job.item)) or None)
+
+
+def _deliver_nothing() -> bool:
+    return False
+
+
+def receive_for(receivers: Sequence[Receiver], timeout: float) -> bool:
+    """Wait for one batch for some channels of a connection. Return whether it has a job."""
+    limit = min(receiver.limit() for receiver in receivers)
+    start = time.monotonic()
+    try:
+        jobs = _receive(receivers, limit, timeout)
+    except OUTAGE_ERRORS as error:
+        for receiver in receivers:
+            receiver.note_outage(error)
+        return False
+    has_jobs = bool(jobs)
+    empty_at = start if len(jobs) < limit / 2 else None  # the size limit can shorten a batch too
+    for receiver in receivers:
+        jobs = receiver.accept(jobs, empty_at)
+    return has_jobs
+
+
+def _receive(
+    receivers: Sequence[Receiver], limit: int, timeout: float
+) -> list[blocking.ReceivedJob[str]]:
+    store = receivers[0].store
+    queues = {queue.name: queue for receiver in receivers for queue in receiver.queues()}
+
+    def take(seconds: float) -> list[blocking.ReceivedJob[str]]:
+        try:
+            return store.cluster.receive_many(queues.values(), limit, timeout=seconds, ordered=True)
+        except blocking.UnavailableError:
+            raise
+        except TimeoutError, blocking.OverloadedError:
+            return []
+
+    scheduled_in = [name for receiver in receivers for name in receiver.scheduled_in]
+    if scheduled_in:
+        if jobs := take(0):
+            return jobs
+        store.hand_out_scheduled(scheduled_in, limit)
+    return take(timeout)

@@ -6,7 +6,8 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 from paxos import FaultError, blocking
-from paxos.contrib.celery._values import MAX_BYTES, UPLOAD_TTL, LargeValues, Uploads
+from paxos.contrib.celery._values import MAX_BYTES, UPLOAD_TTL, LargeValues, Uploads, check_capacity
+from paxos.objects._integrations import unfenced
 
 _REFERENCE: Final = b"\xc1paxos-parts:1:"
 """The prefix of a reference, with the version of its format.
@@ -32,6 +33,7 @@ class LargeResults:
         if len(data) <= MAX_BYTES:
             yield data
             return
+        check_capacity(self._cluster, len(data))
         with self._uploads.uploading((owner.name, key), self._values) as upload:
             self._values.set(upload, data, None if ttl is None else ttl + UPLOAD_TTL)
             yield _REFERENCE + upload.encode()
@@ -53,7 +55,7 @@ class LargeResults:
     def discard(self, stored: bytes | None) -> None:
         """Delete the parts, if any, of a value that was replaced or removed."""
         if upload := _upload_of(stored):
-            with suppress(FaultError):  # a worker will delete them as orphans
+            with suppress(FaultError), unfenced():  # a worker will delete them as orphans
                 self._delete(upload)
 
     def delete_orphans(self) -> None:

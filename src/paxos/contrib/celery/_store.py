@@ -4,41 +4,25 @@ One of kombu's queues is stored as several: one for each level of priority, and 
 subscriber to its broadcasts.
 """
 
-import os
 from collections import defaultdict
 from collections.abc import Generator, Iterable
 from contextlib import contextmanager
-from functools import partial
-from typing import Final, NamedTuple
-from uuid import uuid4
+from typing import Final, TypeVar
 
 from paxos import blocking
 from paxos._history.celery import former_levels
 from paxos.contrib.celery._client import acquire_client
-from paxos.contrib.celery._messages import LARGE_BODY, is_transient, peek
+from paxos.contrib.celery._messages import LARGE_BODY, peek
+from paxos.contrib.celery._names import is_private, priority_level
 from paxos.contrib.celery._options import Options, priority_steps
 from paxos.contrib.celery._results import LargeResults
-from paxos.contrib.celery._values import LargeValues, Uploads
+from paxos.contrib.celery._values import LargeValues, Uploads, check_capacity
+from paxos.objects._integrations import end_delays_early, unfenced, waiting_counts
 
-CONTROL: Final = ".pidbox"
-"""The suffix of the exchanges and queues for remote control."""
-
-_EVENTS: Final = "celeryev."
-_SUBSCRIBER: Final = "#subscriber-"
-_PRIORITY: Final = "#priority-"
+T = TypeVar("T")
 
 _MAX_LISTED: Final = 10_000
 """The length of the longest queue that is searched for references to large bodies."""
-
-
-class Binding(NamedTuple):
-    """A route from an exchange to a queue, as in kombu's tables. The class name is stored."""
-
-    routing_key: str
-    pattern: str | None
-    """The routing key as a regular expression, in a topic exchange."""
-
-    queue: str
 
 
 class CeleryStore:
@@ -56,24 +40,15 @@ class CeleryStore:
         # Celery itself adds the global prefix to the keys of results.
         self.results = self.cluster.dict[str, bytes](f"{key_prefix}:results")
         self.large_results = LargeResults(self.cluster, key_prefix)
-        self.bindings = self.cluster.dict[str, Binding](f"{self.prefix}:bindings")
-        self._temporary = self.cluster.set[str](f"{self.prefix}:temporary-queues")
+        self.temporary = self.cluster.set[str](f"{self.prefix}:temporary-queues")
+        """The queues that end once they have no binding left."""
+
         self._uploads = Uploads(self.cluster, f"{self.prefix}:uploads")
         """The owner of each large body is a stored queue, and its queue if that is temporary."""
 
-        self.declared_temporary: set[str] = set()
-        """The queues that this connection has declared as `auto_delete` or `exclusive`."""
-
-        self.subscriptions: dict[str, str] = {}
-        """For a queue of broadcasts, the name of this connection's own copy."""
-
-        self._own_bindings: dict[str, str] = {}
-        """The queue of each ephemeral binding, by key."""
-
-        self._owner = uuid4().hex
-        self._process = os.getpid()
-
-    # Queues.
+    def close(self) -> None:
+        """Release the client."""
+        self.client.release(self)
 
     def queue(self, name: str) -> blocking.Queue[str]:
         """Return a stored queue."""
@@ -81,17 +56,53 @@ class CeleryStore:
 
     def levels(self, name: str) -> list[str]:
         """Return the stored queues of a queue, in the order of delivery."""
-        if _is_private(name):
+        if is_private(name):
             return [name]
-        lower = [f"{name}{_PRIORITY}{step}" for step in self.steps[1:]]
+        lower = [priority_level(name, step) for step in self.steps[1:]]
         return [*former_levels(name), name, *lower]
 
     def level_for(self, name: str, priority: int) -> str:
         """Return the stored queue for a message with this priority."""
-        if _is_private(name):
+        if is_private(name):
             return name
         step = max(step for step in self.steps if step <= priority)
-        return name if step == self.steps[0] else f"{name}{_PRIORITY}{step}"
+        return name if step == self.steps[0] else priority_level(name, step)
+
+    def stored_queues(self) -> list[str]:
+        """Return the names of all stored queues. This lists all objects of the cluster."""
+        kind = self.queue("").kind
+        names = [info.name for info in self.cluster.list_objects() if info.type == kind]
+        prefix = self.queue_prefix
+        return [name.removeprefix(prefix) for name in names if name.startswith(prefix)]
+
+    def size(self, names: Iterable[str]) -> int:
+        """Count the messages that wait in stored queues, including scheduled tasks."""
+        return sum(ready + delayed for ready, delayed in self._counts(names).values())
+
+    def _counts(self, names: Iterable[str]) -> dict[str, tuple[int, int]]:
+        cluster = self.cluster.async_cluster
+        queues = {name: cluster.queue[str](self.queue_prefix + name) for name in names}
+        counts = self.cluster.run_on_loop(waiting_counts(cluster, list(queues.values())))
+        return dict(zip(queues, counts, strict=True))
+
+    def hand_out_scheduled(self, names: Iterable[str], count: int) -> bool:
+        """Make some scheduled tasks of stored queues ready. Return False if they have none."""
+        cluster = self.cluster.async_cluster
+        for name, (_, delayed) in self._counts(names).items():
+            if delayed:
+                queue = cluster.queue[str](self.queue_prefix + name)
+                self.cluster.run_on_loop(end_delays_early(cluster, queue, count))
+                return True
+        return False
+
+    def receive_now(self, queues: list[blocking.Queue[T]]) -> blocking.ReceivedJob[T] | None:
+        """Return the first job of the first queue that has one."""
+        try:
+            return self.cluster.receive(queues, timeout=0, ordered=True)
+        except blocking.UnavailableError:
+            raise
+        except TimeoutError:
+            return None
 
     def large_bodies(self, name: str) -> LargeValues:
         """Return the bodies that do not fit into the messages of a stored queue."""
@@ -100,12 +111,14 @@ class CeleryStore:
     @contextmanager
     def uploading(self, queue: str, name: str, body: bytes) -> Generator[str]:
         """Store a large body, and yield its key. The block must add the message to `name`."""
-        is_temporary = _is_private(queue) or queue in self._temporary
+        check_capacity(self.cluster, len(body))
+        is_temporary = is_private(queue) or queue in self.temporary
         bodies = self.large_bodies(name)
         with self._uploads.uploading((name, queue if is_temporary else ""), bodies) as key:
             bodies.set(key, body)
             yield key
 
+    @unfenced()
     def delete_body(self, name: str, key: str) -> None:
         """Delete a large body whose message is gone."""
         self.large_bodies(name).delete(key)
@@ -118,8 +131,7 @@ class CeleryStore:
             keys_by_owner[owner].add(key)
         for (name, temporary_queue), keys in keys_by_owner.items():
             if temporary_queue:  # if its reader left during the upload, the message has revived it
-                self._temporary.add(temporary_queue)
-                self._delete_abandoned_queues()
+                self.temporary.add(temporary_queue)
             items = self._all_items(name)
             if items is not None:
                 for key in keys - {peek(item).get(LARGE_BODY) for item in items}:
@@ -152,99 +164,9 @@ class CeleryStore:
         bodies = self.large_bodies(name).chunks
         has_bodies = bodies.size() > 0
         self.queue(name).delete()
-        if has_bodies or _is_private(name):
+        if has_bodies or is_private(name):
             bodies.delete()
 
-    # Bindings.
-
-    def bindings_of(self, exchange: str) -> list[Binding]:
-        """Return the routes from an exchange."""
-        return list(self.bindings.copy(prefix=f"{exchange}\n").values())
-
-    def bind(self, exchange: str, binding: Binding) -> None:
-        """Bind a queue. The binding of a temporary queue ends with this connection."""
-        key = self._binding_key(exchange, binding.routing_key, binding.queue)
-        if self._is_temporary(binding.queue):
-            self._own_bindings[key] = binding.queue
-            self.bindings.set(key, binding, ephemeral=True)
-            self._temporary.add(binding.queue)
-            self._delete_abandoned_queues()
-        else:
-            self.bindings.set(key, binding)
-
-    def unbind(self, exchange: str, routing_key: str, queue: str) -> None:
-        """Remove a route."""
-        key = self._binding_key(exchange, routing_key, queue)
-        self.bindings.pop(key)
-        self._own_bindings.pop(key, None)
-
-    def subscribe(self, exchange: str, routing_key: str, queue: str) -> None:
-        """Get a copy of each broadcast, even if other connections use the same queue name."""
-        copy = self.subscriptions.setdefault(queue, f"{queue}{_SUBSCRIBER}{uuid4().hex}")
-        self.bind(exchange, Binding(routing_key, None, copy))
-
-    def unsubscribe(self, queue: str) -> None:
-        """Stop getting the broadcasts for a queue."""
-        copy = self.subscriptions.pop(queue, None)
-        self._end_bindings([key for key, bound in self._own_bindings.items() if bound == copy])
-
-    def _is_temporary(self, queue: str) -> bool:
-        return queue in self.declared_temporary or _SUBSCRIBER in queue
-
-    def _binding_key(self, exchange: str, routing_key: str, queue: str) -> str:
-        owner = self._owner if self._is_temporary(queue) else ""
-        return f"{exchange}\n{routing_key}\n{queue}\n{owner}"
-
-    # Cleanup.
-
-    def close(self) -> None:
-        """End the temporary bindings, and release the client."""
-        try:
-            self._end_bindings(list(self._own_bindings))
-        finally:
-            self.client.release(self)
-
-    def _end_bindings(self, keys: list[str]) -> None:
-        for key in keys:
-            del self._own_bindings[key]
-        if keys and os.getpid() == self._process:  # a forked child leaves its parent's alone
-            self.client.clean_up(partial(self._remove_bindings, keys))
-
-    def _remove_bindings(self, keys: Iterable[str]) -> None:
-        for key in keys:
-            self.bindings.pop(key)
-        self._delete_abandoned_queues()
-
-    def _delete_abandoned_queues(self) -> None:
-        """Delete the temporary queues that have no binding left, and no message to keep."""
-        temporary = self._temporary.copy()  # first, because a queue is bound before it is added
-        bound = {binding.queue for binding in self.bindings.copy().values()}
-        others: list[str] = []
-        for name in temporary - bound:
-            if _is_private(name):
-                self.delete_queue(name)
-                self._temporary.discard(name)
-            else:
-                others.append(name)
-        if others:
-            self.client.try_in_background(partial(self._delete_unless_needed, others))
-
-    def _delete_unless_needed(self, names: list[str]) -> None:
-        """Delete queues that hold only transient messages. A task may arrive at any moment."""
-        for name in names:
-            queues = [self.queue(level) for level in self.levels(name)]
-            waiting = [(queue, job) for queue in queues for job in queue.jobs("ready")]
-            if any(binding.queue == name for binding in self.bindings.copy().values()):
-                continue
-            for queue, job in waiting:
-                if is_transient(peek(job.item)):
-                    queue.cancel(job)
-            if all(queue.delete_if_empty() for queue in queues):
-                if name.startswith(_EVENTS):  # no task's body can be on its way
-                    self.large_bodies(name).chunks.delete()
-                self._temporary.discard(name)
-
-
-def _is_private(queue: str) -> bool:
-    """Whether the messages of a stored queue are meant for one connection only."""
-    return queue.endswith(CONTROL) or _SUBSCRIBER in queue
+    def delete_if_empty(self, name: str) -> bool:
+        """Delete the stored queues of a queue that have no message. Return whether all are gone."""
+        return all(self.queue(level).delete_if_empty() for level in self.levels(name))

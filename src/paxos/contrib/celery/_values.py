@@ -8,6 +8,7 @@ from typing import Final
 from uuid import uuid4
 
 from paxos import FaultError, MisuseError, blocking
+from paxos.objects._integrations import capacity_of
 
 MAX_BYTES: Final = 256 * 1024
 """The size of the largest value that a cluster stores."""
@@ -25,6 +26,16 @@ def check_size(what: str, size: int, limit: int) -> None:
         raise MisuseError(
             f"{what} takes {size} bytes when encoded, but the limit is {limit}: store large "
             "data elsewhere and pass a reference to it, or raise the transport option `max_bytes`"
+        )
+
+
+def check_capacity(cluster: blocking.ObjectCluster, size: int) -> None:
+    """Raise `ClusterFullError` if a value can never fit. A worker would wait for room forever."""
+    capacity = cluster.run_on_loop(capacity_of(cluster.async_cluster))
+    if 0 < capacity < size:
+        raise blocking.ClusterFullError(
+            f"this message or result takes {size} bytes, but the whole cluster has room for "
+            f"{capacity}: store large data elsewhere, and pass a reference to it"
         )
 
 
