@@ -16,9 +16,12 @@ import pytest
 from objects.direct import DirectCluster, without_nodes
 from objects.local import on_local_nodes
 from paxos import blocking
-from paxos.objects import LockLostError
+from paxos.objects import LockLostError, UnknownCommandError, with_objects
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import CommandError, TypedStateMachine, command, query
+from paxos.state_machine._fenced_calls import fence_call
+from paxos.state_machine._fingerprints.logged_calls import name_of_call
+from paxos.state_machine._typed.versions import version_of
 from paxos.testing import AsyncLocalCluster, LocalCluster
 
 
@@ -133,6 +136,18 @@ def test_an_explicit_lock_replaces_the_enclosing_ones(write: str) -> None:
         assert WRITES[write](cluster) == 2
 
 
+def test_an_unknown_command_in_a_block_is_reported_as_usual() -> None:
+    class Later(Tally):
+        @command
+        def reset(self) -> None:
+            self.total = 0
+
+    with LocalCluster(Tally) as cluster, cluster.lock("x"):
+        cluster.stop(next(node for node in "ABC" if node != cluster.leader))
+        with pytest.raises(UnknownCommandError):
+            cluster.call(Later.reset.call())
+
+
 def test_a_fenced_call_of_a_database_has_the_same_effect_after_a_restart() -> None:
     with LocalCluster(StoredTally) as cluster:
         with suppress(LockLostError), cluster.lock("x"):
@@ -240,6 +255,20 @@ async def test_the_callback_of_a_lost_lock_can_write(local: AsyncLocalCluster) -
             await local.force_release((await local.contenders("x"))[0])
     await asyncio.sleep(1)
     assert await local.counter("losses").get() == 1
+
+
+def test_a_log_rejects_an_envelope_as_unknown_before_version_9() -> None:
+    machine = with_objects(Tally)()
+    envelope = fence_call([], Tally.add.call(1).payload)
+    machine.active_version = version_of(8, 1)
+    with pytest.raises(UnknownCommandError):
+        machine.apply(envelope)
+    machine.active_version = version_of(9, 1)
+    assert Tally.add.call(1).decode(machine.apply(envelope)) == 1
+
+
+def test_a_fenced_command_keeps_its_name_in_messages() -> None:
+    assert name_of_call(fence_call([("x", 1)], Tally.add.call(1).payload)) == "add"
 
 
 @without_nodes

@@ -300,6 +300,7 @@ class ObjectClient:
 
         :meta private:
         """
+        guarded: Call[Any]
         if holding is not None:
             guarded = _guarded(call, holding)
         elif SCOPES.get():
@@ -323,7 +324,7 @@ class ObjectClient:
             timeout = time_for_request(deadline)
             answer = await self._submit(payload, timeout, priority, is_essential(call), on_late)
         if guarded is not call:
-            answer = guarded.decode(answer)  # the guard returns the encoded result of `call`
+            answer = cast("bytes", guarded.decode(answer))  # the encoded result of `call`
         return call.decode(answer)
 
     async def _submit(
