@@ -24,6 +24,7 @@ SEED = int(os.environ.get("PAXOS_SEED", "0"))
 COUNT = int(os.environ.get("PAXOS_PROGRAMS", "1500"))
 
 pytestmark = pytest.mark.long
+NEXT_RELEASE = "unreleased"
 
 
 def is_refused(outcome, reason):
@@ -52,10 +53,15 @@ def corrections(program, old, new):
     is_made_up = program.declared in (bytes, timedelta, Hidden) and "model" in program.containers
     is_replaced = Filled.__name__ in str(program.declared)
     yield "0.6.0", was_altered and (is_made_up or is_replaced) and is_refused(new, "Declare a type")
+    # None is refused where it stands for both a stored value and its absence.
+    is_ambiguous = re.search(
+        "has a key with the value None|first item .* is None", new["error"] or ""
+    )
+    yield NEXT_RELEASE, is_ambiguous is not None
 
 
 def since(release):
-    names = list(RELEASES)
+    names = [*RELEASES, NEXT_RELEASE]
     return names[names.index(release) :]
 
 

@@ -139,7 +139,6 @@ class Counter(SharedObject):
     """A replicated 64-bit integer that starts at 0. Get one with `cluster.counter("hits")`."""
 
     asynchronous = counters.Counter
-    word = counters.Counter.word
     _inner: counters.Counter
 
     def add(
@@ -189,7 +188,6 @@ class Dict(SharedObject, Generic[K, V]):
     """A replicated dict. Get one with `cluster.dict[str, int]("stock")`."""
 
     asynchronous = dicts.Dict
-    word = dicts.Dict.word
     _inner: dicts.Dict[K, V]
 
     @overload
@@ -375,7 +373,6 @@ class Set(SharedObject, Generic[V]):
     """A replicated set. Get one with `cluster.set[str]("seen")`."""
 
     asynchronous = sets.Set
-    word = sets.Set.word
     _inner: sets.Set[V]
 
     def add(
@@ -448,7 +445,6 @@ class Queue(SharedObject, Generic[V]):
     """A replicated first-in, first-out queue. Get one with `cluster.queue[str]("jobs")`."""
 
     asynchronous = AsyncQueue
-    word = AsyncQueue.word
     _inner: AsyncQueue[V]
 
     def __init__(

@@ -1,5 +1,6 @@
 """Python's operators on shared objects, and the meanings of None."""
 
+import copy
 import operator
 from typing import Annotated, Any, Literal
 
@@ -71,9 +72,10 @@ def test_none_is_refused_where_the_type_allows_it_as_a_value(local, declared):
         seats.compare_and_set("12A", "ann", None)
     with pytest.raises(MisuseError, match="None could mean"):
         seats.compare_and_set("12B", None, "ann")
+    assert seats.wait_for_change({"12A": None}) == {"12A": "ann"}
+    seats.set("12A", None)
     with pytest.raises(MisuseError, match="None could mean"):
         seats.wait_for_change({"12A": None})
-    assert seats.copy() == {"12A": "ann"}
 
 
 def test_in_an_untyped_dict_none_is_refused_for_a_key_that_holds_it(local):
@@ -99,3 +101,17 @@ def test_the_error_for_an_item_of_a_set_does_not_quote_it(local):
         local.set[Annotated[str, Meta(max_length=3)]]("tokens").copy()
     assert "private" not in str(caught.value)
     assert caught.value.key == "private-4711"
+
+
+def test_a_mirror_cannot_be_pickled_or_copied(local):
+    with pytest.raises(MisuseError, match="pass its dict"):
+        copy.deepcopy(local.dict[str, int]("a").mirror())
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_locks_and_elections_have_no_truth_value(local, is_async):
+    cluster = local.async_cluster if is_async else local
+    locks = [cluster.lock("a"), cluster.semaphore("b", limit=2), cluster.rwlock("c")]
+    for shared in (*locks, cluster.election("d")):
+        with pytest.raises(TypeError, match="no truth value"):
+            bool(shared)

@@ -456,7 +456,7 @@ async def check_set(local, old, new, good, bad):
     for item in (bad, good):
         await Set[new](local, "rules").add(item)
     for read in (rules.copy(), anext(rules.watch())):
-        with pytest.raises(DecodeError, match=r"'rules', key \{"):
+        with pytest.raises(DecodeError, match="'rules', an item"):
             await read
     errors = []
     (item,) = await rules.copy(on_error=errors.append)

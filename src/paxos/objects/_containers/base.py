@@ -5,7 +5,7 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing
 from functools import partial
-from typing import Any, Final, TypeVar, cast, get_args
+from typing import Any, ClassVar, Final, TypeVar, cast, get_args
 
 from paxos.errors import FaultError, MisuseError
 from paxos.objects._client.client import ObjectClient
@@ -38,6 +38,12 @@ log = logging.getLogger("paxos.objects")
 
 class SharedObject(Named, NoOperators):
     """The base class of dicts, sets, counters and queues."""
+
+    word: ClassVar[str]
+    """The name of the type without its parameters, such as "dict".
+
+    :meta private:
+    """
 
     def __init__(self, cluster: ObjectClient, name: str) -> None:
         """Refer to the object with this name. Its first write creates it."""

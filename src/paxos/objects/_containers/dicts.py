@@ -389,11 +389,10 @@ class Dict(SharedObject, Generic[K, V]):
         old_data = None if old is None else self._value.encode(old, to_store=False)
         new_data = None if new is None else self._value.encode(new)
         stored_key = await self._stored_key(key, to_store=new is not None)
-        if old is None and new is None:
+        if old is None and new is None and self._key.classes:
             await self._find(stored_key)  # only to make sure that it is not missed
         if unknown_fields := unknown_fields_of(self._cluster):  # only in a transaction
-            current = await self._find(stored_key)
-            self._check_not_none(old, current)
+            current = await self._find_expected(stored_key, old)
             if not self._matches(current, old_data, old):
                 current = old_data  # the write fails, but its options are still checked
             elif keep_unknown:
@@ -411,8 +410,7 @@ class Dict(SharedObject, Generic[K, V]):
             can_match = old_data is not None and not self._value.is_exact  # with other bytes
             if not (can_match or self._value.holds_none or self._key.classes):
                 return False
-            expected = await self._find(stored_key)
-            self._check_not_none(old, expected)
+            expected = await self._find_expected(stored_key, old)
             if expected is None or not self._matches(expected, old_data, old):
                 return False
             if keep_unknown and new_data is not None:
@@ -642,20 +640,25 @@ class Dict(SharedObject, Generic[K, V]):
 
     def _check_use_of_none(self, old: V | None, new: V | None, lifetime: Lifetime) -> None:
         if self._value.is_optional and (old is None or new is None):
-            raise self._ambiguous_none()
+            raise MisuseError(
+                f"in a {self.kind}, None could mean a value or a missing key: use a transaction, "
+                "with `get(key, default)`, `set` and `pop`"
+            )
         if new is None and (lifetime.ttl or lifetime.is_ephemeral):
             raise MisuseError("`new` is None, which removes the key: omit `ttl` and `ephemeral`")
-
-    def _ambiguous_none(self) -> MisuseError:
-        return MisuseError(
-            f"in a {self.kind}, None could mean a value or a missing key: use a transaction, "
-            "with `get(key, default)`, `set` and `pop`"
-        )
 
     def _check_not_none(self, expected: V | None, found: bytes | None) -> None:
         """Raise `MisuseError` if None stands for a missing key, but the key has the value None."""
         if expected is None and found == NIL:
-            raise self._ambiguous_none()
+            raise MisuseError(
+                f"{self.name!r} has a key with the value None, so None could mean that value or a "
+                "missing key: use `watch`, or a transaction with `get(key, default)`"
+            )
+
+    async def _find_expected(self, key: bytes, expected: V | None) -> bytes | None:
+        found = await self._find(key)
+        self._check_not_none(expected, found)
+        return found
 
     async def _has_key(self, key: K) -> bool:
         return await self._find(await self._stored_key(key)) is not None
@@ -739,13 +742,9 @@ class Dict(SharedObject, Generic[K, V]):
 
         Raises:
             FaultError: The cluster did not respond. You can call this again.
-            MisuseError: A value in `seen` is None, but the values are declared as optional.
+            MisuseError: None stands for a missing key in `seen`, but that key has the value None.
         """
         seen = dict(seen)  # another task may change it meanwhile
-        if self._value.is_optional and any(value is None for value in seen.values()):
-            raise MisuseError(
-                f"in a {self.kind}, None could mean a value or a missing key: use `watch`"
-            )
         seconds = check_seconds(timeout, is_strict=True)
         waits = self._cluster.waits
         await waits.pace()

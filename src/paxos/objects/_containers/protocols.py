@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
 from numbers import Number
-from typing import TYPE_CHECKING, ClassVar, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 _PLAIN_VALUES: Final[tuple[type, ...]] = (Mapping, AbstractSet, Number, list, tuple, deque)
 """What a program may mistake a shared object for."""
@@ -20,8 +20,9 @@ _REMEDIES: Final = {
 """The method that replaces each group of operators. The default is the one in `_READERS`."""
 
 
-def _message(shared: NoOperators, problem: str, group: str) -> str:
-    method = _REMEDIES.get(group, {}).get(shared.word) or _READERS.get(shared.word, "copy")
+def _message(shared: Any, problem: str, group: str) -> str:
+    word, _, _ = shared.kind.partition("[")
+    method = _REMEDIES.get(group, {}).get(word) or _READERS.get(word, "copy")
     return f"{shared!r} {problem}: call its method `{method}`"
 
 
@@ -37,12 +38,6 @@ _refuse_comparison: Final = _refusal("cannot be compared")
 
 class NoOperators:
     """Raises a `TypeError` that names the method to call. Subclasses override what they support."""
-
-    word: ClassVar[str] = ""
-    """The name of the type without its parameters, such as "dict".
-
-    :meta private:
-    """
 
     def __bool__(self) -> NoReturn:
         raise TypeError(_message(self, "has no truth value", "size"))

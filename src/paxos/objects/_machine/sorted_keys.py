@@ -27,7 +27,7 @@ class SortedKeys:
 
     def __init__(self, keys: Collection[bytes]) -> None:
         # Only nodes need it, and it would slow down the start of each client.
-        from sortedcontainers import SortedKeyList  # type: ignore[import-untyped]  # noqa: PLC0415
+        from sortedcontainers import SortedKeyList  # type: ignore[import-untyped]  # noqa: PLC0415 - see above; it has no stubs
 
         self._sorted: Any = SortedKeyList(key=text_of)
         self._ranks: dict[bytes, int] = {}

@@ -2,7 +2,7 @@
 
 import weakref
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from paxos.errors import MisuseError
 from paxos.objects._machine.many_keys import SAMPLES
@@ -46,6 +46,9 @@ class Mirror(Mapping[K, V]):
 
     def __repr__(self) -> str:
         return f"<mirror of {self._name!r}>"
+
+    def __reduce__(self) -> NoReturn:
+        raise MisuseError("a mirror cannot be pickled or copied: pass its dict, or its `copy()`")
 
     @property
     def is_connected(self) -> bool:

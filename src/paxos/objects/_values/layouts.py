@@ -305,13 +305,14 @@ class LayoutBuilder:
         if len(members) > 1:
             return _union_of(map(self._of_annotation, members))
         cls = origin_of(annotation)
-        if not isinstance(cls, type):
-            return OPAQUE
+        return self._of_class(cls, annotation) if isinstance(cls, type) else OPAQUE
+
+    def _of_class(self, cls: Any, annotation: Any) -> Layout:
         if cls in self._built:
             return self._built[cls]
         if is_model_class(cls):
             return self._of_model(cls)
-        has_hints = is_dataclass(cls) or hasattr(cls, "__required_keys__")
+        has_hints = hasattr(cls, "__dataclass_fields__") or hasattr(cls, "__required_keys__")
         if has_hints and cls is annotation:
             return self._of_hints(cls)
         if has_hints or hasattr(cls, "_fields"):  # a generic record, or a named tuple

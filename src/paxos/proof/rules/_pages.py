@@ -1,4 +1,3 @@
-
 """The mutant of a read in several pages. Its rule is described in `locks.md`."""
 
 from paxos.objects._machine.machine import Objects
