@@ -35,6 +35,7 @@ from paxos.contrib.celery._options import (
     seconds_of,
     warn_of_unused,
 )
+from paxos.contrib.celery._read_ahead import ReadAhead
 from paxos.contrib.celery._store import CeleryStore
 from paxos.contrib.celery._values import check_size
 from paxos.contrib.celery._waiting import ResultWatcher
@@ -95,6 +96,7 @@ class PaxosBackend(KeyValueStoreBackend):
         self._open_store = partial(CeleryStore, self.url, transport_options)
         self._store = self._open_store()
         self._chords = Chords(self, transport_options)
+        self._read_ahead = ReadAhead()
         self._last_unfinished: dict[str, bytes] = {}
         """The latest state that this process has stored, unless it was a final one."""
 
@@ -148,12 +150,14 @@ class PaxosBackend(KeyValueStoreBackend):
         self._with_retry_policy(partial(self._set, _plain_key(key), data, self.expires or None))
 
     def _set(self, key: str, data: bytes, ttl: float | None) -> None:
+        self._read_ahead.discard(key)
         store = self._store
         with store.large_results.storing(store.results, key, data, ttl) as stored:
             store.results.set(key, stored, ttl=ttl)
 
     def delete(self, key: str) -> None:
         """Remove a result."""
+        self._read_ahead.discard(key)
         stored = self._with_retry_policy(lambda: self._store.results.pop(_plain_key(key)))
         self._store.large_results.discard(stored)
 
@@ -215,6 +219,7 @@ class PaxosBackend(KeyValueStoreBackend):
 
     def _set_state(self, key: str, data: bytes, ttl: float | None) -> bytes:
         """Store a task's state, and return the value for its key."""
+        self._read_ahead.discard(key)
         store = self._store
         with store.large_results.storing(store.results, key, data, ttl) as stored:
             unused = self._set_unless_successful(key, stored, ttl)
@@ -240,6 +245,11 @@ class PaxosBackend(KeyValueStoreBackend):
         return str(self.get_key_for_task(task_id))
 
     # Waiting.
+
+    def on_task_call(self, producer: Any, task_id: str) -> dict[str, Any]:
+        """Note a task that is about to be sent."""
+        self._read_ahead.note_sent(self._key_of(task_id))
+        return {}
 
     def wait_for_pending(
         self,
@@ -292,7 +302,7 @@ class PaxosBackend(KeyValueStoreBackend):
                 yield task_id, cached
             else:
                 id_of[self._key_of(task_id)] = task_id
-        watcher = ResultWatcher(lambda: self._store.results, id_of)
+        watcher = ResultWatcher(lambda: self._store.results, id_of, self._read_ahead)
         has_own_get = type(self).get is not PaxosBackend.get  # a subclass may transform results
         for key, stored in self._changes(watcher, timeout, interval, on_interval, max_iterations):
             if has_own_get:
@@ -302,12 +312,16 @@ class PaxosBackend(KeyValueStoreBackend):
             if not data:
                 continue
             meta: Any = self.decode_result(data)
+            if watcher.is_from_memory and meta["status"] != states.SUCCESS:  # only that is final
+                watcher.pending[key] = None
+                continue
             if on_message is not None:
                 on_message(meta)
             if meta["status"] == states.SUCCESS:
                 self._cache[id_of[key]] = meta
             if meta["status"] in READY_STATES:
                 del watcher.pending[key]
+                self._read_ahead.note_received(key, len(data))
                 yield id_of[key], meta
 
     def _changes(

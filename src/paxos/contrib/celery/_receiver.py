@@ -25,7 +25,7 @@ RECEIVE_TIMEOUT: Final = 1.0
 _MAX_BATCH: Final = 100
 
 _LINGER: Final = 0.05
-"""Seconds that a busy worker waits for room for its `min_batch`. Its acknowledgments wait too."""
+"""Seconds that a worker waits for room for its `min_batch`, and collects acknowledgments."""
 
 log = logging.getLogger("paxos.contrib.celery")
 
@@ -87,8 +87,9 @@ class Receiver:
         self._changed = threading.Condition()
         self._undelivered: deque[blocking.ReceivedJob[str]] = deque()
         self._finished: list[blocking.ReceivedJob[str]] = []
-        """The jobs whose acknowledgments are sent along with the request for the next batch."""
+        """The jobs whose acknowledgments will be sent together, to share an entry of the log."""
 
+        self._flush_timer: threading.Timer | None = None
         self._is_lingering = False
         self._is_delivery_pending = False
         self._is_delivering = False
@@ -125,9 +126,10 @@ class Receiver:
             if not self._changed.wait_for(self.has_room, RECEIVE_TIMEOUT):
                 return False
             self._is_lingering = True
-            self._changed.wait_for(self.has_room, _LINGER)
+            if not self.has_room():
+                self._changed.wait_for(self.has_room, _LINGER)
+                self._send_acknowledgments()  # along with the request for the next batch
             self._is_lingering = False
-            self._send_acknowledgments()
             return self.has_room() and not self._is_stopped
 
     def has_room(self) -> bool:
@@ -142,13 +144,21 @@ class Receiver:
         """Acknowledge a job in the background."""
         with self._changed:
             self._finished.append(job)
-            if not self._is_lingering:
+            if self._thread is None or self._is_private or self._is_stopped:
                 self._send_acknowledgments()
+            elif self._flush_timer is None:
+                self._flush_timer = threading.Timer(_LINGER, self._send_acknowledgments)
+                self._flush_timer.daemon = True
+                self._flush_timer.start()
 
     def _send_acknowledgments(self) -> None:
-        for job in self._finished:
-            job.ack(wait=False)
-        self._finished.clear()
+        with self._changed:
+            if self._flush_timer is not None:
+                self._flush_timer.cancel()
+                self._flush_timer = None
+            for job in self._finished:
+                job.ack(wait=False)
+            self._finished.clear()
 
     def queues(self) -> list[blocking.Queue[str]]:
         """Return the stored queues, in the order in which to serve them."""

@@ -7,6 +7,7 @@ from itertools import islice
 from typing import Final
 
 from paxos import FaultError, blocking
+from paxos.contrib.celery._read_ahead import ReadAhead
 
 _WINDOW_KEYS: Final = 100
 _WINDOW_BYTES: Final = 100_000
@@ -25,17 +26,26 @@ class ResultWatcher:
     """Follows the stored states of some tasks."""
 
     def __init__(
-        self, results: Callable[[], blocking.Dict[str, bytes]], keys: Iterable[str]
+        self,
+        results: Callable[[], blocking.Dict[str, bytes]],
+        keys: Iterable[str],
+        read_ahead: ReadAhead,
     ) -> None:
         self.pending: dict[str, bytes | None] = dict.fromkeys(keys)
         """The latest value of each key. The caller removes the keys that it is done with."""
 
+        self.is_from_memory = False
+        """Whether the latest changes were read ahead, and so may be outdated."""
+
         self._results = results
         self._next_scan = 0.0
         self._needs_answer = True
+        self._read_ahead = read_ahead
+        self._is_first = True
 
     def next_changes(self, until: float) -> dict[str, bytes | None]:
         """Return the keys that have changed, or none at the monotonic time `until`."""
+        self.is_from_memory = False
         now = time.monotonic()
         window = self._window()
         is_partial = len(window) < len(self.pending)
@@ -44,8 +54,11 @@ class ResultWatcher:
         is_scan_due = is_partial and now >= self._next_scan
         if is_scan_due or (self._needs_answer and until - now < _SHORT_WAIT):
             changes = self._scan()
+        elif self._is_first and len(self.pending) == 1:
+            changes = self._poll_ahead(next(iter(window)), until - now)
         else:
             changes = self._poll(window, until - now)
+        self._is_first = False
         self.pending.update(changes)
         return changes
 
@@ -65,6 +78,19 @@ class ResultWatcher:
         pause = max(_SCAN_PERIOD, len(self.pending) / _SCAN_KEYS_PER_SECOND)
         self._next_scan = time.monotonic() + pause
         return {key: value for key, value in found.items() if value != self.pending[key]}
+
+    def _poll_ahead(self, key: str, seconds: float) -> dict[str, bytes | None]:
+        """Wait for one key, unless it was read ahead. Read those that may be wanted next, too."""
+        value = self._read_ahead.take(key)
+        self.is_from_memory = value is not None
+        if value is None:
+            keys = [key, *self._read_ahead.keys_after(key)]
+            found = self._poll(dict.fromkeys(keys), seconds)
+            value = found.pop(key, None)
+            self._read_ahead.keep(found)
+        if value is None:
+            return {}
+        return {key: value}
 
     def _poll(self, window: dict[str, bytes | None], seconds: float) -> dict[str, bytes | None]:
         try:
