@@ -60,12 +60,12 @@ class Transfers(Activity):
                 step = steps.send(answer)
             except StopIteration as end:
                 balances = [msgpack.decode(each) for each in end.value if each is not None]
-                break
+                if sum(balances):
+                    self.verdicts.report(self.claim, f"a `get_many` reads the balances {balances}")
+                return
             except MissedError:  # as after any failed call, the caller has no result
                 return
             answer = (yield step) if isinstance(step, Call) else None
-        if sum(balances):
-            self.verdicts.report(self.claim, f"a `get_many` reads the balances {balances}")
 
     def _transact(self, *, is_audit: bool) -> Generator[Call[Any], Any]:
         """Yield the calls of one transaction, and receive their results.
