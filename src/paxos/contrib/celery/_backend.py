@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeAlias, TypeVar, cast
+from weakref import WeakSet
 
 from celery import Celery, exceptions, states
 from celery.app.defaults import DEFAULTS
@@ -25,7 +26,7 @@ from vine import promise
 
 from paxos import FaultError, MisuseError
 from paxos.contrib.celery._chords import CALLED_ERRBACKS, Chords
-from paxos.contrib.celery._client import FATAL_ERRORS
+from paxos.contrib.celery._client import FATAL_ERRORS, running_task
 from paxos.contrib.celery._options import (
     BACKEND_OPTIONS,
     checked_url,
@@ -34,9 +35,11 @@ from paxos.contrib.celery._options import (
     seconds_of,
     warn_of_unused,
 )
+from paxos.contrib.celery._read_ahead import ReadAhead
 from paxos.contrib.celery._store import CeleryStore
 from paxos.contrib.celery._values import check_size
 from paxos.contrib.celery._waiting import ResultWatcher
+from paxos.objects._integrations import unfenced
 
 T = TypeVar("T")
 
@@ -44,6 +47,10 @@ _Meta: TypeAlias = dict[str, Any]
 """A task's state, with its result."""
 
 log = logging.getLogger("paxos.contrib.celery")
+
+
+worker_apps = WeakSet[Celery]()
+"""The applications that have a worker in this process."""
 
 
 class _FoundKey(str):
@@ -89,8 +96,20 @@ class PaxosBackend(KeyValueStoreBackend):
         self._open_store = partial(CeleryStore, self.url, transport_options)
         self._store = self._open_store()
         self._chords = Chords(self, transport_options)
+        self._read_ahead = ReadAhead()
         self._last_unfinished: dict[str, bytes] = {}
         """The latest state that this process has stored, unless it was a final one."""
+
+    @property
+    def always_retry(self) -> bool:
+        """Whether calls wait out an outage. By default a worker's do, so that no result is lost."""
+        if self._always_retry or self.app.conf.value_set_for("result_backend_always_retry"):
+            return self._always_retry
+        return self.app in worker_apps or running_task() is not None
+
+    @always_retry.setter
+    def always_retry(self, value: bool) -> None:
+        self._always_retry = bool(value)
 
     def as_uri(self, include_password: bool = False) -> str:
         """Return the URL. It never contains a secret."""
@@ -131,12 +150,14 @@ class PaxosBackend(KeyValueStoreBackend):
         self._with_retry_policy(partial(self._set, _plain_key(key), data, self.expires or None))
 
     def _set(self, key: str, data: bytes, ttl: float | None) -> None:
+        self._read_ahead.discard(key)
         store = self._store
         with store.large_results.storing(store.results, key, data, ttl) as stored:
             store.results.set(key, stored, ttl=ttl)
 
     def delete(self, key: str) -> None:
         """Remove a result."""
+        self._read_ahead.discard(key)
         stored = self._with_retry_policy(lambda: self._store.results.pop(_plain_key(key)))
         self._store.large_results.discard(stored)
 
@@ -158,14 +179,17 @@ class PaxosBackend(KeyValueStoreBackend):
         request: Any = None,
         **options: Any,
     ) -> Any:
-        """Store a result. An exception that is too large is replaced, so that its task fails."""
+        """Store a result. A failure that cannot be stored is replaced, so that its task fails."""
         try:
             return super().store_result(task_id, result, state, traceback, request, **options)
-        except MisuseError as error:
+        except (EncodeError, MisuseError) as error:
             if state not in states.EXCEPTION_STATES:
                 raise
-            # Store the size error instead, and omit the traceback.
-            return super().store_result(task_id, error, state, None, request, **options)
+            reason = error
+        # Store the reason instead. With `result_extended`, the arguments may be at fault too.
+        with suppress(EncodeError):
+            return super().store_result(task_id, reason, state, None, request, **options)
+        return super().store_result(task_id, reason, state, None, None, **options)
 
     def _store_result(
         self,
@@ -195,6 +219,7 @@ class PaxosBackend(KeyValueStoreBackend):
 
     def _set_state(self, key: str, data: bytes, ttl: float | None) -> bytes:
         """Store a task's state, and return the value for its key."""
+        self._read_ahead.discard(key)
         store = self._store
         with store.large_results.storing(store.results, key, data, ttl) as stored:
             unused = self._set_unless_successful(key, stored, ttl)
@@ -220,6 +245,11 @@ class PaxosBackend(KeyValueStoreBackend):
         return str(self.get_key_for_task(task_id))
 
     # Waiting.
+
+    def on_task_call(self, producer: Any, task_id: str) -> dict[str, Any]:
+        """Note a task that is about to be sent."""
+        self._read_ahead.note_sent(self._key_of(task_id))
+        return {}
 
     def wait_for_pending(
         self,
@@ -272,7 +302,7 @@ class PaxosBackend(KeyValueStoreBackend):
                 yield task_id, cached
             else:
                 id_of[self._key_of(task_id)] = task_id
-        watcher = ResultWatcher(lambda: self._store.results, id_of)
+        watcher = ResultWatcher(lambda: self._store.results, id_of, self._read_ahead)
         has_own_get = type(self).get is not PaxosBackend.get  # a subclass may transform results
         for key, stored in self._changes(watcher, timeout, interval, on_interval, max_iterations):
             if has_own_get:
@@ -282,12 +312,16 @@ class PaxosBackend(KeyValueStoreBackend):
             if not data:
                 continue
             meta: Any = self.decode_result(data)
+            if watcher.is_from_memory and meta["status"] != states.SUCCESS:  # only that is final
+                watcher.pending[key] = None
+                continue
             if on_message is not None:
                 on_message(meta)
             if meta["status"] == states.SUCCESS:
                 self._cache[id_of[key]] = meta
             if meta["status"] in READY_STATES:
                 del watcher.pending[key]
+                self._read_ahead.note_received(key, len(data))
                 yield id_of[key], meta
 
     def _changes(
@@ -359,6 +393,7 @@ class PaxosBackend(KeyValueStoreBackend):
         """Whether `result_backend_always_retry` applies. Every write here is idempotent."""
         return isinstance(exc, FaultError)
 
+    @unfenced()  # the caller may hold a lock of a given cluster
     def _with_reconnect(self, call: Callable[[], T]) -> T:
         """Make a call, and repeat it with a new client if the old one cannot continue."""
         store = self._store
