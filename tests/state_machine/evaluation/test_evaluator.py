@@ -59,6 +59,7 @@ class Shop(TypedStateMachine):
     models: list[Model]
     frozen: dict[int, Frozen]
     heap: list[int]
+    by_time: dict[float, Counted]
     blobs: dict[int, bytes]
     n: int = 0
     timers: Timers
@@ -179,6 +180,12 @@ def test_a_batch_of_inner_atomic_commands_saves_each_record_a_few_times_at_most(
     leader.call(Shop.run.call(f"for n in range(2000): self.undone({inner!r}, Order(n))"))
     assert sum(saved) < 30 * 2000
     assert leader.read(lambda it: len(it.orders)) == 2000
+
+
+def test_a_key_that_is_a_float_is_found_without_decoding_the_others():
+    leader = shop("self.by_time = {n / 2: Counted(n) for n in range(2000)}")
+    leader.call(Shop.run.call("r = self.by_time[3.5]"))
+    assert DECODED == [7]
 
 
 def test_a_command_decodes_only_the_records_that_it_reads():

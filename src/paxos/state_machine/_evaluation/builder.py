@@ -120,7 +120,8 @@ class Builder:
             elif isinstance(shape, Keyed):
                 is_uniform = self._schema.declare_key_format(shape.key.place, _format_of(shape.key))
                 # A view finds a key by its bytes, so every release must encode equal keys alike.
-                shape.has_view = is_uniform and shape.key.is_exact and shape.kind is not frozenset
+                is_exact = shape.key.is_exact or shape.key.annotation is float
+                shape.has_view = is_uniform and is_exact and shape.kind is not frozenset
 
     def _shape(self, place: str, annotation: Any, example: Any = None) -> Shape:
         """`example` is an initial value. It supplies what an annotation cannot say."""

@@ -32,6 +32,9 @@ type _Run = tuple[list[Any] | None, list[Any]]
 
 _MISSING: Final[Any] = object()
 
+_ZEROS: Final = frozenset({encode(0.0), encode(-0.0)})
+"""The only equal floats whose encodings differ."""
+
 
 class _Wanted(Enum):
     """What a scan yields."""
@@ -65,6 +68,9 @@ class MapView(BaseView):
             data = encode(key) if type(key) is shape.plain_key else shape.encode_key(key)
         except OverflowError, UnicodeError:
             data = None
+        if data in _ZEROS:
+            self._read_all()
+            return next(filter(self._has, _ZEROS), data)
         if reads is not None:
             reads.add((*self._path, data))
         return data
