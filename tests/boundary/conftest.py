@@ -36,6 +36,6 @@ def old(old_data, tmp_path):
 
     def copy(name):
         root = shutil.copytree(old_data / name, tmp_path / name)
-        return Nodes(root, has_objects=name not in {"tally", "alone"})
+        return Nodes(root, has_objects=name not in {"tally", "killed", "alone"})
 
     return copy

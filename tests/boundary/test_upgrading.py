@@ -87,7 +87,7 @@ async def test_each_node_has_the_old_state_and_later_commands_follow_the_new_rul
             assert await nodes.ask(Shop.everything.call(), name) == SHOP
 
 
-@pytest.mark.parametrize(("data", "members"), [("tally", "ABC"), ("alone", "A")])
+@pytest.mark.parametrize(("data", "members"), [("tally", "ABC"), ("killed", "ABC"), ("alone", "A")])
 @in_event_loop
 async def test_a_plain_log_never_replays_its_calls_again(old, data, members):
     async with old(data) as nodes:
@@ -247,9 +247,23 @@ async def test_one_classic_member_keeps_the_log_classic_until_all_allow_records(
         assert await nodes.call(Tally.add.call("a")) == 5
 
 
-@pytest.mark.parametrize("machine", [DoublingTally, TallyWithSet])
-def test_a_refused_start_leaves_the_directories_to_the_old_release(old, machine):
-    nodes = old("tally")
+class LateDoublingTally(Tally):
+    """Differs only in the last call, which a killed node does not know to be chosen."""
+
+    machine_name = "Tally"
+
+    @command
+    def add(self, key: str) -> int:
+        self.counts[key] = self.counts.get(key, 0) + (2 if key == "b" else 1)
+        return self.counts[key]
+
+
+@pytest.mark.parametrize(
+    ("data", "machine"),
+    [("tally", DoublingTally), ("tally", TallyWithSet), ("killed", LateDoublingTally)],
+)
+def test_a_refused_start_leaves_the_directories_to_the_old_release(old, data, machine):
+    nodes = old(data)
 
     @in_event_loop
     async def refuse():

@@ -1,6 +1,7 @@
 """A program for release 0.11.0. It fills the directories that have a cluster.toml."""
 
 import asyncio
+import shutil
 import sys
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -80,10 +81,13 @@ async def shop(root, lagging=""):
                 await asyncio.sleep(0.02)  # the timer of bob fails
 
 
-async def tally(root):
+async def tally(root, killed=None):
     async with running(root, Tally) as (client, _, _):
         for key in "aab":
             await client.call(Tally.add.call(key))
+        if killed is not None:
+            await asyncio.sleep(1)  # the nodes record their results
+            shutil.copytree(root, killed)
 
 
 async def stamps(root):
@@ -107,7 +111,7 @@ async def write_all(root):
     await asyncio.gather(
         shop(root / "shop"),
         shop(root / "lagging", lagging="C"),
-        tally(root / "tally"),
+        tally(root / "tally", killed=root / "killed"),
         tally(root / "alone"),
         stamps(root / "stamps"),
         objects(root / "objects"),

@@ -261,14 +261,6 @@ class Store:
                 self._serial = serial
                 self._state = state
 
-    @property
-    def has_earlier_format(self) -> bool:
-        """Whether the release that wrote this store can still open it.
-
-        :meta private:
-        """
-        return self._has_earlier_format
-
     def upgrade_format(self) -> None:
         """Give the store the current format, which releases that lack it refuse to open.
 
@@ -440,3 +432,8 @@ def _require_owner(content: StoreContent, cluster: str | None, node_id: str | No
         raise ForeignError(
             content.path, f"it belongs to node {owner.node_id!r}, not to {node_id!r}"
         )
+
+
+def has_earlier_format(store: Store) -> bool:
+    """Whether the release that wrote a store can still open it. A property would be public."""
+    return store._has_earlier_format  # pyright: ignore[reportPrivateUsage] - same module

@@ -71,7 +71,7 @@ from paxos.durable.segments import (
 )
 from paxos.durable.snapshot_files import SnapshotID, SnapshotReader, SnapshotWriter, snapshot_name
 from paxos.durable.state_file import BLOCK_BYTES, SECTOR_BYTES, Owner
-from paxos.durable.store import Answer
+from paxos.durable.store import Answer, has_earlier_format
 from paxos.errors import MisuseError
 
 SEGMENT_BYTES = 16 << 20
@@ -197,7 +197,7 @@ class WriteAheadLog:
     @property
     def has_earlier_format(self) -> bool:
         """Whether the release that wrote this log can still open it."""
-        return self._store.has_earlier_format
+        return has_earlier_format(self._store)
 
     def upgrade_format(self) -> None:
         """Give the log the current format: see `Store.upgrade_format`. Any change does this too."""

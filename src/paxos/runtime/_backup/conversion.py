@@ -14,15 +14,15 @@ from paxos.state_machine._calls.sessions import StartRecords, decode_requests
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._once.recorded import HEAD
 from paxos.state_machine._once.switch import MissingClass, SwitchError
-from paxos.state_machine._replica.replica import Make, Replica, executor_of
+from paxos.state_machine._replica.replica import Replica, executor_of
 from paxos.state_machine._replica.snapshots import machine_parts
 
 _OTHER_STATE = "this class and this data give another state than a quorum has agreed on"
 
 
-def require_class(make: Make[StateMachine], survivors: Sequence[Survivor]) -> None:
+def require_class(machine: StateMachine, survivors: Sequence[Survivor]) -> None:
     """Raise `MisuseError` if the user's class is missing, but has calls or a state to read."""
-    own = own_machine(make())
+    own = own_machine(machine)
     newest = max(survivors, key=lambda survivor: survivor.start)
     if isinstance(own, MissingClass) and not _starts_with_records(newest):
         name = name_of(own)

@@ -369,10 +369,7 @@ def rescue(
             make = partial(without_heap_checks, make)
         limits = limits_of(survivors) or sessions
         new_replica = partial(Replica[M], make, limits=limits, window=anchor.window)
-        machine_name = name_of(make())
-        for survivor in survivors:
-            survivor.require_machine(machine_name)
-        require_class(make, survivors)
+        machine_name = _require_machine(make(), survivors)
         require_one_cluster(survivors, new_replica)
         differences = _set_outvoted_aside(survivors)
         survivors.sort(key=lambda survivor: why_outvoted(survivor) is not None)
@@ -417,6 +414,15 @@ def rescue(
     return Rescue(
         backup, merged.has_quorum, damage, max(furthest.end, backup.chosen_below), differences
     )
+
+
+def _require_machine(machine: StateMachine, survivors: Sequence[Survivor]) -> str:
+    """Return the name of a machine, if that can read these directories."""
+    name = name_of(machine)
+    for survivor in survivors:
+        survivor.require_machine(name)
+    require_class(machine, survivors)
+    return name
 
 
 def _set_outvoted_aside(survivors: Sequence[Survivor]) -> list[str]:

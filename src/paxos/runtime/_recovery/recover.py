@@ -32,7 +32,11 @@ from paxos.runtime._data_dir.revocations import Revocations
 from paxos.runtime._data_dir.running import CrashWatch
 from paxos.runtime._driver.loading import made_on_the_loop
 from paxos.runtime._recovery.checked_replay import CheckedReplay
-from paxos.runtime._recovery.classic_state import check_conversion, keep_classic_state
+from paxos.runtime._recovery.classic_state import (
+    check_conversion,
+    check_unedited,
+    keep_classic_state,
+)
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._classes.application import StateMachine, name_of
@@ -162,6 +166,7 @@ def recover(
         with advising_on_memory(snapshot_bytes, store.log_bytes, memory.size):
             checked_replay.replay(archive.stored_chunks(CHUNK_BYTES))
         _check_schema(replica.machine)
+        check_unedited(replica, store, checked_replay.observer.replay)
         check_conversion(replica, store)
         checked_replay.finish()  # from here on, earlier releases refuse the directory
         repair_or_warn(replica, store, make, cluster.addresses)

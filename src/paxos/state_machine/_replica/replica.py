@@ -205,8 +205,8 @@ class Replica(Generic[M]):
         elif isinstance(entry, Change):
             self._change(slot, entry)
             digest_input = (*digest_input, entry.configuration)
-        elif isinstance(executor.machine, Composite):
-            executor.machine.objects.skip_slot()
+        else:
+            _skip_slot(executor.machine)
         self.digest = _hash(digest_input)
         self.applied_below = slot + 1
         if slot % SAVEPOINT_CHECK_INTERVAL == 0:
@@ -523,6 +523,11 @@ def come_to_rest(replica: Replica[M]) -> None:
 def executor_of(replica: Replica[M]) -> Executor[M]:
     """Return the executor of a replica, which applications do not use."""
     return replica._executor  # pyright: ignore[reportPrivateUsage] - same module
+
+
+def _skip_slot(machine: object) -> None:
+    if isinstance(machine, Composite):
+        machine.objects.skip_slot()
 
 
 def _session_parts(chunks: Iterable[bytes]) -> Iterator[bytes]:
