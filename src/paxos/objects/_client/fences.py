@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, Token
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from paxos.errors import MisuseError
 from paxos.objects._client.names import stored_text
@@ -28,11 +28,20 @@ class Enclosing(NamedTuple):
 Guard: TypeAlias = Holding | Enclosing
 
 
+class FenceOwner(Protocol):
+    """The `Locks` of a client."""
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the client can no longer write."""
+        ...
+
+
 class Fence:
     """The lock of one block, as the writes of that block and of its tasks see it."""
 
-    def __init__(self, owner: object, lock: str, held: HeldLock) -> None:
-        """`owner` is the `Locks` of the client, and `lock` the stored form of the name."""
+    def __init__(self, owner: FenceOwner, lock: str, held: HeldLock) -> None:
+        """`lock` is the stored form of the name."""
         self.owner = owner
         self.lock = lock
         self.held = held
@@ -47,6 +56,11 @@ class Fence:
     def is_lost(self) -> bool:
         """Whether this client knows that the lock is lost."""
         return self._was_lost or (self._leaving is None and self.held.is_lost)
+
+    @property
+    def is_void(self) -> bool:
+        """Whether it can never affect a write again."""
+        return self.is_released or self.owner.is_closed
 
     def begin_leaving(self) -> None:
         """Record that the block is about to release its lock."""
@@ -82,7 +96,8 @@ class Scope:
 
     def enter(self) -> None:
         """Start to fence the writes of this context."""
-        outer = [scope for scope in current_scopes() if not scope.fence.is_released]
+        # Inherited scopes, and those whose exit was interrupted, must not pile up.
+        outer = [scope for scope in current_scopes() if not scope.fence.is_void]
         self._token = SCOPES.set((*outer, self))
 
     def leave(self) -> None:
@@ -131,7 +146,7 @@ def unfenced() -> Generator[None]:
         SCOPES.reset(token)
 
 
-async def send_fenced[R](owner: object, send: Callable[[Guard], Awaitable[R]]) -> R:
+async def send_fenced[R](owner: FenceOwner, send: Callable[[Guard], Awaitable[R]]) -> R:
     """Send a write under the enclosing locks of one client. Raises `LockLostError` after a loss."""
     own = [scope.fence for scope in current_scopes() if scope.fence.owner is owner]
     while fences := [fence for fence in own if not fence.is_released]:

@@ -349,6 +349,11 @@ class Locks(Holds):
         """Whether `begin_closing` has been called."""
         return self._is_closing
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether closing has ended the lease."""
+        return self.lease.is_closed
+
     def begin_closing(self) -> None:
         """Stop granting locks, wake all waiters, and make `held.check()` raise in threads."""
         self._is_closing = True
