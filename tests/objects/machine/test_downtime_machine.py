@@ -96,6 +96,15 @@ def test_the_wait_for_the_first_tick_counts_once_if_the_clocks_were_behind():
     assert objects.get(*SEEN, b"key") == b"1"
 
 
+def test_clocks_that_return_do_not_add_the_age_of_the_last_tick():
+    objects = with_keys(0)
+    behind = NOON + 10_000 - DAY
+    objects.record_clocks((1, 1), (behind, behind))
+    objects.put_for(*SEEN, b"key", b"1", 5000)
+    tick(objects, NOON + 11_000)
+    assert objects.get(*SEEN, b"key") == b"1"
+
+
 def test_clocks_that_keep_going_back_create_a_limited_number_of_epochs():
     objects = with_keys(0)
     for number in range(3 * MAX_EPOCHS):

@@ -24,6 +24,9 @@ TOLERANCE: Final = 1000
 MIN_STEP: Final = 30_000
 """Clocks that go back by this much may be wrong now, and so may jump forward again."""
 
+STEP_MARGIN: Final = MIN_STEP // 2
+"""Added to such a step, because it is measured from the last tick, which may be this old."""
+
 STEP_LASTS: Final = 3_600_000
 """For how long such a jump is expected, and is not taken for downtime."""
 
@@ -138,7 +141,7 @@ class Epoch(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
             until = self.keeps_latest_until
         else:
             return epoch
-        latest = self.latest if expects_jump else self.earliest
+        latest = self.latest if expects_jump else self.earliest + STEP_MARGIN
         return replace(epoch, latest=latest, keeps_latest_until=until)
 
     def _is_refuted_by(self, limit: int) -> bool:
