@@ -22,6 +22,7 @@ DETECTION_TIME = 10.0
 
 
 class Accounts(TypedStateMachine):
+    runs_on_every_node = True
     machine_name = "Bank"
     cents: dict[str, int]
 

@@ -20,6 +20,7 @@ PRICES = {"basic": 900, "free": 0}
 PADDING = 0
 
 class InMemory(TypedStateMachine):
+    runs_on_every_node = True
     padding: bytes = bytes(PADDING)
     rows: list[str]
 

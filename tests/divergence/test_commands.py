@@ -30,6 +30,7 @@ import os
 from paxos.state_machine import TypedStateMachine, command, query
 
 class Bank(TypedStateMachine):
+    runs_on_every_node = True
     cents: dict[str, int]
 
     @command

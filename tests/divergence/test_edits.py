@@ -35,6 +35,7 @@ def fits():
         return bool(bytes(1 << 60 if PROCESS % 2 else 1))
 
 class Bank(TypedStateMachine):
+    runs_on_every_node = True
     cents: dict[str, str]
     fee: int = {fee}
 

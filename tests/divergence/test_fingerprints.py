@@ -54,6 +54,7 @@ class Order(Struct):
         return 108
 
 class Base(TypedStateMachine):
+    runs_on_every_node = True
     fee: int = 109
     LIMIT: ClassVar[int] = 110
 

@@ -34,6 +34,7 @@ class Item(Struct, tag=True):
 
 
 class Store(TypedStateMachine):
+    runs_on_every_node = True
     version = 2
     items: dict[tuple[int, bytes], list[Item]]
     timers: Timers

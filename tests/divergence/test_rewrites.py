@@ -1163,6 +1163,7 @@ async def test_no_snapshot_begins_if_the_entry_that_it_finishes_is_a_rewrite(tmp
     library = Mock()  # no fingerprint shows its change
 
     class Sums(TypedStateMachine):
+        runs_on_every_node = True
         total: int = 0
 
         @command

@@ -26,6 +26,7 @@ import os, pathlib, time
 from paxos.state_machine import CommandError, Timers, TypedStateMachine, command, query
 
 class Shop(TypedStateMachine):
+    runs_on_every_node = True
     stock: dict[str, int]
     sold: list[str]
     timers: Timers

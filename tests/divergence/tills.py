@@ -11,6 +11,7 @@ from runtime.event_loop import until
 
 
 class Till(TypedStateMachine):
+    runs_on_every_node = True
     machine_name = "Till"
     cents: int = 0
     padding: bytes = b""

@@ -24,6 +24,7 @@ def fee(months):
     return PRICE * months
 
 class Billing({base}):
+    runs_on_every_node = True
     timers: Timers
     mail: Outbox[str]
     # members

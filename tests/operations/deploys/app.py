@@ -68,6 +68,7 @@ def begin_sale(number):
 
 IN_MEMORY = """
 class Till(TypedStateMachine):
+    runs_on_every_node = True
     version = {version}
     sold: dict[int, int]
     ballast: list[bytes]
