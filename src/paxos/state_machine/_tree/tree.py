@@ -1,7 +1,9 @@
 """The state of a class. Followers, replay, snapshots and backups need nothing else."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import reduce
+from operator import getitem
 from typing import Any, Final, Self
 from weakref import finalize
 
@@ -13,6 +15,7 @@ from paxos.state_machine._tree.chunks import chunks_of, root_of
 from paxos.state_machine._tree.nodes import Root, is_node
 
 _decode: Final = msgpack.decode
+_child: Final[Callable[[Any, Any], Any]] = getitem
 
 
 class Shared:
@@ -64,37 +67,42 @@ class Tree:
         """
         if not changes:
             return []
-        for newest in self._shares[-1:]:
-            if newest.is_released:
-                self._forget_released()
         try:
             decoded: list[Change] = _decode(changes)
             for change in decoded:
-                self._apply_one(change)
+                path = change[1]
+                if change[0] == SET and (type(change[2]) is bytes or is_node(change[2])):
+                    self._writable(path[:-1])[path[-1]] = change[2]
+                elif change[0] == DELETE:
+                    del self._writable(path[:-1])[path[-1]]
+                else:
+                    self._splice(*change)
         except (*UNREADABLE, LookupError, TypeError, AttributeError) as error:
             raise MalformedError(f"a change does not fit the state: {error!r}") from error
         return decoded
 
-    def _apply_one(self, change: Change) -> None:
-        kind = change[0]
-        path = change[1]
-        if kind == SET and (type(change[2]) is bytes or is_node(change[2])):
-            self._writable(path[:-1])[path[-1]] = change[2]
-        elif kind == DELETE:
-            del self._writable(path[:-1])[path[-1]]
-        elif kind == SPLICE and is_node(change[4]):
-            self._writable(path)[change[2] : change[3]] = change[4]
-        else:
+    def _splice(self, kind: int, path: Sequence[Any], start: int, stop: int, nodes: Any) -> None:
+        if kind != SPLICE or not is_node(nodes) or nodes.__class__ is not list:
             raise TypeError("unknown change")
+        self._writable(path)[start:stop] = nodes
 
     def _writable(self, path: Sequence[Any]) -> Any:
+        """Return the branch at a path. If it is newer than a share, so are those above it."""
+        branch = reduce(_child, path, self.root)
+        if not self._shares:
+            return branch
+        for newest in self._shares[-1:]:
+            if id(branch) not in newest.newer:
+                return self._unshared(path)
+        return branch
+
+    def _unshared(self, path: Sequence[Any]) -> Any:
         """Return the branch at a path, after copying the shared ones on the way to it."""
+        self._forget_released()
         node: Any = self.root
         newest = self._shares[-1:]
         if not newest:
-            for step in path:
-                node = node[step]
-            return node
+            return reduce(_child, path, node)
         newer = newest[0].newer
         if id(node) not in newer:
             node = self.root = node.copy()
