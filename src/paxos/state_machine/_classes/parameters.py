@@ -62,7 +62,7 @@ class Parameters:
         self.struct: type[Struct] = msgspec.defstruct(
             self._name, fields, kw_only=True, forbid_unknown_fields=True
         )
-        self._decoder = decoder_for(self.struct)
+        self._decoder: msgspec.msgpack.Decoder[Struct] = decoder_for(self.struct)
         self._decode = self._decoder.decode
         codecs = {name: Codec[Any](hints[name]) for name in self.names}
         self._special = {name: codec for name, codec in codecs.items() if not codec.is_plain}

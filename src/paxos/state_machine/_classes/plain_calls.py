@@ -97,7 +97,7 @@ def _use_initial_kinds(state: State, changes: Changes) -> None:
     for name, initial in changes.initial_kinds.items():
         if hasattr(changes.attributes[name], "kind"):
             continue
-        shape = special_dict_shape(changes.attributes[name], type(initial))
+        shape = special_dict_shape(changes.attributes[name], initial.__class__)
         if shape is not None:
             value = copy(initial)
             value.update(deepcopy(state[name]))

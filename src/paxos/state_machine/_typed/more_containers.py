@@ -310,7 +310,8 @@ class StateOrderedDict(_PosingDict):
         return OrderedDict
 
     def copy(self) -> Any:
-        return OrderedDict(dict[Any, Any](self))
+        items: dict[Any, Any] = dict(self)
+        return OrderedDict(items)
 
     def __eq__(self, other: object) -> bool:
         return bool(self.copy() == copy(other))

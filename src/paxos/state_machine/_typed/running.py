@@ -1,12 +1,7 @@
 """What an instance needs from the evaluator that runs a command or query on it."""
 
-from __future__ import annotations
-
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, Protocol
-
-if TYPE_CHECKING:
-    from paxos.state_machine._typed.effects import Effect
+from typing import Any, Final, Protocol
 
 RUNNING: Final = "(running)"
 """The key of a `Running` in the `vars` of a machine. Such a machine needs no undo log."""
@@ -24,8 +19,8 @@ class Running(Protocol):
         """Return the time for `timers.now()`."""
         ...
 
-    def record(self, effect: Effect) -> None:
-        """Make a timer or a job part of the command."""
+    def record(self, effect: Any) -> None:
+        """Make an `Effect`, which is a timer or a job, part of the command."""
 
     def plain(self, value: Any) -> Any:
         """Return a copy of a value that has no views."""
