@@ -46,6 +46,13 @@ class Closed(pydantic.BaseModel, extra="forbid"):
     name: str
 
 
+type Json = dict[str, Json] | list[Json] | str | None
+
+
+class Document(pydantic.BaseModel):
+    data: Json = None
+
+
 class Options(TypedDict):
     name: str
 
@@ -127,6 +134,7 @@ VALUES = [
     (Model, Model(name="a")),
     (dict[str, Model | None], {"a": Model(name="a")}),
     (Loose, Loose("a")),
+    (Document, Document(data={"a": ["b", None]})),
     (Counter[Key] | None, Counter({Key("a"): 2})),
     (
         list[defaultdict[str, OrderedDict[Key, int]]],

@@ -1,6 +1,7 @@
 """Says what to write instead of a type that a typed machine refuses."""
 
 from collections import Counter, OrderedDict, abc, defaultdict, deque
+from functools import partial
 from types import NoneType, UnionType
 from typing import Any, Final, Literal, Union, get_args, get_type_hints
 
@@ -78,15 +79,19 @@ def _field_types(cls: Any) -> list[Any]:
         return []
 
 
-def _source_of(annotation: Any) -> str:
+def _source_of(annotation: Any, enclosing: tuple[object, ...] = ()) -> str:
     """Format a type as it is written in an annotation."""
+    if annotation in enclosing:  # a recursive alias
+        return repr(annotation)
     plain = plain_type(annotation)
     origin = origin_of(plain)
     if plain is NoneType:
         return "None"
     if plain is Ellipsis:
         return "..."
-    format_argument = repr if origin is Literal else _source_of
+    format_argument = (
+        repr if origin is Literal else partial(_source_of, enclosing=(*enclosing, annotation))
+    )
     arguments = [format_argument(argument) for argument in get_args(plain)]
     if origin is Union or origin is UnionType:
         return " | ".join(arguments)
