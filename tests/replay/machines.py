@@ -134,6 +134,7 @@ class Sloppy(TypedStateMachine):
 class Schedule(TypedStateMachine):
     """Pushes a float for an int, which only releases before 0.6.0 accept."""
 
+    runs_on_every_node = True  # the recovery needs a log that is still replayed
     due: list[tuple[int, str]]
     done: list[str]
 
