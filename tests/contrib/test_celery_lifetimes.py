@@ -178,8 +178,11 @@ def test_a_queue_expires_only_after_its_last_use(paxos_cluster, connect, use):
     assert not any(info.size for info in paxos_cluster.list_objects())
 
 
-def test_a_reply_to_a_client_that_has_left_expires(paxos_cluster, app, connect):
-    app.conf.update(result_backend="rpc://", result_expires=60)
+@pytest.mark.parametrize(("expires", "lifetime"), [(60, 60), (1, 5)])
+def test_a_reply_waits_for_its_client_and_then_expires(
+    paxos_cluster, app, connect, expires, lifetime
+):
+    app.conf.update(result_backend="rpc://", result_expires=expires)
     app.backend_cls = "rpc://"
 
     @app.task(name="late", shared=False)
@@ -187,9 +190,12 @@ def test_a_reply_to_a_client_that_has_left_expires(paxos_cluster, app, connect):
         return 7
 
     trace_task(task, "id", (), {}, {"id": "id", "reply_to": "gone"}, app=app)
+    worker = connect("worker")
+    paxos_cluster.advance(lifetime - 1)
+    sweep(worker)
     assert stored_queues(paxos_cluster) == ["celery:queue:gone"]
-    paxos_cluster.advance(62)
-    sweep(connect("worker"))
+    paxos_cluster.advance(3)
+    sweep(worker)
     assert stored_queues(paxos_cluster) == []
 
 

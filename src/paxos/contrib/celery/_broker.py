@@ -169,7 +169,7 @@ class PaxosTransport(virtual.Transport):
         return 0.0 if receive_for(asking, seconds) else seconds
 
     def _receivers(self) -> list[Receiver]:
-        receivers = [channel.receiver for channel in list(self.channels)]
+        receivers = [channel.receiver for channel in list(self.channels or ())]
         return [receiver for receiver in receivers if receiver is not None]
 
     def register_with_event_loop(self, connection: PaxosTransport, loop: Hub) -> None:

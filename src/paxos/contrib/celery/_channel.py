@@ -146,9 +146,8 @@ class Channel(virtual.Channel):
             self._replace_receiver()
 
     def _binding(self, queue: str, exchange: str, routing_key: str | None) -> Binding:
-        return Binding(
-            *self.typeof(exchange).prepare_bind(queue, exchange, routing_key or "", None)
-        )
+        kind: Any = self.typeof(exchange)
+        return Binding(*kind.prepare_bind(queue, exchange, routing_key or "", None))
 
     def queue_unbind(
         self, queue: str, exchange: Any = None, routing_key: str = "", *_: Any, **__: Any

@@ -26,6 +26,9 @@ from paxos.contrib.celery._store import CeleryStore
 _MAX_SLACK: Final = 0.5
 """Seconds by which a queue may outlast its `expires`, so that not each use is a write."""
 
+_MIN_REPLY_TTL: Final = 5.0
+"""Seconds that a reply waits, however short `expires` is. Its client may still be connecting."""
+
 _MAX_TIMERS: Final = 100
 """How many timers one sweep handles."""
 
@@ -118,7 +121,9 @@ class Lifetimes:
     def note_reply(self, queue: str, expires: float | None) -> None:
         """Count a task's reply as a use. If its queue has ended, the reply must expire too."""
         declaration = self._records.get(queue) or Declaration(auto_delete=True, expires=expires)
-        self._prolong(queue, declaration)
+        if declaration.expires is not None:
+            expires = max(declaration.expires, _MIN_REPLY_TTL)
+            self._prolong(queue, declaration._replace(expires=expires))
 
     def delete(self, queue: str, *, if_empty: bool) -> bool:
         """Delete a queue with its bindings. Return False if it should be empty, and is not."""
