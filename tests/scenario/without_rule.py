@@ -29,6 +29,7 @@ from paxos._engine.client.caller import Caller
 from paxos._engine.cluster.bootstrap import Bootstrapper
 from paxos._engine.cluster.identity import ClusterPin
 from paxos._engine.cluster.rollback_detection import PeerDisks
+from paxos._engine.leadership.wall_clocks import MajorityClock
 from paxos._engine.log_service import LogService
 from paxos._engine.peers.gate import PeerGate
 from paxos._engine.replication.thrifty import Thrifty
@@ -59,6 +60,7 @@ REAL: tuple[type[Any], ...] = (
     Log, LogProposer, LogNode, LogMachine, ReadLeases, Replica, KeyValueMachine, Changes,
     PeerDisks, Caller, LeaseClient, Ticker, Objects, Bootstrapper, Thrifty, LogService,
     AccessPolicy, Authenticator, ClientGate, ClusterPin, ConnectionLimit, PeerGate, EffectHost,
+    MajorityClock,
 )  # fmt: skip
 
 BREAKAGES = {**LOG_MUTANTS, **MUTANTS}

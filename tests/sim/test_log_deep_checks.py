@@ -108,7 +108,8 @@ def test_a_release_must_acknowledge_an_abandoned_command(client, first, below, v
 def test_only_an_urgent_command_may_overtake_a_refused_one(client, first, priority):
     client.checker.heard(Overloaded(first.call.number))
     client.send(client.begin(2, priority), 1)
-    assert bool(client.verdicts.broken) == (priority in (Priority.NORMAL, Priority.RELEASE))
+    violated = {broke.invariant for broke in client.verdicts.broken}
+    assert ("clients-keep-order" in violated) == (priority in (Priority.NORMAL, Priority.RELEASE))
 
 
 @pytest.mark.parametrize(("sequence", "violations"), [(0, 0), (1, 1)])

@@ -15,6 +15,7 @@ from paxos.objects._machine.history import HistoryStore
 from paxos.objects._machine.keys import KeyStore
 from paxos.objects._machine.locks import LockStore
 from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.many_keys import ManyKeys
 from paxos.objects._machine.records import QueuedClaim, RawChange, Stored, Taken
 from paxos.objects._machine.state import Wait
 from paxos.objects._machine.timers import TimerStore
@@ -214,3 +215,13 @@ class TrustsReadOnlyTransactions(Objects):
     def query(self, query: bytes) -> bytes:
         is_validation = query[1:].startswith(Objects.is_current.encoded_name)
         return super().query(Objects.is_current.call({}).payload if is_validation else query)
+
+
+class HidesChangesBetweenPages(Objects):
+    """Answers each page as if the object had not changed since the previous one."""
+
+    @query
+    def values_since(
+        self: ManyKeys, name: str, kind: str, keys: list[bytes], number: int
+    ) -> tuple[int | None, list[bytes | None]] | None:
+        return number, self.get_many(name, kind, keys)
