@@ -132,6 +132,10 @@ SIMULATIONS_OF_LOGS = tuple(
     for first in range(FIRST_SEED, FIRST_SEED + LOG_SEEDS, SLICE)
 )
 
+_ONCE_SIMULATION = f"{_LOG_SIMULATION} --plan once"
+
+SIMULATIONS_OF_RECORDS = tuple(f"{command} --plan once" for command in SIMULATIONS_OF_LOGS)
+
 SEQUENCE_SEEDS = 500
 SEQUENCE_SLICE = 125
 SEQUENCE_KINDS = {
@@ -308,6 +312,8 @@ FEATURES = """\
 | locks, watches and transactions of the objects | | | yes | | | yes |
 | job delivery | | | yes | | yes | yes |
 | the asyncio client of those features | | | stand-in | | jobs only | yes |
+| commands that run once, edits between restarts, and the boundary | | | yes | | | |
+| commands and queries that hang | | | stand-in | | | |
 | timers and outboxes | | | yes | | yes | |
 | SQLite and its migrations | | | | | yes | |
 | bad deploys, `try-deploy` and `repair` | | | | | yes | |
@@ -318,7 +324,7 @@ FEATURES = """\
 | a blocked process | | | stand-in | | stand-in | |
 | low memory, slow DNS, slow queries and a read-only root | | | | | stand-in | |
 | **No checker:** TLS, TCP, disk threads and forks | | | | | | |
-| **No checker:** commands that hang or crash | | | | | | |
+| **No checker:** commands that crash their process | | | | | | |
 | **No checker:** `paxos node`, its output, and HTTP | | | | | | |
 | **No checker:** upgrades from other releases | | | | | | |
 | **No checker:** `blocking`, `contrib` and `paxos-etcd` | | | | | | |
@@ -470,12 +476,12 @@ def _simulations(results: Results) -> str:
     return _table(headers, rows)
 
 
-def _simulations_of_logs(slices: Results) -> str:
+def _simulations_of_logs(slices: Results, options: str = _LOG_SIMULATION) -> str:
     total: Result = {"runs": 0, "effects": 0, "seconds": 0.0, "failures": []}
     for result in slices.values():
         for field in total:
             total[field] += result[field]
-    command = f"sim --first-seed {FIRST_SEED} --seeds {LOG_SEEDS} {_LOG_SIMULATION}"
+    command = f"sim --first-seed {FIRST_SEED} --seeds {LOG_SEEDS} {options}"
     table = _simulations({command: total})
     if not total["failures"]:
         return table
@@ -486,9 +492,13 @@ def _simulations_of_logs(slices: Results) -> str:
     return f"""\
 {table}
 
-**These seeds fail.** `paxos sim --seed SEED {_LOG_SIMULATION}` repeats one.
+**These seeds fail.** `paxos sim --seed SEED {options}` repeats one.
 
 {_table(("violated", "seeds"), rows)}"""
+
+
+def _simulations_of_records(slices: Results) -> str:
+    return _simulations_of_logs(slices, _ONCE_SIMULATION)
 
 
 def _rules_of_logs(results: Results) -> str:
@@ -628,6 +638,9 @@ CHAPTERS = {
     ),
     "simulations-of-logs": Chapter(
         "Simulation: the log", SIMULATIONS_OF_LOGS, _simulations_of_logs
+    ),
+    "simulations-of-records": Chapter(
+        "Simulation: commands that run once", SIMULATIONS_OF_RECORDS, _simulations_of_records
     ),
     "refinement": Chapter(
         "Each slot is single-decree Paxos",

@@ -629,10 +629,10 @@ def _add_sim(commands: Subparsers) -> None:
     )
     cluster.add_argument(
         "--plan",
-        choices=("mixed", "long", "consensus", "objects", "timers", "space"),
+        choices=("mixed", "long", "consensus", "objects", "timers", "space", "once"),
         help="with --kind log: long runs with many faults, or short ones that stress consensus or "
-        "shared objects; timers: long runs of a class with timers; space: long runs on small disks "
-        "(default: mixed)",
+        "shared objects; timers: long runs of a class with timers; space: long runs on small "
+        "disks; once: short runs of a class whose commands run once (default: mixed)",
     )
     text = "with --kind log --seed N: keep only these parts of the run: 1,4,9, or none"
     _add(cluster, "--parts LIST", text, type=number_list)

@@ -13,8 +13,8 @@ from paxos.proof.rules.rule import Rule
 
 FILES = (
     *("roles", "memory", "progress"),
-    *("log", "bootstrap", "members", "reads", "replicas", "locks", "jobs", "_timers"),
-    *("_downtime", "lease_client", "overload", "connections", "access", "worlds"),
+    *("log", "bootstrap", "members", "reads", "replicas", "_once", "locks", "jobs"),
+    *("_timers", "_downtime", "lease_client", "overload", "connections", "access", "worlds"),
 )
 """The Markdown files, in reading order."""
 
@@ -24,6 +24,11 @@ CHAPTERS: tuple[tuple[str, tuple[Rule, ...]], ...] = tuple(
 """The rules by chapter: first those for a single decision, then those that a log adds."""
 
 RULES: tuple[Rule, ...] = tuple(rule for _, rules in CHAPTERS for rule in rules)
+
+RULES_OF_RECORDS = frozenset(
+    rule.id for rule in RULES if any(name.startswith("_once.") for name in rule.log_classes)
+)
+"""The IDs of the rules that matter only if commands run once."""
 
 BELIEFS: dict[str, str] = dict(
     sorted((belief for rule in RULES for belief in rule.beliefs), key=lambda pair: int(pair[0][1:]))

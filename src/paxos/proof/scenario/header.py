@@ -86,6 +86,7 @@ _OF_ONE_DECISION: Parsers = {
 _OF_A_LOG: Parsers = {
     "spares": _parse_nodes,
     "breaks": str,
+    "release": str,
     **_numbers_of(LogCluster),
     **dict.fromkeys(OVERRIDES, parse_count),
 }

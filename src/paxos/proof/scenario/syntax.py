@@ -165,6 +165,7 @@ _FIELDS: dict[str, tuple[Callable[[Any], str], Callable[[str], Any]]] = {
     "NAME": (str, str),
     "PLACE": (str, parse_count),
     "BYTES": (str, parse_count),
+    "COUNT": (str, parse_count),
     "START": (str, parse_count),
     "KIND": (str, str),
     "SENDER>RECIPIENT": (">".join, _parse_link),

@@ -238,6 +238,30 @@ OF_SHARED_OBJECTS = (
     ),
 )
 
+_OF_RECORDS = (
+    Invariant(
+        "results-stay-true",
+        always=(
+            "A command that runs once takes effect on the state that it saw, with the result that "
+            "its client got, and no restart or edit changes that. A failed one has no effect."
+        ),
+        source="paxos.state_machine._once",
+        sometimes="A command takes effect under an older release than the one before it.",
+    ),
+    Invariant(
+        "queries-see-chosen",
+        always="No query sees a change that is not chosen.",
+        source="paxos._engine.calls.class_queries",
+        sometimes="A query of a class that runs once is answered.",
+    ),
+    Invariant(
+        "records-are-whole",
+        always="No two records have the same ID, so the parts of one never complete another.",
+        source="paxos.state_machine._once",
+        sometimes="A node loads a snapshot from between the parts of a record.",
+    ),
+)
+
 _OF_CONNECTIONS = (
     Invariant(
         "peers-are-checked",
@@ -447,6 +471,7 @@ OF_A_LOG = (
         source="paxos.log.messages: TakeOver",
         sometimes="The target of a leadership transfer becomes the leader.",
     ),
+    *_OF_RECORDS,
     *_OF_CONNECTIONS,
     *OF_SHARED_OBJECTS,
 )

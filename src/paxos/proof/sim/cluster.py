@@ -19,6 +19,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.proof.scenario import abstract_time, commands, trace
 from paxos.proof.scenario.commands import Ending, Instruction, OfLink, OfNode
 from paxos.proof.scenario.trace import TraceEvent
+from paxos.proof.sim._code_jobs import UserJob
 from paxos.proof.sim.log import commands as of_a_log
 from paxos.proof.sim.process import SimulatedProcess
 from paxos.proof.sim.server import Nodes, Server, Surroundings
@@ -178,6 +179,28 @@ class Stage:
         _, process = self._up(command.node_id)
         process.is_stopping = True
         self._begin(command).feed((outbox.Stop(),))
+
+    # The user's code.
+
+    def _compute(self, command: of_a_log.Compute) -> None:
+        job = self._take_job(command)
+        self._begin(command).compute(job, command.count)
+
+    def _stall(self, command: of_a_log.Stall) -> None:
+        job = self._take_job(command)
+        self._begin(command).stall(job, command.count)
+
+    def _take_job(self, command: of_a_log.Compute | of_a_log.Stall) -> UserJob:
+        _, process = self._up(command.node_id)
+        if command.thread not in process.code_jobs:
+            remedy = "hang it first, since jobs otherwise end immediately"
+            raise MisuseError(f"{command.node_id} has no such job: {remedy}")
+        return process.code_jobs.pop(command.thread)
+
+    def _deploy(self, command: of_a_log.Deploy) -> None:
+        self.known(command.node_id)
+        self.nodes.deploy(command.node_id, command.release)
+        self._begin(command)
 
     # Time.
 

@@ -12,6 +12,7 @@ from paxos.proof.scenario.trace import Broke, TraceEvent
 from paxos.proof.sim.claims import surprise
 from paxos.proof.sim.decision.application import Application
 from paxos.proof.sim.faults import Fault
+from paxos.proof.sim.log._shop_workload import ShopWorkload
 from paxos.proof.sim.log.plan import LogPlan, LogSimOptions
 from paxos.proof.sim.log.short_plan import plan_of_seed
 from paxos.proof.sim.log.workload import LogWorkload
@@ -65,6 +66,12 @@ class RunOutcome:
         return self.histories.get("kv", ())
 
 
+def _driver_of(run: Run, plan: Plan | LogPlan) -> Application | LogWorkload:
+    if not isinstance(plan, LogPlan):
+        return Application(run, plan)
+    return LogWorkload(run, plan) if plan.cluster.release is None else ShopWorkload(run, plan)
+
+
 def simulate(
     seed: int,
     options: SimOptions,
@@ -81,7 +88,7 @@ def simulate(
     else:
         plan = draw_plan(seed, options)
     run = Run(plan)
-    driver = LogWorkload(run, plan) if isinstance(plan, LogPlan) else Application(run, plan)
+    driver = _driver_of(run, plan)
     violations = run.verdicts.broken  # the checkers append to this list during the run
     try:
         run.begin(driver, listen)

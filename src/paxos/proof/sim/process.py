@@ -9,6 +9,7 @@ from paxos._engine.events import AnyTask, JobDone
 from paxos.log.slots import LogState
 from paxos.node import DurableState
 from paxos.proof.scenario.trace import Question, TraceEvent
+from paxos.proof.sim._code_jobs import UserJob
 from paxos.service import ClientService, Save
 
 State: TypeAlias = DurableState[str] | LogState[bytes]
@@ -51,6 +52,9 @@ class SimulatedProcess:
 
     unreported: deque[JobDone] = field(default_factory=deque[JobDone])
     """Completed disk work, including saves, that has not been reported to the node yet."""
+
+    code_jobs: dict[str, UserJob] = field(default_factory=dict[str, UserJob])
+    """The jobs of the user's code that may still end, by thread."""
 
     asked_to_save_at: float | None = None
     """When the node requested its pending save, on its own clock. The save may have been queued

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, NamedTuple, Protocol, cast
 
-from paxos._engine.events import AnyTask, JobDone, Restore
+from paxos._engine.events import Abandon, AnyTask, CodeJob, JobDone, Restore
 from paxos.durable.errors import StorageError
 from paxos.errors import FaultError, MisuseError
 from paxos.machine import Tick
@@ -25,6 +25,14 @@ from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.commands import Ending, Instruction
 from paxos.proof.scenario.trace import AnyEnvelope, TraceEvent
 from paxos.proof.sim import disk_state
+from paxos.proof.sim._code_jobs import (
+    ABANDONED,
+    CodeBegan,
+    UserJob,
+    perform_job,
+    size_of,
+    thread_of,
+)
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.disk_state import SECTOR_BYTES, DiskState
 from paxos.proof.sim.log.cluster import LogCluster
@@ -84,6 +92,10 @@ class Nodes(Protocol):
         """Record the arrival of a message, and return the resulting inputs for the node."""
         server.watch(trace.Arrived(envelope))
         return (envelope,)
+
+    def deploy(self, node_id: str, release: str) -> None:
+        """Choose the code of a node's next start. Raises `MisuseError` if there is no such code."""
+        raise MisuseError("only a log has releases: remove the deploy command")
 
     def measurements(self, server: Server) -> Iterable[object]:
         """Return the inputs that tell a node how full its disk is."""
@@ -346,6 +358,9 @@ class Server(World[State]):
         self._count()
         if self.process is None:
             return
+        if isinstance(job, CodeJob | Abandon):
+            self._begin_code(self.process, job)
+            return
         if not isinstance(job, Restore):
             self.process.works.append(job)
             return
@@ -383,6 +398,38 @@ class Server(World[State]):
             around.ring(self.node_id)
             if self.process is not process:
                 raise _CrashedError
+
+    # The user's code.
+
+    def _begin_code(self, process: SimulatedProcess, task: CodeJob | Abandon) -> None:
+        """Like disk work, a job ends at once, unless the node hangs."""
+        job = cast("UserJob", task.job if isinstance(task, Abandon) else task)
+        thread = thread_of(job)
+        if isinstance(task, Abandon):
+            if process.code_jobs.pop(thread, None) is not None:
+                process.code_jobs[ABANDONED] = job
+        elif self.hangs:
+            job.running = 0
+            process.code_jobs[thread] = job
+            self.watch(CodeBegan(self.node_id, job))
+        else:
+            self._run_code(job, size_of(job))
+            process.unreported.append(JobDone(job))
+
+    def compute(self, job: UserJob, count: int) -> None:
+        """End a job after this many calls, or after all if `count` is 0."""
+        self._run_code(job, count or size_of(job))
+        self.feed((JobDone(job),))
+
+    def stall(self, job: UserJob, count: int) -> None:
+        """Run this many calls of a job, and never end the next one, if there is one."""
+        if self._run_code(job, count):
+            job.running = count
+        else:
+            self.feed((JobDone(job),))
+
+    def _run_code(self, job: UserJob, count: int) -> bool:
+        return perform_job(job, count, seed=f"{self.node_id} {self._around.effects}")
 
     # Disk work.
 

@@ -11,7 +11,7 @@ from paxos._engine.client.operations import PendingOperation, Priority
 from paxos._wire.rpc import Declined, LogCall, Overloaded, Submit, Unclear
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.calls import Calls, ClientConnection, ClientTransport
-from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
+from paxos.proof.sim.log.key_value import KeyValueAsk
 from paxos.proof.sim.log.nodes import session_limits
 from paxos.proof.sim.plan import rng_for
 
@@ -63,7 +63,7 @@ class BurstClient(ClientTransport):
             verbs.append("fail")
         verb = self._rng.choice(verbs)
         value = None if verb == "get" else f"v{next(self._values)}{self._padding}"
-        command = encode_ask(KeyValueAsk(verb, "burst", value))
+        command = self._calls.command_of(KeyValueAsk(verb, "burst", value))
         return PendingOperation(Submit(0, b""), command, priority=self._rng.choice(PRIORITIES))
 
     def _close_session(self) -> None:

@@ -32,6 +32,7 @@ from paxos.proof.sim.log._client_checker import ClientChecker
 from paxos.proof.sim.log.cluster import CLUSTER_NAME
 from paxos.proof.sim.log.commands import CallNode
 from paxos.proof.sim.log.connection_checker import ClientTraits, ConnectionChecker, ConnectionRecord
+from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
 from paxos.proof.sim.log.nodes import LogNodes, certificate_of
 from paxos.proof.sim.log.plan import ClientProfile, LogPlan
 from paxos.proof.sim.run import Run
@@ -83,6 +84,14 @@ class Calls:
     def server(self, node_id: str) -> Server:
         """Return the server of a node."""
         return self._run.stage.servers[node_id]
+
+    def query_of(self, ask: KeyValueAsk) -> bytes:
+        """Return the query that stands for this request in the cluster's class."""
+        return encode_ask(ask)
+
+    def command_of(self, ask: KeyValueAsk) -> bytes:
+        """Return the command that stands for this request in the cluster's class."""
+        return encode_ask(ask)
 
     def new_connection(self) -> int:
         """Return a number for a client's connection, by which a node tells clients apart."""

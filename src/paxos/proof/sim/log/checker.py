@@ -29,6 +29,7 @@ from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.cluster import Stage
 from paxos.proof.sim.log import commands
 from paxos.proof.sim.log._session_checker import SessionChecker
+from paxos.proof.sim.log._shop_checker import ShopChecker
 from paxos.proof.sim.log.change_checker import ChangeChecker
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.node_checker import NodeChecker
@@ -41,8 +42,10 @@ from paxos.service import Save
 from paxos.state_machine._calls.sessions import (
     ActivateVersion,
     ClientRequest,
+    ModeRequest,
     Origin,
     Outcome,
+    RecordPart,
     SessionID,
     Verdict,
     decode_request,
@@ -93,15 +96,16 @@ class LogChecker(Checker):
         self.ledger = Ledger(verdicts)
         self._reads = ReadChecker(stage, self.witness, self._cluster.terms, verdicts)
         self._nodes = NodeChecker(self.witness, verdicts)
+        has_records = self._cluster.release is not None
         self.observers = [
             self,
             self.ledger,
             self._reads,
             self._nodes,
-            StateChecker(stage, verdicts),
+            ShopChecker(stage, verdicts) if has_records else StateChecker(stage, verdicts),
             ChangeChecker(self.witness, self._cluster, verdicts),
         ]
-        if self._cluster.deep_checks:
+        if self._cluster.deep_checks and not has_records:
             self.observers.append(SessionChecker(session_limits(self._cluster), verdicts))
             self.observers.append(ReplicaComparer(stage, verdicts))
         if self._cluster.origins:
@@ -334,8 +338,9 @@ class LogChecker(Checker):
             case calls.Submit(_, data), calls.NotLeader() | calls.Overloaded() | calls.Declined():
                 self.ledger.refused(data)
             case calls.Ask(stale=False), calls.Answered(_, outcome):
-                # A query's `sequence` says how many slots its answer reflects.
-                self.ledger.read(node_id, outcome.sequence, applied_below_at_call)
+                if self._cluster.release is None:  # otherwise, `ShopChecker` checks the result
+                    # A query's `sequence` says how many slots its answer reflects.
+                    self.ledger.read(node_id, outcome.sequence, applied_below_at_call)
                 service = service_of(self._stage.servers[node_id])
                 if service is None or not service.leads:
                     self._verdicts.reach("reads-are-fresh")  # answered by a node that does not lead
@@ -485,9 +490,9 @@ class Ledger:
 
 
 def _is_from_leader(data: bytes) -> bool:
-    """Whether a leader proposes such a request on its own, to record the origin or the time."""
+    """Whether a leader proposes such a request on its own, such as the time or a record."""
     request = decode_request(data)
     if isinstance(request, ClientRequest) and request.command.startswith(MARK):
         names = Objects.record_time.encoded_name, Objects.record_clocks.encoded_name
         return request.command[2:].startswith(names)
-    return isinstance(request, ActivateVersion)
+    return isinstance(request, ActivateVersion | ModeRequest | RecordPart)

@@ -49,6 +49,7 @@ class SimulatedClient:
         """How many of the client's operations have succeeded."""
 
         self.line = ClientTransport(calls, rng)
+        self._calls = calls
         self._rng = rng
         self._time = calls.time
         self._profile = calls.plan.profile

@@ -13,6 +13,7 @@ from paxos.messages import Identity
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.rules.mutants import LOG_MUTANTS
 from paxos.proof.scenario.cluster import options_of
+from paxos.proof.sim.log._shop import check_release
 from paxos.quorum import Quorums
 
 CLUSTER_NAME = "simulated"
@@ -64,6 +65,9 @@ class LogCluster:
 
     typed: int = 0
     """The state machine: 0 for bytes, 1 for typed, 2 with shared objects, 3 with timers too."""
+
+    release: str | None = None
+    """In place of that, the initial release of a class that runs once. It needs `origins`."""
 
     changes: int = 0
     """How many changes are retained for watchers. Any value but 0 also makes result pages small."""
@@ -134,6 +138,8 @@ class LogCluster:
                 f"unknown behavior={self.behavior}: use 1 to {CURRENT_BEHAVIOR}, "
                 "or upgrade if a later release saved this scenario"
             )
+        if self.release is not None:
+            check_release(self.release)
         _ = self.initial, self.breakage  # validates the quorums and the rule
 
     def __str__(self) -> str:

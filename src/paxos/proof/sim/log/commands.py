@@ -27,6 +27,7 @@ from paxos.proof.scenario.syntax import MAX_VALUE_BYTES, parse_node_id, parse_va
 from paxos.proof.scenario.trace import AtNode
 from paxos.proof.sim.log.key_value import KeyValueAsk, decode_ask, encode_ask, is_ask
 from paxos.state_machine._calls import sessions
+from paxos.state_machine._fenced_calls import without_fences
 
 
 class Arrive(OfLink):
@@ -140,6 +141,29 @@ class PutBack(OfNode):
     start: int = 1
 
 
+class Compute(OfNode):
+    """End a job of the user's code: after `count` calls, or by default after all."""
+
+    form = "compute NODE commands|queries|abandoned [COUNT]"
+    thread: str
+    count: int = 0
+
+
+class Stall(OfNode):
+    """Run `count` calls of a job of the user's code. The next one never ends."""
+
+    form = "stall NODE commands|queries [COUNT]"
+    thread: str
+    count: int = 0
+
+
+class Deploy(OfNode):
+    """Give a node this release of the class that runs once, from its next start on."""
+
+    form = "deploy NODE NAME"
+    release: str
+
+
 OfALog: TypeAlias = (
     Arrive
     | CallNode
@@ -151,6 +175,9 @@ OfALog: TypeAlias = (
     | SetSpace
     | Measure
     | PutBack
+    | Compute
+    | Stall
+    | Deploy
 )
 
 _SHARED = {v: it for v, it in commands.FORMS.items() if v not in ("propose", "deliver", "timer")}
@@ -228,7 +255,7 @@ def _name(member: tuple[str, str, str]) -> str:
 def _words_of_payload(payload: bytes, of_objects: str) -> list[str]:
     """Format a command or query. A typed call appears as its method name, then its hex bytes."""
     if not is_ask(payload):
-        name, *_ = msgpack.decode(payload.removeprefix(MARK))  # an array, or a map by name
+        name, *_ = msgpack.decode(without_fences(payload).removeprefix(MARK))  # an array or a map
         return [of_objects, str(name), payload.hex()]
     f, key, value, expected = decode_ask(payload)
     if f == "put" and value and len(value) > MAX_VALUE_BYTES and not value.strip("."):
@@ -252,6 +279,12 @@ def words_of_request(data: bytes) -> list[str]:
             return ["submit", str(version), str(number)]
         case sessions.Migrate():
             raise AssertionError("no simulated machine has a database")
+        # Only a leader proposes the others, so they appear only in transcripts.
+        case sessions.RecordPart(first, index, count):
+            step = f"{first.ballot}.{first.node_id}.{first.number}"
+            return ["record", step, *([f"{index + 1}/{count}"] if count > 1 else [])]
+        case request:
+            return [str(request.__struct_config__.tag)]
 
 
 def _parse_call(words: Sequence[str]) -> LogCall:

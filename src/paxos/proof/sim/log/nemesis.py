@@ -18,7 +18,7 @@ from paxos.proof.scenario.commands import Ending, Link
 from paxos.proof.scenario.trace import AnyEnvelope
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.calls import Calls
-from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
+from paxos.proof.sim.log.key_value import KeyValueAsk
 from paxos.proof.sim.log.members import Administrator
 from paxos.proof.sim.log.plan import MEMBER_CHANGES, LogPlan
 from paxos.proof.sim.log.triggers import Disruption, Moment, Trigger
@@ -61,8 +61,6 @@ HEARTBEATS = (Heartbeat, HeartbeatAnswer)
 
 ENDINGS = {Disruption.POWER_CUT: Ending.POWER_TORN, Disruption.BLACKOUT: Ending.POWER_OLD}
 
-QUERY = rpc.Ask(0, encode_ask(KeyValueAsk("get", "probe")), False)
-
 
 class _Block(NamedTuple):
     """A link that carries nothing until a given time."""
@@ -86,6 +84,7 @@ class Nemesis:
         self._held: list[AnyEnvelope] = []
         self._sent = defaultdict[Link, dict[type, list[AnyEnvelope]]](dict)
         self._writes = count(1)
+        self._query = rpc.Ask(0, calls.query_of(KeyValueAsk("get", "probe")), False)
 
     @property
     def _is_active(self) -> bool:
@@ -124,7 +123,7 @@ class Nemesis:
             return
         if moment in READ_AT and node_id == self._run.stage.leaders.newest:
             for delay in (0.0, self._rng.uniform(0.0, 0.05)):
-                self._time.put_in(delay, self._calls.ask, node_id, QUERY)
+                self._time.put_in(delay, self._calls.ask, node_id, self._query)
         if moment in (Moment.PREPARE, Moment.ELECTED) and self._rng.random() < 0.3:
             self._release_held()
         for trigger in self._triggers:
@@ -196,7 +195,7 @@ class Nemesis:
             return False
         if self._rng.random() < 0.7:
             return False
-        call = self._rng.choice((QUERY, self._next_write(), rpc.AskForTransfer(0, leader)))
+        call = self._rng.choice((self._query, self._next_write(), rpc.AskForTransfer(0, leader)))
         self._time.put_in(0.0, self._calls.ask, leader, call)
         self._time.put_in(0.0, self._time.arrive, envelope)
         return True
@@ -231,10 +230,10 @@ class Nemesis:
             if node is None or not node.heartbeats.leads:
                 continue
             for _ in range(rng.choice((1, 1, 3))):
-                call = QUERY if rng.random() < 0.4 else self._next_write()
+                call = self._query if rng.random() < 0.4 else self._next_write()
                 self._time.put_in(rng.uniform(0.0, 0.01), self._calls.ask, node_id, call)
         if rng.random() < 0.3:
-            self._calls.ask(rng.choice(self._plan.node_ids), QUERY)
+            self._calls.ask(rng.choice(self._plan.node_ids), self._query)
 
     def _next_write(self) -> rpc.Submit:
         number = next(self._writes)
@@ -245,5 +244,5 @@ class Nemesis:
             operations.append("fail")
         operation = operations[number % len(operations)]
         padding = "." * self._plan.profile.padding if operation == "put" else ""
-        command = encode_ask(KeyValueAsk(operation, "probe", f"{number}{padding}"))
+        command = self._calls.command_of(KeyValueAsk(operation, "probe", f"{number}{padding}"))
         return rpc.Submit(0, encode_request(ClientRequest(None, number, 0, command)))

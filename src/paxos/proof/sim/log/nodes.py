@@ -19,7 +19,7 @@ from paxos._engine.capacity.headroom import Free
 from paxos._engine.cluster.identity import new_origin
 from paxos._engine.cluster.rollback_detection import PeerDisks
 from paxos._engine.leadership.wall_clocks import MajorityClock
-from paxos._engine.log_service import LogService
+from paxos._engine.log_service import LogService, controls_of
 from paxos._engine.pacing.defaults import LARGEST_COMMAND_BYTES
 from paxos._engine.peers.gate import IncarnationError
 from paxos._engine.replication.catch_up import catch_up
@@ -32,6 +32,7 @@ from paxos.codec._decision import MalformedError
 from paxos.durable import Owner
 from paxos.durable.errors import FullError
 from paxos.durable.segments import SECRET_BYTES
+from paxos.errors import MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import Configurations, Entry, Limits
 from paxos.log.log import Log
@@ -44,6 +45,7 @@ from paxos.proof.scenario.commands import Link
 from paxos.proof.scenario.trace import AnyEnvelope, TraceEvent
 from paxos.proof.sim.clock import WorkClock
 from paxos.proof.sim.disk_state import DiskState
+from paxos.proof.sim.log._shop import TIME_LIMIT, check_release, shop_of
 from paxos.proof.sim.log._wall_time import SimulatedWallClocks, WallTime
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Applied, Arrive, CopyRefused, LoseNewest, TookOn
@@ -166,6 +168,7 @@ class LogNodes(Nodes):
         self.max_clients = MANY_CLIENTS
         """How many clients the connection limit leaves room for at each node."""
 
+        self._releases = dict.fromkeys(cluster.node_ids, cluster.release)
         self._gates: dict[str, Gates] = {}
         self._handshakes = trace.Values[tuple[Identity, str], LogPeerHandshake]()
 
@@ -191,7 +194,15 @@ class LogNodes(Nodes):
 
     def open(self, identity: Identity, disk: SimulatedDisk) -> LogMemory:
         self._openings += 1
-        return LogMemory(self._own, identity, disk, self._openings, self._nonces, self.wall_time)
+        memory = LogMemory(self._own, identity, disk, self._openings, self._nonces, self.wall_time)
+        memory.release = self._releases[identity.node_id]
+        return memory
+
+    def deploy(self, node_id: str, release: str) -> None:
+        if self._own.release is None:
+            raise MisuseError("this log has no releases: add release=first to the first line")
+        check_release(release)
+        self._releases[node_id] = release
 
     def leave(self, server: Server, envelope: AnyEnvelope) -> None:
         self._sent[_kind_of(envelope)].appendleft(envelope)
@@ -309,6 +320,9 @@ class LogMemory:
     replica: Replica[KeyValueMachine]
     """The replica of the latest process. It is available even while that process starts."""
 
+    release: str | None = None
+    """The code of that process, if the cluster's class has releases."""
+
     def __init__(
         self,
         cluster: LogCluster,
@@ -396,19 +410,8 @@ class LogMemory:
         sizes = sizes_of(cluster)
         # `breakage.part` returns the given class, or the mutant that replaces it in this run.
         replica_class: Any = breakage.part(Replica[KeyValueMachine])
-        # Commands that declare that they validate first skip undo and checks, except on node B.
-        # Replicas are compared, so a wrong declaration shows up as a difference.
-        is_checked = self.identity.node_id == "B"
         replica = _watched(replica_class)(
-            machine_of(
-                cluster.typed,
-                breakage,
-                cluster.changes,
-                is_checked=is_checked,
-                version=cluster.features.objects,
-            ),
-            limits=session_limits(cluster),
-            window=store.window,
+            self._machine_class(), limits=session_limits(cluster), window=store.window
         )
         self.replica = replica
         replica.watch(self.identity.node_id, emit)
@@ -455,8 +458,24 @@ class LogMemory:
             aligned_snapshots=cluster.features.aligned_snapshots,
             unix_time=lambda: self._unix_time(service._now),  # pyright: ignore[reportPrivateUsage] - the node's clock
             clocks=self.clocks,
+            max_command_seconds=TIME_LIMIT,
         )
+        controls_of(service).requests.class_queries.supervisor.limit = TIME_LIMIT
         return service
+
+    def _machine_class(self) -> type[Any]:
+        if self.release is not None:
+            return shop_of(self.release)
+        cluster = self.cluster
+        # Commands that declare that they validate first skip undo and checks, except on node B.
+        # Replicas are compared, so a wrong declaration shows up as a difference.
+        return machine_of(
+            cluster.typed,
+            cluster.breakage,
+            cluster.changes,
+            is_checked=self.identity.node_id == "B",
+            version=cluster.features.objects,
+        )
 
     def _new_clocks(self, service: Callable[[], LogService[Any]]) -> MajorityClock:
         def members() -> Collection[str]:

@@ -34,8 +34,8 @@ T = TypeVar("T")
 MESSAGE_TYPES: tuple[type, ...] = (*LOG_MESSAGES, *get_args(Part))
 """The message types. Each can have its own probability of loss."""
 
-PLANS = ("mixed", "long", "consensus", "objects", "timers", "space")
-"""The kinds of plans. `short_plan` generates "consensus" and "objects"."""
+PLANS = ("mixed", "long", "consensus", "objects", "timers", "space", "once")
+"""The kinds of plans. `short_plan` generates "consensus", "objects" and "once"."""
 
 MEMBER_CHANGES = ("add", "remove", "replace", "renew", "shuffle", "several")
 CHANGES = (*MEMBER_CHANGES, "transfer", "activate")
@@ -186,6 +186,18 @@ class Overload:
     writers: Annotated[int, 1, 3, 8]
 
 
+@dataclass(frozen=True, slots=True)
+class Releases:
+    """When the nodes restart with other code. Times are in seconds."""
+
+    edits: int
+    """How often some or all nodes get an edited class."""
+
+    upgrade_at: float = 0.0
+    upgrade_lasts: float = 0.0
+    """If the first release is classic, when the nodes get one that runs once."""
+
+
 PlanPart: TypeAlias = cluster_plan.Period | cluster_plan.Injection | Turn | Trigger
 
 
@@ -240,6 +252,11 @@ class LogPlan(cluster_plan.AnyPlan):
 
     install_time: float = 0.0
     """The maximum extra time that a disk takes to open or install a fetched snapshot (seconds)."""
+
+    slow_jobs: float = 0.0
+    """The probability that a job of the user's code ends late, or never."""
+
+    releases: Releases | None = None
 
     @property
     def node_ids(self) -> tuple[str, ...]:

@@ -262,11 +262,12 @@ class ReadChecker:
         reply = replied.reply
         if read_point is None or not isinstance(reply, (calls.Answered, calls.Unchanged)):
             return
-        if isinstance(reply, calls.Answered) and isinstance(replied.question.call, calls.Ask):
+        server = self._stage.servers[replied.question.node_id]
+        has_slot = isinstance(replied.question.call, calls.Ask) and not store_of(server).release
+        if isinstance(reply, calls.Answered) and has_slot:
             applied_below = reply.outcome.sequence  # see `WatchedReplica.query`
         else:
-            # A long poll's reply does not say which slots it reflects, so take the upper bound.
-            server = self._stage.servers[replied.question.node_id]
+            # The reply of a long poll or a job does not name its slots, so take the upper bound.
             applied_below = store_of(server).replica.applied_below
         if applied_below < read_point:
             action = f"{replied.question.node_id} answers a query from slot {applied_below}"

@@ -11,9 +11,11 @@ from dataclasses import replace
 
 from paxos.log.messages import AcceptedIn, AcceptIn, ChosenBelow, Decisions
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
+from paxos.proof.rules.table import RULES_OF_RECORDS
 from paxos.proof.sim.faults import CLUSTER_WIDE, CUTS, Fault
 from paxos.proof.sim.log import plan as log_plan
-from paxos.proof.sim.log.plan import ClientProfile, LogPlan, LogSimOptions, Sharing, Turn
+from paxos.proof.sim.log._shop import CLASSIC_RELEASES, EDITS
+from paxos.proof.sim.log.plan import ClientProfile, LogPlan, LogSimOptions, Releases, Sharing, Turn
 from paxos.proof.sim.log.triggers import Disruption, Moment, Trigger
 from paxos.proof.sim.plan import (
     WINDOW,
@@ -47,6 +49,8 @@ def kind_of_plan(seed: int, options: LogSimOptions) -> str:
     """Return one of `PLANS`, other than "mixed"."""
     if options.plan != "mixed":
         return options.plan
+    if options.breaks in RULES_OF_RECORDS:
+        return "once"  # no other plan runs that code
     if log_plan.draw_log_plan(seed, options).overload is not None:
         return "long"  # these are too rare to skip
     return MIX[seed % len(MIX)]
@@ -57,8 +61,8 @@ def plan_of_seed(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKEN
     kind = kind_of_plan(seed, options)
     if kind in {"long", "timers", "space"}:
         return log_plan.draw_log_plan(seed, options, mutants)
-    draw = _draw_consensus_plan if kind == "consensus" else _draw_objects_plan
-    plan = draw(rng_for(seed, kind), seed, options, mutants)
+    draws = {"consensus": _draw_consensus_plan, "objects": _draw_objects_plan}
+    plan = draws.get(kind, _draw_once_plan)(rng_for(seed, kind), seed, options, mutants)
     return log_plan.with_numbered_parts(plan, options.parts)
 
 
@@ -215,6 +219,50 @@ def _draw_objects_plan(
         cluster = replace(cluster, session_window=rng.choice((4, 8, 16)))
         plan = _with_bursts(replace(plan, cluster=cluster))
     return plan
+
+
+def _draw_once_plan(
+    rng: random.Random, seed: int, options: LogSimOptions, mutants: Breakage
+) -> LogPlan:
+    """Generate a consensus plan for a class that runs once, and is edited between restarts."""
+    may_restart = Fault.KILL in options.faults
+    has_boundary = may_restart and rng.random() < 0.25
+    if has_boundary:  # an old copy would replay its calls with edited code
+        faults = tuple(fault for fault in options.faults if fault is not Fault.STALE_DATA_DIR)
+        options = replace(options, faults=faults)
+    plan = _draw_consensus_plan(rng, seed, options, mutants)
+    cluster = replace(
+        plan.cluster,
+        typed=0,
+        release=rng.choice(CLASSIC_RELEASES if has_boundary else EDITS),
+        origins=1,
+        batch=max(plan.cluster.batch, 2),
+        sessions=rng.choice((3, 4, 100, 100)),
+        piece=4096,
+    )
+    plan = replace(
+        plan,
+        cluster=cluster,
+        profile=replace(plan.profile, pace=0.07, pipeline=3, silence=rng.choice((0.1, 0.1, 0.3))),
+        probe_pace=0.3,
+        turns=plan.turns[::2],
+        triggers=plan.triggers[:6],
+        slow_jobs=rng.choice((0.05, 0.2, 0.5)) if Fault.SLOW in options.faults else 0.0,
+    )
+    if not may_restart:
+        return plan
+    releases = Releases(edits=rng.choice((0, 2, 4)))
+    plan = replace(plan, faults=_including(Fault.KILL, plan.faults), releases=releases)
+    return _with_upgrade(rng, plan, releases) if has_boundary else plan
+
+
+def _with_upgrade(rng: random.Random, plan: LogPlan, releases: Releases) -> LogPlan:
+    """Upgrade a classic class, and change no members meanwhile: one could have the old code."""
+    releases = replace(releases, upgrade_at=instant(rng.uniform(0.6, 1.2)), upgrade_lasts=0.4)
+    end = instant(releases.upgrade_at + releases.upgrade_lasts)
+    turns = [it for it in plan.turns if it.at > end or it.what not in log_plan.MEMBER_CHANGES]
+    triggers = [it for it in plan.triggers if it.at > end or it.disruption is not Disruption.CHANGE]
+    return replace(plan, releases=releases, turns=tuple(turns), triggers=tuple(triggers))
 
 
 def _draw_base(

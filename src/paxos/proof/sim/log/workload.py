@@ -5,7 +5,7 @@ The limits below are measured in election timeouts ("windows").
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import cast
+from typing import ClassVar, cast
 
 from paxos._wire import rpc as calls
 from paxos._wire.rpc import Answered, LogReply
@@ -33,7 +33,7 @@ from paxos.proof.sim.log._small_disks import SmallDisks
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.clients import KeyValueClient, SimulatedClient
 from paxos.proof.sim.log.histories import Histories
-from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
+from paxos.proof.sim.log.key_value import KeyValueAsk
 from paxos.proof.sim.log.members import Administrator
 from paxos.proof.sim.log.nemesis import Nemesis
 from paxos.proof.sim.log.nodes import service_of
@@ -46,7 +46,7 @@ from paxos.proof.sim.log.visitors import Visitors
 from paxos.proof.sim.plan import CALM, Outage, rng_for
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.timeline import Action
-from paxos.state_machine._calls.sessions import ClientRequest, encode_request
+from paxos.state_machine._calls.sessions import SUCCESSES, ClientRequest, encode_request
 from paxos.store._disk_tasks import AddChunk, AddPiece, InstallFetched, OpenFetched
 
 WINDOWS_TO_WRITE = 40.0
@@ -74,6 +74,9 @@ WINDOWS_TO_DRAIN = TIMEOUTS_TO_READ + 1.0
 class LogWorkload:
     """The `Driver` of a log's run, which keeps the nodes busy."""
 
+    _calls_class: ClassVar[type[Calls]] = Calls
+    _client_class: ClassVar[type[SimulatedClient]] = KeyValueClient
+
     def __init__(self, run: Run, plan: LogPlan) -> None:
         self.run = run
         self.plan = plan
@@ -82,7 +85,7 @@ class LogWorkload:
         self.hang_ups = plan.hang_ups
         """The probability that a message between two nodes breaks their connection."""
 
-        self.calls = Calls(run, plan)
+        self.calls = self._calls_class(run, plan)
         self.members = Administrator(run, plan, self.calls)
         self.may_lose = self.members.may_lose
         """Takes a node ID, and tells whether quorums would remain if that node lost its disk."""
@@ -98,7 +101,8 @@ class LogWorkload:
         ]
         rng = rng_for(plan.seed, "clients")
         self.clients: list[SimulatedClient] = [
-            KeyValueClient(n, rng, self.calls, self.histories) for n in range(plan.profile.clients)
+            self._client_class(n, rng, self.calls, self.histories)
+            for n in range(plan.profile.clients)
         ]
         # `pipes` models the connections between nodes, and `sharing` uses the shared objects.
         self.pipes = None if plan.hardware is None else Pipes(run, plan.hardware)
@@ -131,7 +135,8 @@ class LogWorkload:
             write_largest_value(self.calls)
         if self.plan.has_small_disks:
             SmallDisks(self.run, self.plan).begin()
-        Visitors(self.run, self.plan, self.calls).begin()
+        if self.plan.cluster.release is None:
+            Visitors(self.run, self.plan, self.calls).begin()
         return (self.members.act,)
 
     def transmit(self, envelope: AnyEnvelope) -> None:
@@ -223,7 +228,7 @@ class LogWorkload:
         If the leader is paused, the query is the first input that it handles on resuming.
         """
         at = max(self.time.now, self.time.schedules[node_id].paused_until)
-        query = calls.Ask(0, encode_ask(KeyValueAsk("get", "k0")), False)
+        query = calls.Ask(0, self.calls.query_of(KeyValueAsk("get", "k0")), False)
         self.time.put(at, self.calls.ask, node_id, query, first=True)
         if self.time.rng.random() < 0.1:
             self.time.put(at, self.calls.ask, node_id, calls.AskForTransfer(0, node_id), first=True)
@@ -335,12 +340,13 @@ class LogHealing:
             node = run.node(node_id)
             if node is not None and node_id not in self.unhealthy and node.heartbeats.leads:
                 self._writes += 1
-                ask = encode_ask(KeyValueAsk("put", "last", str(self._writes)))
+                ask = self._driver.calls.command_of(KeyValueAsk("put", "last", str(self._writes)))
                 data = encode_request(ClientRequest(None, self._writes, 0, ask))
                 self._driver.calls.ask(node_id, calls.Submit(self._writes, data), self._answered)
 
     def _answered(self, reply: LogReply) -> None:
-        if isinstance(reply, Answered) and self._written is None:
+        is_success = isinstance(reply, Answered) and reply.outcome.verdict in SUCCESSES
+        if is_success and self._written is None:
             self._written = self._checker.ledger.applied_below
             self._run.time.changes += 1
 
