@@ -2,13 +2,14 @@
 
 import asyncio
 import logging
+import shutil
 from uuid import uuid4
 
 import pytest
 
 from boundary.kit import restored, run_old_release
 from boundary.old_classes import Order, Shop, Stamps, Tally
-from paxos import FaultError
+from paxos import FaultError, MisuseError
 from paxos.objects import connect
 from paxos.objects._machine.machine import Objects
 from paxos.runtime import RefusedError, create_backup
@@ -325,3 +326,14 @@ async def test_a_member_that_has_missed_old_calls_gets_the_sealed_state_instead(
         await nodes.start("C", HoardingShop)
         await nodes.until_converted("C")
         assert await nodes.ask(Shop.everything.call(), "C") == SHOP
+
+
+@in_event_loop
+async def test_an_empty_cluster_with_records_tells_classic_code_how_to_start_anew(old):
+    async with old("alone") as nodes:
+        shutil.rmtree(nodes.root / "A")
+        await nodes.start("A", Tally)
+        await until(lambda: nodes.servers["A"].cluster_id)
+        await nodes.stop("A")
+        with pytest.raises(MisuseError, match="create the cluster anew"):
+            await nodes.start("A", ClassicTally)

@@ -33,7 +33,7 @@ Stage: TypeAlias = Literal["classic", "converting", "converted", "once"]
 ASK_INTERVAL: Final = 0.5
 PROPOSE_INTERVAL: Final = 1.0
 SAVE_INTERVAL: Final = 5.0
-"""Seconds after which a question to the members, a lost proposal or a failed snapshot is repeated."""
+"""Seconds after which a question, a lost proposal or a failed snapshot is repeated."""
 
 
 class Crossing:

@@ -12,7 +12,7 @@ from paxos.log.entries import Commands
 from paxos.messages import Proposal
 from paxos.runtime._driver.disk_thread import on_the_loop
 from paxos.runtime._recovery.earlier_state import copy_log
-from paxos.state_machine._calls.sessions import ClientRequest, decode_requests
+from paxos.state_machine._calls.sessions import ClientRequest, StartRecords, decode_requests
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.mode import Mode
 from paxos.state_machine._errors import is_from_signal, words
@@ -42,6 +42,15 @@ def keep_classic_state(disk: Disk, data_dir: Path, node_id: str) -> None:
             f"{data_dir / CLASSIC_STATE}: {error}. Free some disk space"
         ) from error
     log.info("%s keeps its state from before the conversion in %s", node_id, CLASSIC_STATE)
+
+
+def starts_with_records(store: LogStore) -> bool:
+    """Whether the first entry, which this log must still have, is known to start records."""
+    entries = [proposal.value for proposal in store.entries(0, 1)]
+    return any(
+        isinstance(entry, Commands) and StartRecords() in decode_requests(entry.commands)
+        for entry in entries
+    )
 
 
 def check_conversion(replica: Replica[StateMachine], store: LogStore) -> None:

@@ -36,6 +36,7 @@ from paxos.runtime._recovery.classic_state import (
     check_conversion,
     check_unedited,
     keep_classic_state,
+    starts_with_records,
 )
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import SessionLimits
@@ -197,18 +198,24 @@ def _check_class(
     """Before the replay, refuse a class that does not fit this log, and warn of its mistakes."""
     own = own_machine(replica.machine)
     check_identity(type(own))
-    _check_machine(store, data_dir, name_of(replica.machine))
     _check_mode(replica, store, cluster)
+    _check_machine(store, data_dir, name_of(replica.machine))
     for warning in [*collisions_of(own), *warnings_of(type(own))]:
         log.warning(warning)
 
 
 def _check_mode(replica: Replica[StateMachine], store: LogStore, cluster: Cluster) -> None:
-    """Refuse to start a new cluster with a class that may depend on running on every node."""
+    """Refuse a new cluster whose class must set its flag, or does not fit its first entry."""
     switch = executor_of(replica).switch
     is_new = not _has_commands(store) and not _is_joining(store, cluster)
     if switch.mode is Mode.HAS_ATTRIBUTES and (is_new or switch.why_no_replay):
         raise MisuseError(switch.why_classic)
+    if is_new and switch.mode is not Mode.ONCE and starts_with_records(store):
+        raise MisuseError(
+            "this cluster was created for a class that runs on its leader only, which this machine "
+            "does not. This node has no commands yet. If no other node has any, create the cluster "
+            "anew, with empty data directories"
+        )
 
 
 def _check_schema(machine: StateMachine) -> None:
