@@ -320,12 +320,13 @@ async def test_every_worker_learns_why_the_node_is_not_ready(tmp_path):
 
 @in_event_loop
 async def test_a_takeover_records_the_code_that_runs_and_not_a_newer_file(tmp_path, deploy):
+    classic = CLINIC.replace("    visits:", "    runs_on_every_node = True\n    visits:")
     async with hosts_of(tmp_path, "A") as hosts:
-        holder = await hosts.start("A", machine=deploy(CLINIC))
+        holder = await hosts.start("A", machine=deploy(classic))
         await until_ready(holder)
         before = fingerprints_of(holder.server.replica.machine)
-        other = await hosts.start("A", machine=deploy(CLINIC))
-        (tmp_path / "clinic.py").write_text(CLINIC.replace("note]", "note][-3:]"))
+        other = await hosts.start("A", machine=deploy(classic))
+        (tmp_path / "clinic.py").write_text(classic.replace("note]", "note][-3:]"))
         await holder.end()
         await holder_among([other])
         assert before

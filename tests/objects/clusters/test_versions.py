@@ -30,6 +30,7 @@ WRITES = [
 QUERIES = [
     Objects.catalog.call(None),
     Objects.changed_locks.call([("invoices", 0)]),
+    Objects.count_failed.call(None),
     Objects.delayed_page.call(*JOBS, None),
     Objects.delivery.call(1, 1),
     Objects.first_in_line.call("invoices"),
@@ -48,13 +49,16 @@ QUERIES = [
     Objects.page.call(*STOCK, None, 0),
     Objects.ready_page.call(*JOBS, None),
     Objects.ready_queues.call([JOBS]),
+    Objects.sample_keys.call(*STOCK),
     Objects.since.call(*STOCK, 0, b"b"),
     Objects.size.call(*STOCK),
     Objects.stats.call(*JOBS),
     Objects.time_left.call(*STOCK, BOLT),
     Objects.token_of.call(1, 1),
     Objects.tokens.call(1),
+    Objects.values_since.call(*STOCK, [BOLT], 0),
     Objects.view.call(*STOCK, 0, 0, b"b"),
+    Objects.waiting_counts.call([JOBS]),
 ]
 
 

@@ -89,7 +89,7 @@ def test_a_plain_instance_records_its_effects():
     rentals.rent("red", 5)
     rentals.swap("red", "blue")
     assert rentals.since["blue"] == NOON
-    assert rentals.timers.recorded() == {"blue": (60, Rentals.overdue.call("blue"))}
+    assert rentals.timers.recorded() == {"blue": (60, Rentals.overdue.call("blue", ""))}
     assert rentals.mail.recorded() == ["red is back"]
     assert Rentals().mail.recorded() == []
 
@@ -113,7 +113,7 @@ OVERDUE = Rentals.overdue.call("red")
         (lambda it: it.timers.cancel(None), "a str or an int"),
         (lambda it: it.timers.set("a", -1, OVERDUE), "non-negative"),
         (lambda it: it.timers.set("a", float("nan"), OVERDUE), "non-negative"),
-        (lambda it: it.timers.set("a", NOON, OVERDUE), "or a timedelta"),
+        (lambda it: it.timers.set("a", "soon", OVERDUE), "or a timedelta"),
         (lambda it: it.timers.set("a", 1, it.overdue), "the call of a command"),
         (lambda it: it.timers.set("a", 1, Rentals.time.call()), "the call of a command"),
         (lambda it: it.timers.set("a", 1, Objects.tick.call(0, 1)), "the call of a command"),
@@ -134,7 +134,7 @@ def test_a_wrong_use_is_explained(use, text):
     ("annotation", "values", "text"),
     [
         (Outbox, {}, "name the type"),
-        (Outbox[set[str]], {}, "no order"),
+        (Outbox[set[str]], {"runs_on_every_node": True}, "no order"),
         (Timers, {"it": None}, "remove the value"),
     ],
 )
@@ -213,6 +213,7 @@ def test_a_job_is_copied_when_it_is_put():
 
 def test_a_call_has_the_keys_of_a_dict_in_order_after_an_undo():
     class Large(TypedStateMachine):
+        runs_on_every_node = True
         items: dict[int, int] = dict.fromkeys(range(2000), 0)
         timers: Timers
 

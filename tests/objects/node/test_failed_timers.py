@@ -112,9 +112,13 @@ def test_timers_beyond_the_limits_are_only_logged(count, size):
     assert "cannot be kept" in logged(replica)[-1]
 
 
-def errors_of_a_node(count, caplog, seconds=0.0):
+class ClassicBilling(Billing):
+    runs_on_every_node = True
+
+
+def errors_of_a_node(count, caplog, seconds=0.0, machine=Billing):
     """Return the errors that a node logs if this many timers fail, within about `seconds`."""
-    with LocalCluster(Billing, nodes="A", seed=1) as cluster:
+    with LocalCluster(machine, nodes="A", seed=1) as cluster:
         for first in range(0, count, 50):
             cluster.call(Billing.subscribe.call(list(range(first, first + 50))))
             cluster.sleep(seconds * 50 / count)
@@ -132,8 +136,8 @@ def test_a_node_names_a_few_kept_timers_and_counts_the_rest(seconds, caplog):
     assert len(errors) < 10
 
 
-def test_a_node_names_every_timer_that_is_not_kept_in_a_few_records(caplog):
-    errors = errors_of_a_node(MAX_FAILED + 500, caplog)
+def test_a_classic_node_names_every_timer_that_is_not_kept_in_a_few_records(caplog):
+    errors = errors_of_a_node(MAX_FAILED + 500, caplog, machine=ClassicBilling)
     lost = [text for text in errors if "cannot be kept" in text]
     keys = re.findall(r"timers\[(\d+)\]", "".join(lost))
     assert sorted(map(int, keys)) == list(range(MAX_FAILED, MAX_FAILED + 500))
