@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from docs.pages import PAGES, ROOT, headings
+from paxos._engine.divergence.findings import MANUAL
 
 LINK = re.compile(r"\]\(([^)\s]+)\)|src=\"([^\"]+)\"")
 NAMED = re.compile(r"`((?:src|tests|docs|tools|benchmarks|examples)/[\w./-]+)")
@@ -71,3 +72,10 @@ def test_pages_that_messages_alerts_and_manifests_name_exist(directory: str) -> 
         for path, anchor in PAGE.findall(file.read_text(errors="replace")):
             assert (ROOT / path).exists(), f"{file} names {path}"
             assert not anchor or anchor in anchors(ROOT / path), f"{file}: no heading for {anchor}"
+
+
+def test_sections_that_messages_about_divergence_name_exist() -> None:
+    sources = "".join(file.read_text() for file in (ROOT / "src").rglob("*.py"))
+    named = set(re.findall(r"\{MANUAL\}#([\w-]+)", sources))
+    assert named
+    assert named <= anchors(ROOT / MANUAL)

@@ -23,7 +23,7 @@ EARLIER_STATE: Final = "earlier-state"
 PREVIOUS_COPY: Final = "previous-copy"
 """The subdirectory to which an earlier state and database move when another copy is needed."""
 
-MANUAL: Final = "docs/your-class/resolve-a-difference.md"
+MANUAL: Final = "docs/reference/classic-machines.md"
 """A message has the cause and the next step, in at most 60 words. This page has the rest."""
 
 
