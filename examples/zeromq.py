@@ -68,7 +68,7 @@ class Tickets(TypedStateMachine):
 
     numbers: dict[str, int]
 
-    @command(adds_data=True)
+    @command
     def draw(self, customer: str) -> int:
         """Return the customer's number, which is the next one if the customer is new."""
         return self.numbers.setdefault(customer, len(self.numbers) + 1)

@@ -107,7 +107,7 @@ from paxos.blocking import _green as green
 green.HUB_TIMEOUT = float(sys.argv[1])
 may_stop = green.unpatched("allocate_lock")()
 may_stop.acquire()
-stop_hub, sleep = green._stop_hub, time.sleep
+stop_hub, sleep = green.stop_hub, time.sleep
 events = []
 
 def stop_hub_late():
@@ -123,7 +123,7 @@ def count_polls(seconds):
         may_stop.release()
     sleep(seconds)
 
-green._stop_hub, time.sleep = stop_hub_late, count_polls
+green.stop_hub, time.sleep = stop_hub_late, count_polls
 thread = green.NativeThread(lambda: None, "test")
 thread.start()
 thread.join()
@@ -131,7 +131,7 @@ print("stopped" in events)
 """
 
 BLOCKED_QUERY = """
-from paxos.blocking._green import unpatched
+from paxos.runtime._process.native_threads import unpatched
 from paxos.sqlite._timer import NativeTimer
 
 query = unpatched("allocate_lock")()

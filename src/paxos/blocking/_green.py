@@ -17,7 +17,9 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from typing import Any, Final
+from typing import Final
+
+from paxos.runtime._process.native_threads import is_patched, stop_hub, unpatched
 
 POLL_INTERVAL: Final = 0.05
 """Seconds between two polls of the relay greenlet for callbacks from the native thread."""
@@ -29,23 +31,6 @@ HUB_TIMEOUT: Final = 5.0
 """Seconds that `join` waits for a thread's hub to stop, which a DNS lookup can delay."""
 
 LOGGERS: Final = ("asyncio", "paxos.objects", "paxos.runtime")
-
-
-def unpatched(name: str) -> Any:
-    """Return the unpatched version of this function of `_thread`."""
-    if "gevent.monkey" in sys.modules:
-        return sys.modules["gevent.monkey"].get_original("_thread", name)
-    if "eventlet.patcher" in sys.modules:
-        return getattr(sys.modules["eventlet.patcher"].original("_thread"), name)
-    return getattr(_thread, name)
-
-
-def _is_patched() -> bool:
-    """Whether threads or sockets are patched. If so, a native wait would block all greenlets."""
-    if "gevent" not in sys.modules and "eventlet" not in sys.modules:  # the fast path
-        return False
-    modules = socket.socket.__module__, _thread.start_new_thread.__module__
-    return any(module.startswith(("gevent", "eventlet")) for module in modules)
 
 
 def _wait_for_eof(green_socket: socket.socket) -> None:
@@ -64,16 +49,6 @@ def _wait_for_eof(green_socket: socket.socket) -> None:
             return
 
 
-def _stop_hub() -> None:
-    """Stop the current thread's hub, which would otherwise leak file descriptors."""
-    if "gevent" in sys.modules:
-        sys.modules["gevent"].get_hub().destroy(destroy_loop=True)
-    if "eventlet.hubs" in sys.modules:
-        hub = sys.modules["eventlet.hubs"].get_hub()
-        if hub.running:  # otherwise `abort` would start it, and never return
-            hub.abort(wait=True)
-
-
 class Wakeup:
     """Lets one thread or greenlet wait until another thread calls `set`."""
 
@@ -82,7 +57,7 @@ class Wakeup:
         self._lock: _thread.LockType | None = None
         self._reader: _socket.socket | None = None
         self._writer: _socket.socket | None = None
-        if _is_patched():  # a native lock would block all greenlets, and a green one is unsafe
+        if is_patched():  # a native lock would block all greenlets, and a green one is unsafe
             self._reader, self._writer = _socket.socketpair()
         else:
             self._lock = _thread.allocate_lock()
@@ -116,7 +91,7 @@ class NativeThread:
         self._target = target
         self._get_ident: Callable[[], int] = unpatched("get_ident")
         self._ident: int | None = None
-        self._is_green = _is_patched()
+        self._is_green = is_patched()
         self._relay_until = inf
         """When the relay greenlet may exit, which ends `join`."""
 
@@ -180,7 +155,7 @@ class NativeThread:
             # The process can segfault if it exits while this thread is inside a greenlet.
             self._relay_until = time.monotonic() + HUB_TIMEOUT
             try:
-                _stop_hub()
+                stop_hub()
             finally:
                 self._relay_until = time.monotonic()
 

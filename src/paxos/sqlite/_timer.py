@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from threading import TIMEOUT_MAX
 
-from paxos.blocking._green import unpatched
+from paxos.runtime._process.native_threads import unpatched
 
 
 class NativeTimer:
