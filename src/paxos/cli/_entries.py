@@ -8,12 +8,14 @@ from typing import Any, Final
 from msgspec import msgpack
 
 from paxos.cli.output import Output
-from paxos.codec._decision import UNREADABLE
+from paxos.codec._decision import UNREADABLE, MalformedError
 from paxos.log.entries import Change, Commands, Entry
 from paxos.runtime._data_dir.inspect import LogInspection
-from paxos.state_machine._calls.sessions import ClientRequest, Request, decode_requests
+from paxos.state_machine._calls.sessions import ClientRequest, RecordPart, Request, decode_requests
+from paxos.state_machine._evaluation.schema import SCHEMA
 from paxos.state_machine._fenced_calls import without_fences
 from paxos.state_machine._fingerprints.logged_calls import typed_name_of
+from paxos.state_machine._once.records import RecordStep, decode_record
 from paxos.state_machine._typed.versions import OBJECTS_MARK
 
 MAX_LENGTH: Final = 200
@@ -52,8 +54,20 @@ def _commands_in(entry: Entry[bytes]) -> list[dict[str, Any]]:
 def _described_request(request: Request | str) -> dict[str, Any]:
     if isinstance(request, ClientRequest):
         return _described(without_fences(request.command))
+    if isinstance(request, RecordPart) and request.count == 1:
+        with suppress(MalformedError, *UNREADABLE, LookupError):
+            steps = decode_record(request.data).steps
+            return {"name": "paxos.record", "arguments": [*map(_described_step, steps)]}
     kind = "invalid" if isinstance(request, str) else request.__struct_config__.tag
     return {"name": f"paxos.{kind}", "arguments": []}
+
+
+def _described_step(step: RecordStep) -> dict[str, object]:
+    """The log has the effects of a call that ran once, but neither its name nor its arguments."""
+    changes = msgpack.decode(step.changes) if step.changes else []
+    keys = {change[1][0] for change in changes} - {SCHEMA}
+    names = sorted(str(msgpack.decode(key)) for key in keys)
+    return {"outcome": step.verdict.name.lower(), "changed": names}
 
 
 def _described(command: bytes) -> dict[str, Any]:

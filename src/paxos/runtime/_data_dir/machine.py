@@ -1,17 +1,15 @@
 """Chooses the state machine for an existing log."""
 
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
 from paxos._engine.replication.catch_up import REPLAY_BYTES
-from paxos.codec._decision import MalformedError
 from paxos.durable import Owner
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands, Entry
 from paxos.messages import Proposal
-from paxos.state_machine._calls.sessions import ClientRequest, decode_request
+from paxos.state_machine._calls.sessions import ClientRequest, RecordPart, Request, decode_requests
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._disk.storage import STORAGE_DIR, Place
@@ -56,6 +54,8 @@ def _has_foreign_command(entries: Iterable[Entry[bytes]]) -> bool:
     """Whether the log has a command that neither the objects nor the built-in store know."""
     machine = KeyValues()
     for entry in entries:
+        if any(isinstance(request, RecordPart) for request in _requests(entry)):
+            return True  # only a user's class runs once
         for command in _client_commands(entry):
             if is_for_objects(command):
                 continue
@@ -82,12 +82,8 @@ def _entries(store: LogStore) -> Iterator[Entry[bytes]]:
 
 def _client_commands(entry: Entry[bytes]) -> list[bytes]:
     """Return the commands of an entry that are meant for the state machine."""
-    if not isinstance(entry, Commands):
-        return []
-    commands: list[bytes] = []
-    for data in entry.commands:
-        with suppress(MalformedError):
-            request = decode_request(data)
-            if isinstance(request, ClientRequest):
-                commands.append(request.command)
-    return commands
+    return [request.command for request in _requests(entry) if isinstance(request, ClientRequest)]
+
+
+def _requests(entry: Entry[bytes]) -> list[Request | str]:
+    return decode_requests(entry.commands) if isinstance(entry, Commands) else []

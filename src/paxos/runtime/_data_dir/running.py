@@ -20,6 +20,7 @@ from msgspec import msgpack
 from paxos._forks import close_descriptor, open_descriptor
 from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder
+from paxos.runtime._process.native_threads import unpatched
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._fenced_calls import is_for_objects
 from paxos.state_machine._replica.replica import Replica, executor_of
@@ -65,6 +66,9 @@ class RunningFile:
         self.call: RunningCall | None = None
         """The call that is running, or that has stopped the node."""
 
+        self._lock = unpatched("allocate_lock")()
+        """A command's thread may outlive the node, and must not write to a reused descriptor."""
+
         self._descriptor: int | None = None
         with suppress(OSError):
             self._descriptor = open_descriptor(directory / RUNNING_FILE, os.O_WRONLY | os.O_CREAT)
@@ -87,9 +91,10 @@ class RunningFile:
         self._write(_IDLE if call is None else _frame_of(call))
 
     def _write(self, data: bytes) -> None:
-        if self._descriptor is not None:
-            try:  # noqa: SIM105 - `suppress` would take as long as the write
-                os.pwrite(self._descriptor, data, 0)
+        with self._lock:
+            try:
+                if self._descriptor is not None:
+                    os.pwrite(self._descriptor, data, 0)
             except OSError:
                 pass
 
@@ -103,7 +108,8 @@ class RunningFile:
 
     def close(self) -> None:
         """Close the file, and keep it. Idempotent."""
-        descriptor, self._descriptor = self._descriptor, None
+        with self._lock:
+            descriptor, self._descriptor = self._descriptor, None
         if descriptor is not None:
             with suppress(OSError):
                 close_descriptor(descriptor)
