@@ -26,7 +26,7 @@ from paxos.state_machine._calls.sessions import ClientRequest, encode_request
 from paxos.state_machine._replica.replica import Replica
 from paxos.store import create_log_store, open_log_store
 from paxos.store._archive import Archive
-from support.ledger import Ledger, replace_number
+from support.ledger import Ledger, origin_for, replace_number
 
 TIMING = Timing(interval=0.5, window=2.0)
 SLOTS = 4
@@ -103,6 +103,7 @@ class Cluster:
         self._calls = 0
         configurations = configurations_of(names)
         options = {"value_bytes": 100, "snapshot_entries": 1000, "nonce": 0.5, **options}
+        options.setdefault("origin", origin_for(make))
         for name in names:
             self.archives[name] = new_archive(name, configurations, root, segment_bytes)
             store = self.archives[name].store

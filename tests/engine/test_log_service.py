@@ -28,7 +28,7 @@ from paxos.state_machine._replica.snapshots import Description, digest_of, encod
 from paxos.store import _snapshot_info as snapshot_info
 from paxos.store._disk_tasks import AddChunk, AddPiece, BeginFetch, BeginSnapshot, FinishSnapshot
 from paxos.store._task_results import TaskRefusedError
-from support.ledger import ALONE, Ledger, Node, StillLedger
+from support.ledger import ALONE, ClassicLedger, Ledger, Node, StillLedger
 
 NAMES = 2_000
 """In a ledger whose snapshot has several chunks."""
@@ -47,6 +47,20 @@ def test_a_command_is_answered_once_it_is_applied():
 
 def test_an_exception_in_a_command_is_reported_to_its_caller_and_logged():
     class Odd(Ledger):
+        @command
+        def divide(self, by: int) -> int:
+            return 1 // by
+
+    node = Node(Odd)
+    payload = Odd.divide.call(0).payload
+    reply = node.call(Submit(0, encode_request(ClientRequest(None, 0, 0, payload))))
+    assert reply.outcome.answer == b"ZeroDivisionError: division by zero"
+    assert "divide was undone" in node.notes
+    assert "return 1 // by" in node.notes
+
+
+def test_an_exception_in_a_classic_command_is_reported_only_by_its_name():
+    class Odd(ClassicLedger):
         @command
         def divide(self, by: int) -> int:
             return 1 // by
@@ -158,16 +172,31 @@ def test_catch_up_entries_are_sent_separately_from_live_traffic():
 # Snapshots of its own.
 
 
+class FullLedger(Ledger):
+    @command
+    def fill(self) -> None:
+        self.counts = {f"name-{number}": 1 for number in range(NAMES)}
+
+
+class ClassicFullLedger(FullLedger, ClassicLedger):
+    """A call goes into the log without a job."""
+
+
+class StillFullLedger(FullLedger, StillLedger):
+    """Its chunks are gathered in memory."""
+
+
 def filled(make, every):
     """Make a node whose state has several chunks, and that is about to take a snapshot."""
     node = Node(make, every=every)
-    node.service.replica.machine.counts = {f"name-{number}": 1 for number in range(NAMES)}
+    payload = make.fill.call().payload
+    node.call(Submit(0, encode_request(ClientRequest(None, 0, 0, payload))))
     while not (node.jobs or node.service._snapshot.is_gathering):
         node.add()
     return node
 
 
-@pytest.mark.parametrize("make", [Ledger, StillLedger])
+@pytest.mark.parametrize("make", [FullLedger, StillFullLedger])
 def test_commands_are_applied_while_the_disk_takes_a_snapshot(make):
     node = filled(make, every=3)
     while node.service._snapshot.is_gathering:
@@ -181,7 +210,7 @@ def test_commands_are_applied_while_the_disk_takes_a_snapshot(make):
 
 
 def test_a_machine_without_stable_snapshots_pauses_only_until_chunks_are_buffered():
-    node = filled(StillLedger, every=3)
+    node = filled(StillFullLedger, every=3)
     below = node.service.replica.applied_below
     assert node.add() is None
     assert node.service.replica.applied_below == below
@@ -193,7 +222,7 @@ def test_a_machine_without_stable_snapshots_pauses_only_until_chunks_are_buffere
 
 @pytest.mark.long
 def test_a_node_discarded_during_a_snapshot_applies_nothing_more():
-    node = filled(StillLedger, every=3)
+    node = filled(StillFullLedger, every=3)
     node.add()
     replica = node.service.replica
     below = replica.applied_below
@@ -202,7 +231,7 @@ def test_a_node_discarded_during_a_snapshot_applies_nothing_more():
     assert replica.applied_below == below
 
 
-class CuriousLedger(StillLedger):
+class CuriousLedger(StillFullLedger):
     @query
     def guess(self, count: int) -> int:
         """Change the state for a moment, which makes Python move the items of the dict."""
@@ -225,7 +254,7 @@ def test_a_stale_query_changes_no_snapshot_that_is_being_taken():
 
 def test_a_snapshot_that_ran_out_of_space_is_retried_only_at_the_next_interval():
     """Each try fills the disk to the last byte, and the log needs room, too."""
-    node = filled(Ledger, every=5)
+    node = filled(FullLedger, every=5)
     (job,), node.jobs = node.jobs, []
     node.give(JobDone(job, error=TaskRefusedError("the disk is full")))
     node.do_jobs()
@@ -254,7 +283,7 @@ class Rate(Struct):
     value: float = 0.0
 
 
-class RateLedger(Ledger):
+class RateLedger(ClassicLedger):
     rate: Rate = Rate()
 
 
@@ -284,18 +313,18 @@ def test_a_node_continues_if_its_machine_fails_to_produce_a_snapshot(make):
 
 
 def test_a_node_that_stops_takes_no_snapshot():
-    node = Node(every=3)
+    node = Node(every=4)  # the origin takes a slot
     node.add()
     node.add()
     request = encode_request(ClientRequest(None, 0, 0, Ledger.add.call("tea").payload))
     node.service.receive(Called("a client", Submit(3, request)), node.now)
     node.give(Stop())
-    assert node.service.replica.applied_below >= 3
+    assert node.service.replica.applied_below >= 4
     assert node.jobs == []
 
 
 def test_a_snapshot_is_installed_after_its_last_chunk():
-    node = filled(Ledger, every=3)
+    node = filled(FullLedger, every=3)
     node.do_jobs(until=lambda: isinstance(node.jobs[0], FinishSnapshot))
     assert node.archive.store.snapshot is None
     node.do_jobs()
@@ -304,7 +333,7 @@ def test_a_snapshot_is_installed_after_its_last_chunk():
 
 def test_a_snapshot_is_installed_together_with_the_newest_unsaved_state():
     """With an older one, the store would write older votes behind newer ones."""
-    node = filled(Ledger, every=3)
+    node = filled(ClassicFullLedger, every=3)
     finishing = []
     while not finishing:
         node.number += 1

@@ -65,11 +65,11 @@ def test_an_idle_leader_accepts_the_start_of_a_burst_that_exceeds_its_queue(burs
 
 def test_the_status_describes_the_node_and_its_log():
     cluster = Cluster("AB", Ledger2, snapshot_entries=2).elect()
-    for sequence in range(3):
+    for sequence in range(2):  # the origin takes a slot
         cluster.call("A", add(sequence))
     store = cluster.archives["A"].store
     assert cluster.call("A", AskLogStatus(0)) == LogStatus(
-        number=4,
+        number=3,
         node_id="A",
         incarnation="of A",
         leads=True,

@@ -46,16 +46,18 @@ class LogLoopback:
         """The same directories under another cluster file."""
         return replace(self, cluster=replace(self.cluster, **changes))
 
-    def serve(self, node_id: str) -> Any:
+    def serve(self, node_id: str, machine: type[Ledger] = Ledger) -> Any:
         """Run this node."""
-        return serve_log(self.cluster, self.data_dir(node_id), Ledger, jitter=lambda: 0.5)
+        return serve_log(self.cluster, self.data_dir(node_id), machine, jitter=lambda: 0.5)
 
     @asynccontextmanager
-    async def serving(self, node_ids: str) -> AsyncGenerator[dict[str, LogServer]]:
+    async def serving(
+        self, node_ids: str, machine: type[Ledger] = Ledger
+    ) -> AsyncGenerator[dict[str, LogServer]]:
         """Run these nodes, each in the same loop, once one of them leads."""
         async with AsyncExitStack() as running:
             servers = {
-                node_id: await running.enter_async_context(self.serve(node_id))
+                node_id: await running.enter_async_context(self.serve(node_id, machine))
                 for node_id in node_ids
             }
             await until(lambda: leader_of(servers) is not None)

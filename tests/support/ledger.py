@@ -5,14 +5,15 @@ from typing import ClassVar
 
 from durable.stores import SECRET
 from paxos import Identity, Tick, Timing
-from paxos._engine.events import Called, JobDone
+from paxos._engine.events import Called, CodeJob, JobDone
 from paxos._engine.log_service import LogService
 from paxos._wire.rpc import Submit
 from paxos.durable import Owner
 from paxos.log import Configuration, Configurations, Limits, LogMachine, LogNode, Member
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.state_machine import CommandError, TypedStateMachine, command, query
-from paxos.state_machine._calls.sessions import ClientRequest, encode_request
+from paxos.state_machine._calls.sessions import ClientRequest, Origin, encode_request
+from paxos.state_machine._classes.mode import Mode, mode_of
 from paxos.state_machine._replica.replica import Replica
 from paxos.store import create_log_store, open_log_store
 from paxos.store._archive import Archive
@@ -23,8 +24,6 @@ ALONE = Configurations.fixed(Configuration.of([Member("A", "of A")]))
 
 
 class Ledger(TypedStateMachine):
-    runs_on_every_node = True
-
     counts: dict[str, int]
 
     @command
@@ -39,10 +38,24 @@ class Ledger(TypedStateMachine):
         return self.counts.get(name, 0)
 
 
-class StillLedger(Ledger):
+class ClassicLedger(Ledger):
+    """Runs on every node. Its log has only calls, and not even an entry about its mode."""
+
+    machine_name = "Ledger"
+
+    def apply(self, command: bytes) -> bytes:
+        return super().apply(command)
+
+
+class StillLedger(ClassicLedger):
     """Nothing may be applied to it while its chunks are taken."""
 
     snapshot_is_stable: ClassVar[bool] = False
+
+
+def origin_for(make):
+    """Return an origin if the machine needs a first entry. Otherwise, calls begin at slot 0."""
+    return None if mode_of(make()) is Mode.ALWAYS_CLASSIC else Origin(cluster_id=7, position=0)
 
 
 class Node:
@@ -55,6 +68,7 @@ class Node:
         )
         self.archive = Archive(open_log_store(DIRECTORY, disk=disk))
         self.now = 0.0
+        options.setdefault("origin", origin_for(make))
         node = LogNode.recover(
             Identity("shop", "A", "of A"),
             self.archive.store.state,
@@ -81,15 +95,15 @@ class Node:
         self.give(Tick())
 
     def give(self, *inputs):
-        """Give it inputs, and do what follows, but for its jobs."""
+        """Give it inputs, and do what follows, but for the jobs of its disk."""
         for each in inputs:
             self.service.receive(each, self.now)
         while any(ready := self.service.ready()):
             self.carry_out(ready)
 
     def carry_out(self, ready):
-        """Do what it wants, but for its jobs."""
-        self.jobs += ready.jobs
+        """Do what it wants, but for the jobs of its disk."""
+        self.jobs += [job for job in ready.jobs if not isinstance(job, CodeJob)]
         self.notes += "".join(note.text for note in ready.notes)
         self.replies |= {reply.number: reply for _, reply in ready.replies}
         if ready.persist is not None:
@@ -97,6 +111,10 @@ class Node:
             self.service.persisted(self.now)
         for envelope in ready.send + ready.send_after_persist:
             self.service.receive(envelope, self.now)
+        for job in ready.jobs:
+            if isinstance(job, CodeJob):
+                job.perform(lambda: False)
+                self.service.receive(JobDone(job), self.now)
 
     def do_jobs(self, until=lambda: False):
         """Let the disk do its jobs."""

@@ -15,7 +15,7 @@ from paxos.heartbeat import NEVER
 from paxos.state_machine import command
 from paxos.state_machine._calls.sessions import ClientRequest, encode_request
 from paxos.state_machine._errors import MachineError
-from support.ledger import Ledger, Node
+from support.ledger import ClassicLedger, Ledger, Node
 
 BACKLOG = range(1000, 1000 + 4 * INITIAL_WINDOW // 1000)
 
@@ -127,7 +127,7 @@ def applied(node):
 
 
 def test_each_tick_applies_only_a_part_of_a_slow_entry():
-    node = slow_node()
+    node = slow_node(ClassicLedger)
     node.give(*(submit("a", number) for number in range(100)))
     progress = [0, applied(node)]
     while len(node.replies) < 100:
@@ -139,7 +139,7 @@ def test_each_tick_applies_only_a_part_of_a_slow_entry():
 
 @pytest.mark.parametrize("read", ["state_digest", "snapshot"])
 def test_an_entry_that_is_applied_in_parts_gives_the_same_state(read):
-    slow, fast = slow_node(), Node()
+    slow, fast = slow_node(ClassicLedger), Node(ClassicLedger)
     for node in slow, fast:
         node.give(*(submit("a", number) for number in range(100)))
     assert applied(slow) < 100
@@ -151,7 +151,7 @@ def test_an_entry_that_is_applied_in_parts_gives_the_same_state(read):
 
 
 def test_a_fatal_command_is_not_mistaken_for_a_failed_snapshot():
-    class Exhausted(Ledger):
+    class Exhausted(ClassicLedger):
         @command
         def exhaust(self) -> None:
             raise MemoryError

@@ -9,7 +9,7 @@ from paxos.heartbeat import NEVER
 from paxos.log.events import LogEvent
 from paxos.messages import Stopped
 from paxos.store._disk_tasks import SavePeerPositions
-from support.ledger import Ledger, Node
+from support.ledger import ClassicLedger, Ledger, Node
 
 COUNT = Ledger.count.call("tea").payload
 OUTDATED = RefusedByNode("B", RefusalKind.STALE_DIRECTORY)
@@ -27,7 +27,7 @@ def test_an_outdated_node_answers_only_status_and_stale_queries() -> None:
 
 
 def test_calls_that_wait_are_answered_when_a_node_turns_out_to_be_outdated() -> None:
-    node = Node()
+    node = Node(ClassicLedger)
     node.give(*[Called("a client", Ask(number, COUNT, False)) for number in (1, 2)])
     node.carry_out = lambda ready: node.replies.update({r.number: r for _, r in ready.replies})
     node.number = 2

@@ -6,7 +6,7 @@ import pytest
 
 from engine.service_cluster import TIMING, Cluster, _Host, add
 from paxos import Envelope
-from paxos._engine.events import HostFailed, Outputs, ReportedUnreachable, StepDown
+from paxos._engine.events import CodeJob, HostFailed, Outputs, ReportedUnreachable, StepDown
 from paxos._engine.leadership.host_health import (
     CLIENT_TIME,
     GRACE_RESET_TIME,
@@ -200,7 +200,10 @@ def test_a_leader_gives_up_only_if_a_hung_read_may_block_its_work(monkeypatch, h
     for sequence in range(10):
         cluster.call("A", add(sequence))
     if hangs:
-        monkeypatch.setattr(_Host, "work", lambda *_: None)
+        work = _Host.work
+        monkeypatch.setattr(
+            _Host, "work", lambda host, job: isinstance(job, CodeJob) and work(host, job)
+        )
     cluster.silent = set()
     cluster.lost = (AcceptIn,)
     if has_work:

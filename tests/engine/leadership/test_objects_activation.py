@@ -19,7 +19,7 @@ from paxos.state_machine._calls.sessions import (
 )
 from paxos.state_machine._typed.versions import parts_of, version_of
 from sqlite.solo import app
-from support.ledger import Ledger
+from support.ledger import ClassicLedger, Ledger
 
 NEWEST = Objects.version
 OLD_LEADER = ProposalID(1, "C")
@@ -156,7 +156,7 @@ def test_the_next_leader_activates_them_after_a_crash_between_proposal_and_choic
 
 
 def test_a_leader_writes_nothing_if_the_objects_are_current():
-    cluster = with_old_log(with_objects(Ledger), activation_of(NEWEST), PUT).elect()
+    cluster = with_old_log(with_objects(ClassicLedger), activation_of(NEWEST), PUT).elect()
     cluster.run(TIMING.window)
     assert cluster["A"].replica.applied_below == 1
 
@@ -187,7 +187,9 @@ def test_a_migration_waits_for_the_operator(old):
 @pytest.mark.parametrize("known_to", ["ABC", ""])
 def test_a_log_with_only_a_users_machine_gets_no_objects(make, known_to):
     cluster = with_old_log(make, add().request, known_to=known_to).elect()
-    assert is_applied(cluster.call("A", add()))
+    number = cluster.send("A", add())
+    cluster.run(TIMING.window)  # the call waits for the boundary
+    assert is_applied(cluster.replies[number])
     assert is_applied(cluster.call("A", COUNT))
     assert active_versions(cluster) == (0, 1)
 

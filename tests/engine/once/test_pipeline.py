@@ -5,7 +5,7 @@ from itertools import count
 import pytest
 
 from engine.service_cluster import Cluster
-from paxos._engine.events import JobDone
+from paxos._engine.events import CallBatch, Called, JobDone
 from paxos._wire.rpc import Answered, NotLeader, Submit, Unclear
 from paxos.log.messages import AcceptIn
 from paxos.state_machine import (
@@ -22,6 +22,7 @@ from paxos.state_machine import (
 from paxos.state_machine._calls.sessions import CloseSession
 from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._once.records import PART_BYTES
+from support.ledger import replace_number
 
 runs = []
 """The arguments of each run of a command, on any node."""
@@ -230,3 +231,15 @@ def test_a_machine_error_stops_the_leader_before_it_proposes_anything(cluster):
     with pytest.raises(MachineError, match=r"no disk.*the next leader runs the call"):
         cluster.call("A", submit(Raffle.fail.call(is_local=True)))
     assert cluster["A"].node.log.proposer.next_slot == next_slot
+
+
+def test_each_node_counts_the_calls_that_share_a_record(cluster):
+    cluster.run(1)
+    before = cluster["A"].stats.commands
+    calls = [
+        Called(f"client {n}", replace_number(submit(Raffle.total.call(), None, n), n))
+        for n in range(10)
+    ]
+    cluster.give("A", CallBatch(calls))
+    cluster.run(1)
+    assert [cluster[name].stats.commands - before for name in "ABC"] == [10, 10, 10]

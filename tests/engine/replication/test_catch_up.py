@@ -28,7 +28,7 @@ from paxos.store._disk_tasks import (
     InstallFetched,
 )
 from paxos.store._task_results import Entries, TaskRefusedError
-from support.ledger import Ledger, Node, StillLedger
+from support.ledger import ClassicLedger, Ledger, Node, StillLedger
 
 MEMBERS = configurations_of("AB")
 PIECE_BYTES = 8
@@ -374,13 +374,13 @@ def test_only_resending_a_large_page_is_delayed(node, size, peer, slot, later, i
 
 
 def test_recovery_replays_the_entries_after_the_snapshot():
-    node = Node(every=2)
+    node = Node(ClassicLedger, every=2)
     node.service.replica.machine.counts["milk"] = 1  # no entry has it, as after trimming the log
     for _ in range(3):
         node.add()
         node.do_jobs()
     node.archive.perform(node.service.node.durable)
-    replica = Replica(Ledger)
+    replica = Replica(ClassicLedger)
     catch_up(replica, node.archive.store, node.archive.stored_chunks(PIECE_BYTES))
     assert replica.machine.counts == {"milk": 1, "tea": 3}
     assert replica.digest == node.service.replica.digest

@@ -2,12 +2,13 @@
 
 from typing import ClassVar
 
-from engine.service_cluster import Cluster, Ledger, add
+from engine.service_cluster import Cluster, add
 from paxos._engine.calls import requests
 from paxos._engine.log_service import controls_of
+from support.ledger import ClassicLedger
 
 
-class UnstableLedger(Ledger):
+class UnstableLedger(ClassicLedger):
     snapshot_is_stable: ClassVar[bool] = False
 
 

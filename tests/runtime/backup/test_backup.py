@@ -10,6 +10,7 @@ import pytest
 from paxos.runtime import UnreachableError
 from paxos.runtime._backup.create import create_backup, create_backup_from_dir
 from paxos.runtime._backup.format import BackupChunks, read_backup
+from paxos.state_machine._once.switch import Switch
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES, PartKind, machine_parts, parts_in
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback, leader_of
@@ -18,7 +19,7 @@ from runtime.log_loopback import Ledger, LogLoopback, leader_of
 def counts_in(file: Path) -> dict[str, int]:
     """What the ledger in a backup has counted."""
     ledger = Ledger()
-    ledger.restore(machine_parts(BackupChunks(file, read_backup(file).size)))
+    Switch(ledger).restore(ledger, machine_parts(BackupChunks(file, read_backup(file).size)))
     return dict(ledger.counts)
 
 

@@ -33,11 +33,13 @@ from runtime.config.test_tls import Certificate
 from runtime.event_loop import on_real_sockets
 from runtime.log_loopback import Ledger
 from runtime.peers.test_operator_mistakes import GrowingCluster
+from support.ledger import ClassicLedger
 
 COUNTS = {"milk": 1, "tea": 3}
 
 
-class Ledger2(Ledger):
+class Ledger2(ClassicLedger):
+    machine_name = "Ledger2"
     version: ClassVar[int] = 2
 
 

@@ -30,6 +30,7 @@ from runtime.backup.test_rescue import (
     stop,
     write_votes,
 )
+from support.ledger import ClassicLedger
 
 ABC = configurations_of("ABC")
 UNNAMED = Configurations.fixed(Configuration.of(Member(name, "") for name in "ABC"))
@@ -73,7 +74,7 @@ def test_a_quorum_fills_the_gap_before_an_entry_that_a_damaged_log_knows_to_be_c
 
 def leave_b_behind(root):
     """B has the first two of 90 entries. A has a snapshot, and has trimmed its log."""
-    cluster = Cluster(root=root, snapshot_entries=80).elect()
+    cluster = Cluster(make=ClassicLedger, root=root, snapshot_entries=80).elect()
     for slot in range(90):
         if slot == 2:
             cluster.silent.add("B")
@@ -237,7 +238,7 @@ def test_the_slots_of_a_damaged_snapshot_are_reported_as_lost(tmp_path):
 
 
 def test_an_older_snapshot_replaces_a_damaged_one(tmp_path):
-    cluster = Cluster(root=tmp_path).elect()
+    cluster = Cluster(make=ClassicLedger, root=tmp_path).elect()
     for slot in range(90):
         cluster.call("A", add(name=f"<{slot}>"))
         if slot in {80, 85}:

@@ -29,7 +29,7 @@ from runtime.backup.test_backup_file import ABOUT
 from runtime.backup.test_rescue import damage, prefix, rescued, run_log, stop, write_votes
 from runtime.bootstrap.test_restore import Plain
 from runtime.event_loop import in_event_loop
-from support.ledger import Ledger
+from support.ledger import ClassicLedger
 
 # Damage.
 
@@ -60,7 +60,7 @@ def test_nothing_is_written_if_nothing_can_be_salvaged(tmp_path):
 
 @pytest.mark.parametrize("order", ["AB", "BA"])
 def test_lost_slots_are_counted_up_to_the_end_of_the_longest_log(tmp_path, order):
-    cluster = Cluster(root=tmp_path).elect()
+    cluster = Cluster(make=ClassicLedger, root=tmp_path).elect()
     for slot in range(8):
         if slot == 2:
             cluster.silent.add("B")
@@ -74,7 +74,7 @@ def test_lost_slots_are_counted_up_to_the_end_of_the_longest_log(tmp_path, order
 @pytest.mark.parametrize(("names", "warns"), [("A", False), ("AB", True), ("ABC", False)])
 def test_several_directories_that_are_no_quorum_cause_a_warning(tmp_path, names, warns, caplog):
     run_log(tmp_path, 1, "ABCDE")
-    create_backup_from_dir([tmp_path / name for name in names], io.BytesIO(), Ledger)
+    create_backup_from_dir([tmp_path / name for name in names], io.BytesIO(), ClassicLedger)
     assert ["writes may be missing" in line for line in caplog.messages] == [True] * warns
 
 
@@ -110,7 +110,7 @@ def test_a_lack_of_room_for_the_copy_has_a_remedy(tmp_path, monkeypatch, number)
 
 def test_an_empty_list_of_directories_is_refused():
     with pytest.raises(MisuseError, match="at least one data directory"):
-        create_backup_from_dir([], io.BytesIO(), Ledger)
+        create_backup_from_dir([], io.BytesIO(), ClassicLedger)
 
 
 # Outvoted nodes.
@@ -118,7 +118,7 @@ def test_an_empty_list_of_directories_is_refused():
 
 def outvote(root, names, part="counts", *, was_state_equal=False):
     """Run a log in which only these nodes have a snapshot, with the additional name `wrong`."""
-    cluster = Cluster(root=root).elect()
+    cluster = Cluster(make=ClassicLedger, root=root).elect()
     for slot in range(4):
         cluster.call("A", add(name=f"<{slot}>"))
     verdict = QuorumVerdict(tuple(names), ("A",), {part: Span(0, 1)}, was_state_equal)
@@ -149,14 +149,14 @@ def test_other_results_cause_a_warning_unless_the_state_was_equal(
     tmp_path, was_state_equal, caplog
 ):
     outvote(tmp_path, "C", RESULTS, was_state_equal=was_state_equal)
-    backup = create_backup_from_dir(tmp_path / "C", io.BytesIO(), Ledger)
+    backup = create_backup_from_dir(tmp_path / "C", io.BytesIO(), ClassicLedger)
     assert backup.is_suspect == ("outvoted" in caplog.text) == (not was_state_equal)
 
 
 # A class that has changed.
 
 
-class OtherResult(Ledger):
+class OtherResult(ClassicLedger):
     machine_name = "Ledger"
 
     @command
@@ -165,7 +165,7 @@ class OtherResult(Ledger):
         return 0
 
 
-class OtherState(Ledger):
+class OtherState(ClassicLedger):
     machine_name = "Ledger"
 
     @command
@@ -174,13 +174,13 @@ class OtherState(Ledger):
         return 1
 
 
-@pytest.mark.parametrize("make", [Ledger, OtherResult, OtherState])
+@pytest.mark.parametrize("make", [ClassicLedger, OtherResult, OtherState])
 @in_event_loop
 async def test_a_replay_that_differs_from_the_run_makes_the_backup_suspect(log_of_one, make):
-    async with log_of_one.serving("A"), log_of_one.client() as client:
-        await client.call(Ledger.add.call("tea"))
+    async with log_of_one.serving("A", ClassicLedger), log_of_one.client() as client:
+        await client.call(ClassicLedger.add.call("tea"))
     result = rescue([log_of_one.data_dir("A")], io.BytesIO(), make)
-    differs = make is not Ledger
+    differs = make is not ClassicLedger
     assert (result.backup.is_suspect, len(result.warnings())) == (differs, differs)
 
 
@@ -254,7 +254,7 @@ def test_without_the_check_the_commands_are_replayed_from_the_start(tmp_path, sn
 
 def test_without_the_check_a_trimmed_log_still_starts_from_its_snapshot(tmp_path):
     run_log(tmp_path, 90, "A", snapshot_entries=80)
-    backup = create_backup_from_dir(tmp_path / "A", io.BytesIO(), Ledger, check_heaps=False)
+    backup = create_backup_from_dir(tmp_path / "A", io.BytesIO(), ClassicLedger, check_heaps=False)
     assert backup.chosen_below == 90
 
 
@@ -268,7 +268,7 @@ def test_a_heap_that_is_still_invalid_is_not_saved(tmp_path):
 def test_only_a_log_that_began_without_the_check_is_replayed_without_it(tmp_path, objects):
     origin = encode_request(ActivateVersion(BOOTSTRAP + objects * MAX_POSITION, 1))
     write_votes(tmp_path, "A", (1, [Commands((origin,))], 1))
-    back_up = partial(rescue, [tmp_path / "A"], io.BytesIO(), with_objects(Ledger))
+    back_up = partial(rescue, [tmp_path / "A"], io.BytesIO(), with_objects(ClassicLedger))
     if objects < CHECKS_HEAPS:
         assert back_up(check_heaps=False).backup.chosen_below == 1
     else:

@@ -24,15 +24,18 @@ from paxos.runtime._backup.format import BackupChunks
 from paxos.state_machine._calls.sessions import Origin
 from paxos.state_machine._replica.snapshots import machine_parts
 from paxos.store import open_log_store
-from support.ledger import Ledger
+from runtime.backup.test_backup import counts_in
+from support.ledger import ClassicLedger, Ledger
 
 SEED = int(os.environ.get("PAXOS_SEED", "0"))
 
 
 def rescued(root, names, *, salvage=False):
     """Return the result, and the names in the ledger of the backup."""
-    result = rescue([root / name for name in names], root / "backup", Ledger, salvage=salvage)
-    ledger = Ledger()
+    result = rescue(
+        [root / name for name in names], root / "backup", ClassicLedger, salvage=salvage
+    )
+    ledger = ClassicLedger()
     ledger.restore(machine_parts(BackupChunks(root / "backup", result.backup.size)))
     return result, set(ledger.counts)
 
@@ -42,10 +45,10 @@ def stop(cluster):
         archive.store.close()
 
 
-def run_log(root, count, names="ABC", **options):
+def run_log(root, count, names="ABC", make=ClassicLedger, **options):
     """Write the names `<0>`, `<1>` and so on, one per slot."""
     root.mkdir(exist_ok=True)
-    cluster = Cluster(names, root=root, **options).elect(names[0])
+    cluster = Cluster(names, make, root=root, **options).elect(names[0])
     for slot in range(count):
         assert cluster.call(names[0], add(name=f"<{slot}>"))
     stop(cluster)
@@ -116,7 +119,7 @@ def test_after_any_of_200_bit_flips_the_rescue_is_a_prefix_or_says_why_not(
 ):
     print("seed", SEED)  # noqa: T201 - pytest shows it after a failure
     rng = random.Random(SEED)
-    cluster = Cluster(root=tmp_path, snapshot_entries=snapshot_entries).elect()
+    cluster = Cluster(make=ClassicLedger, root=tmp_path, snapshot_entries=snapshot_entries).elect()
     for slot in range(count + 2):
         if slot == count:  # the last entries are never chosen
             cluster.silent.add("A")
@@ -166,10 +169,18 @@ def test_redundant_damage_needs_the_option_and_loses_nothing(tmp_path, pattern):
     assert rescued(tmp_path, "A", salvage=True)[1] == prefix(8)
 
 
+def test_records_are_rescued_up_to_a_lost_one_or_from_another_directory(tmp_path):
+    run_log(tmp_path, 8, make=Ledger)
+    damage(tmp_path / "A", "segment-*", b"<5>")
+    for names, count in ("A", 5), ("AB", 8):
+        rescue([tmp_path / name for name in names], tmp_path / "backup", Ledger, salvage=True)
+        assert set(counts_in(tmp_path / "backup")) == prefix(count)
+
+
 def test_the_slots_after_a_lost_entry_are_reported(tmp_path, caplog):
     run_log(tmp_path, 8, "A")
     damage(tmp_path / "A", "segment-*", b"<5>")
-    backup = create_backup_from_dir(tmp_path / "A", io.BytesIO(), Ledger, salvage=True)
+    backup = create_backup_from_dir(tmp_path / "A", io.BytesIO(), ClassicLedger, salvage=True)
     assert backup.chosen_below == 5
     assert "Slots 5 to 7 could not be recovered" in caplog.text
     with pytest.raises(CorruptError):  # a voter stays strict
@@ -237,7 +248,7 @@ def test_the_highest_ballot_wins_over_the_longest_log(tmp_path):
 def test_any_quorum_has_every_acknowledged_write_and_fewer_directories_warn(tmp_path, run):
     print("seed", SEED)  # noqa: T201 - pytest shows it after a failure
     rng = random.Random(SEED + run)
-    cluster = Cluster("ABCDE", root=tmp_path, snapshot_entries=15).elect()
+    cluster = Cluster("ABCDE", ClassicLedger, root=tmp_path, snapshot_entries=15).elect()
     calls = {}
     for step in range(60):
         for node_id in [name for name in "ABCDE" if cluster[name].leads]:

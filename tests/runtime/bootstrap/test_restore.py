@@ -157,6 +157,8 @@ async def test_every_object_is_restored(own: Any, log_of_one: LogLoopback, tmp_p
         await cluster.queue[str]("jobs").put("wash")
         if own is KeyValues:
             await cluster.call(KeyValues.put.call("tea", "hot"))
+        if own is Ledger:
+            await cluster.call(Ledger.add.call("tea"))
         async with cluster.lock("invoices") as held:
             await create_backup(log_of_one.cluster, tmp_path / "backup")
         before = server.replica.machine
@@ -168,7 +170,10 @@ async def test_every_object_is_restored(own: Any, log_of_one: LogLoopback, tmp_p
         after = server.replica.machine
         assert isinstance(before, MachineWithObjects)
         assert isinstance(after, MachineWithObjects)
-        assert [*after.own.snapshot()] == [*before.own.snapshot()]
+        if own is Ledger:  # its snapshot also has the position in the log
+            assert await cluster.ask(Ledger.count.call("tea")) == 1
+        else:
+            assert [*after.own.snapshot()] == [*before.own.snapshot()]
         entries = {name: each.entries for name, each in before.objects.objects.items()}
         assert {name: each.entries for name, each in after.objects.objects.items()} == entries
         assert not await cluster.contenders("invoices")

@@ -27,10 +27,27 @@ ERRORS = {"rejected": CommandError, "bug": KeyError, "secret": MemoryError}
 
 
 class Vault(TypedStateMachine):
+    runs_on_every_node = True
+
     @command
     def unlock(self, password: str) -> None:
         if password in ERRORS:
             raise ERRORS[password]("no")
+
+
+class Safe(TypedStateMachine):
+    codes: list[str]
+
+    @command
+    def add(self, code: str) -> None:
+        if not code:
+            raise CommandError("no")
+        self.codes.append(code)
+
+    @command
+    def find_culprit(self, directory: str) -> str:
+        """Return what the next start would say, if the process ended now."""
+        return str(unfinished_call(Path(directory)))
 
 
 def run_node(directory, *passwords, machine=Vault):
@@ -111,6 +128,31 @@ async def test_inspect_lists_the_last_entries_with_their_arguments(tmp_path, cap
     calls = [call for entry in entries for call in entry["commands"]]
     assert len(entries) == LAST_ENTRIES
     assert calls[-2:] == [{"name": "unlock", "arguments": [text]} for text in ("19", "20")]
+
+
+@in_event_loop
+async def test_inspect_lists_what_the_steps_of_a_record_have_changed(tmp_path, capsys):
+    with log_loopback(tmp_path, "A") as log:
+        async with serve_log(log.cluster, tmp_path / "A", Safe), log.client() as client:
+            await client.call(Safe.add.call("1234"))
+            with pytest.raises(CommandError):
+                await client.call(Safe.add.call(""))
+            assert main(["inspect", str(tmp_path / "A"), "--json"]) == 0
+    calls = [call for entry in told(capsys)["last_entries"] for call in entry["commands"]]
+    assert [call["arguments"] for call in calls if call["name"] == "paxos.record"] == [
+        [{"outcome": "answered", "changed": ["codes"]}],
+        [{"outcome": "rejected", "changed": []}],
+    ]
+
+
+@in_event_loop
+async def test_after_a_crash_a_leader_records_the_command_that_it_runs_once(tmp_path):
+    with log_loopback(tmp_path, "A") as log:
+        (tmp_path / "A" / RUNNING_FILE).touch()
+        async with serve_log(log.cluster, tmp_path / "A", Safe), log.client() as client:
+            culprit = await client.call(Safe.find_culprit.call(str(tmp_path / "A")))
+            assert culprit.startswith("find_culprit (slot ")
+            assert unfinished_call(tmp_path / "A") is None
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ from typing import ClassVar
 import pytest
 
 from paxos import MisuseError
+from paxos.objects import with_objects
 from paxos.runtime import LogClient, serve_log
 from paxos.runtime._recovery.recover import OtherMachineError
 from paxos.state_machine import StateMachine, TypedStateMachine
@@ -116,6 +117,18 @@ async def test_a_machine_without_typed_methods_is_served(log_of_one: LogLoopback
         await until(lambda: server.leads)
         async with log_of_one.client() as client:
             assert await client.command(b"tea") == b"tea"
+
+
+@in_event_loop
+async def test_the_built_in_store_refuses_the_records_of_its_namesake(log_of_one) -> None:
+    class KeyValues(Ledger):
+        """A user's class."""
+
+    async with log_of_one.serving("A", KeyValues), log_of_one.client() as client:
+        await client.call(Ledger.add.call("tea"))
+    with pytest.raises(MisuseError, match="start the node with your own class of that name"):
+        async with serve_log(log_of_one.cluster, log_of_one.data_dir("A"), with_objects()):
+            pass
 
 
 def test_a_name_that_does_not_fit_a_handshake_is_refused() -> None:

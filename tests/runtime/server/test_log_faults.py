@@ -283,24 +283,44 @@ class Broken(TypedStateMachine):
         raise KeyError(name)
 
 
+class ClassicBroken(Broken):
+    runs_on_every_node = True
+
+
+@pytest.mark.parametrize(
+    ("machine", "message"), [(Broken, "division by zero"), (ClassicBroken, "ZeroDivisionError")]
+)
 @in_event_loop
-async def test_a_failing_command_does_not_affect_others(log_of_one: LogLoopback) -> None:
+async def test_a_failing_command_does_not_affect_others(
+    log_of_one: LogLoopback, machine: type[Broken], message: str
+) -> None:
     for _ in range(2):  # a restart applies it once more
         async with (
-            serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Broken),
+            serve_log(log_of_one.cluster, log_of_one.data_dir("A"), machine),
             log_of_one.client() as client,
         ):
-            with pytest.raises(CommandError, match="ZeroDivisionError"):
+            with pytest.raises(CommandError, match=message):
                 await client.call(Broken.add.call(""))
             await client.call(Broken.add.call("t"))
 
 
 @in_event_loop
-async def test_a_lack_of_memory_ends_the_node(log_of_one: LogLoopback) -> None:
+async def test_a_lack_of_memory_fails_only_the_call(log_of_one: LogLoopback) -> None:
+    async with (
+        serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Broken),
+        log_of_one.client() as client,
+    ):
+        with pytest.raises(CommandError, match="memory"):
+            await client.call(Broken.add.call("memory"))
+        assert await client.call(Broken.add.call("t")) == 1
+
+
+@in_event_loop
+async def test_a_lack_of_memory_ends_the_node_of_a_classic_class(log_of_one: LogLoopback) -> None:
 
     async def outlive() -> None:
         async with (
-            serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Broken),
+            serve_log(log_of_one.cluster, log_of_one.data_dir("A"), ClassicBroken),
             log_of_one.client() as client,
         ):
             await client.call(Broken.add.call("memory"))

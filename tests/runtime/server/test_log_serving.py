@@ -50,6 +50,7 @@ from runtime.log_loopback import (
     put_on_slow_disks,
     until_all_follow,
 )
+from support.ledger import ClassicLedger
 
 HANDSHAKE = protocol.encode(LogClientHandshake("shop"))
 
@@ -240,12 +241,28 @@ async def test_without_a_quorum_the_outcome_is_unknown(
 
 
 @in_event_loop
-async def test_excess_requests_are_refused_as_overloaded(
+async def test_excess_calls_are_refused_as_overloaded(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disks = put_on_slow_disks(monkeypatch)
     monkeypatch.setitem(unwrap(log_service.LogService.__init__).__kwdefaults__, "max_pending", 2)
     async with log_of_one.serving("A"), log_of_one.client() as client:
+        add = Ledger.add.call("tea")
+        await client.call(add)
+        with disks["A"].hanging():
+            waiting = [asyncio.create_task(client.call(add)) for _ in range(2)]
+            with pytest.raises(OverloadedError):
+                await asyncio.create_task(client.call(add, timeout=0.2))
+        assert sorted(await asyncio.gather(*waiting)) == [2, 3]
+
+
+@in_event_loop
+async def test_excess_requests_are_refused_as_overloaded(
+    log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    disks = put_on_slow_disks(monkeypatch)
+    monkeypatch.setitem(unwrap(log_service.LogService.__init__).__kwdefaults__, "max_pending", 2)
+    async with log_of_one.serving("A", ClassicLedger), log_of_one.client() as client:
         await client.call(Ledger.add.call("tea"))
         with disks["A"].hanging():
             waiting = [asyncio.create_task(client.call(Ledger.add.call("tea"))) for _ in range(2)]

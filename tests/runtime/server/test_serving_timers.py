@@ -1,6 +1,7 @@
 """A class with `Timers` under `serve_log`, and its metrics."""
 
 import asyncio
+import re
 
 import pytest
 
@@ -8,7 +9,7 @@ from objects.rentals import Rentals
 from paxos import MisuseError
 from paxos.objects import connect, join, ticking, with_objects
 from paxos.runtime import serve_log
-from runtime.event_loop import in_event_loop
+from runtime.event_loop import in_event_loop, until
 from runtime.metrics.test_health import get, one
 
 __all__ = ["one"]
@@ -45,10 +46,10 @@ async def test_a_failed_timer_is_logged_and_counted(one, tmp_path, caplog):
     async with join(one.cluster, "A", machine=Rentals, data_dir=tmp_path / "new") as cluster:
         await cluster.call(Rentals.rent.call("blue", 600))
         await cluster.call(Rentals.rent.call("red", 0, "rejects"))
-        async with cluster.queue[str]("mail").take():
-            _, body = await get(one, "/metrics")
+        await until(lambda: "paxos timers" in caplog.text)
+        _, body = await get(one, "/metrics")
     assert {"paxos_timers 1.0", "paxos_timer_failures_total 1.0"} <= set(body.splitlines())
-    assert "overdue failed, and is not retried: no" in caplog.text
+    assert re.search(r"has a failed timer, overdue for .*red.*: no\.", caplog.text)
 
 
 @in_event_loop
