@@ -81,6 +81,15 @@ def test_an_unknown_release_is_refused():
 # The rules.
 
 
+def test_a_seal_follows_the_saved_conversions_of_a_quorum():
+    lines = [ELECTED.replace("first", "classic"), f"ask A object sell {SELL.hex()}", "run 1"]
+    for node_id in "ABC":
+        lines += [f"deploy {node_id} first", f"crash {node_id}", f"restart {node_id}"]
+    played = play("\n".join([*lines, "run 5"]))
+    assert not played.broken
+    assert "seals-are-earned" in played.reached
+
+
 @pytest.fixture
 def cluster():
     cluster = Cluster(make=shop_of("first"), origin=Origin(7, 0), segment_bytes=1 << 20).elect("A")

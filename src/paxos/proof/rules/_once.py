@@ -3,12 +3,13 @@
 # pyright: reportPrivateUsage=false
 # A mutant replaces a private part of its real class.
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from copy import copy
 from typing import Any, ClassVar
 
 from msgspec.structs import replace
 
+from paxos._engine.boundary.crossing import Crossing
 from paxos._engine.calls.class_queries import ClassQueries
 from paxos._engine.calls.long_poll import Query
 from paxos._engine.log_service import LogService
@@ -16,7 +17,7 @@ from paxos._engine.once.evaluate import Evaluate, Run
 from paxos._engine.once.pipeline import Pipeline
 from paxos._engine.once.runner import Runner
 from paxos.messages import ProposalID
-from paxos.state_machine._calls.sessions import Outcome, RecordPart, StepID, Verdict
+from paxos.state_machine._calls.sessions import Boundary, Outcome, RecordPart, Seal, StepID, Verdict
 from paxos.state_machine._once.applier import Applier
 from paxos.state_machine._once.recorded import Recorded, recorded_of
 from paxos.state_machine._once.records import ClientCall, DueTimer, RecordStep
@@ -200,3 +201,62 @@ class SnapshotsWithoutParts(_ReplicaWithParts):
     """Leaves the first parts of an unfinished record out of its snapshots."""
 
     _recorded = _RecordedWithoutParts
+
+
+# The boundary.
+
+
+class _ServiceWithCrossing(LogService[Any]):
+    _crossing_class: ClassVar[type[Crossing]] = Crossing
+
+    def _new_pipeline(self, max_command_seconds: float) -> Pipeline | None:
+        self._crossing.__class__ = self._crossing_class
+        return super()._new_pipeline(max_command_seconds)
+
+
+class _HastyCrossing(Crossing):
+    @property
+    def saved_digest(self) -> bytes:
+        recorded = recorded_of(self._requests.replica.machine)
+        if recorded is None or recorded.conversion is None:
+            return b""
+        return recorded.conversion.digest
+
+
+class ReportsUnsavedDigests(_ServiceWithCrossing):
+    """Reports the digest of its conversion before its snapshot is on the disk."""
+
+    _crossing_class = _HastyCrossing
+
+
+class _LoneCrossing(Crossing):
+    def _seal(self, now: float) -> None:
+        if self.saved_digest:
+            self._propose(Seal(self.saved_digest), now)
+
+
+class SealsAlone(_ServiceWithCrossing):
+    """Seals its own digest, whatever the other members have."""
+
+    _crossing_class = _LoneCrossing
+
+
+class IgnoresTheSeal(Replica[Any]):
+    """Goes on with a converted state that is not the quorum's."""
+
+    def _check_ready_to_apply(self, slot: int) -> None:
+        self._executor.switch.accepts_other_digest = True
+        super()._check_ready_to_apply(slot)
+
+
+class _ExecutorOfAnyBoundary(Executor[Any]):
+    def _cross(self, boundary: Boundary, must_pause: Callable[[], bool] | None) -> bool:
+        return super()._cross(replace(boundary, is_unanimous=True), must_pause)
+
+
+class CrossesAnyBoundary(Replica[Any]):
+    """Applies a boundary of a mere quorum, although the log has decided to keep calls."""
+
+    def _check_ready_to_apply(self, slot: int) -> None:
+        self._executor.__class__ = _ExecutorOfAnyBoundary
+        super()._check_ready_to_apply(slot)

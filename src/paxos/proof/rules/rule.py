@@ -48,6 +48,7 @@ OUTCOMES = {
     "an acknowledged result is false": "results-stay-true",
     "a query sees a change that is not chosen": "queries-see-chosen",
     "two records have the same ID": "records-are-whole",
+    "a state is sealed that a quorum has not saved": "seals-are-earned",
     "a watcher sees a state that never existed": "watches-follow",
     "a transaction is not serializable": "transfers-keep-their-sum",
     "a client does more than its token allows": "access-is-enforced",

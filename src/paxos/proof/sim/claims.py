@@ -260,6 +260,12 @@ _OF_RECORDS = (
         source="paxos.state_machine._once",
         sometimes="A node loads a snapshot from between the parts of a record.",
     ),
+    Invariant(
+        "seals-are-earned",
+        always="A seal is proposed only after a quorum has saved its converted state.",
+        source="paxos._engine.boundary",
+        sometimes="A classic class crosses the boundary.",
+    ),
 )
 
 _OF_CONNECTIONS = (

@@ -28,6 +28,7 @@ from paxos.proof.sim.checkers import Checker, Leaders
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.cluster import Stage
 from paxos.proof.sim.log import commands
+from paxos.proof.sim.log._seal_checker import SealChecker
 from paxos.proof.sim.log._session_checker import SessionChecker
 from paxos.proof.sim.log._shop_checker import ShopChecker
 from paxos.proof.sim.log.change_checker import ChangeChecker
@@ -108,6 +109,8 @@ class LogChecker(Checker):
         if self._cluster.deep_checks and not has_records:
             self.observers.append(SessionChecker(session_limits(self._cluster), verdicts))
             self.observers.append(ReplicaComparer(stage, verdicts))
+        if has_records:
+            self.observers.append(SealChecker(stage, self.witness, verdicts))
         if self._cluster.origins:
             self.observers.append(OriginChecker(stage, verdicts))
         self.waiting: dict[trace.Question[calls.LogCall], tuple[float, int, int]] = {}
