@@ -330,7 +330,7 @@ class LogService(Generic[M]):
             Routing(self._requests, self._crossing),
             self.quota,
             self._out,
-            Outlets(self._append, self._submit_to_log, self._refusal, self._preface),
+            Outlets(self._append, self._submit_to_log, self._refusal, self._preface, self.stats),
             new_admission=self._new_admission,
             max_command_seconds=max_command_seconds,
         )

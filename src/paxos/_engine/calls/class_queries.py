@@ -132,7 +132,7 @@ class ClassQueries:
             if self._begin_known(query, query.call, now):
                 return True
         count = len(self._arrived) + len(self._before_hook)
-        if count + self._arrived_bytes // REQUEST_BYTES >= MAX_ARRIVED:
+        if _lacks_room(query, count, self._arrived_bytes):
             self._out.replies.append((query.client, Overloaded(query.number)))
             return True
         self.has_work = True
@@ -268,7 +268,7 @@ class ClassQueries:
         """Return the next batch, and refuse the queries that have waited too long."""
         queue = self._queue
         for query in arrived:
-            is_full = len(queue) + queue.cost // REQUEST_BYTES >= MAX_ARRIVED
+            is_full = _lacks_room(query, len(queue), queue.cost)
             is_refused = is_full or queue.has_standing_queue(query.client, now)
             if is_refused and query.client is not _RERUNS:
                 self._out.replies.append((query.client, Overloaded(query.number)))
@@ -388,3 +388,10 @@ class ClassQueries:
             self._polls.await_result(query, query.call)
         else:
             self._out.replies.append((query.client, reply_to(query.number)))
+
+
+def _lacks_room(query: Query, count: int, size: int) -> bool:
+    """Whether a queue is full. Large queries count by their size, but shut out no small one."""
+    if len(query.payload) >= REQUEST_BYTES:
+        count += size // REQUEST_BYTES
+    return count >= MAX_ARRIVED

@@ -18,6 +18,7 @@ from paxos.state_machine._once.records import (
     PART_BYTES,
     Cause,
     ClientCall,
+    DueTimer,
     JobPut,
     NewCluster,
     RecordStep,
@@ -25,6 +26,7 @@ from paxos.state_machine._once.records import (
     TimerCanceled,
     TimerSet,
 )
+from paxos.state_machine._replica.tracing import RunningCall, Tracer
 from paxos.state_machine._tree.tree import Tree
 from paxos.state_machine._typed.effects import EPOCH, CancelTimer, Effect, PutJob, SetTimer
 
@@ -64,6 +66,10 @@ class Conditions(NamedTuple):
 
     surroundings: Surroundings
     is_full: bool
+    slot: int
+    """The first one that the leader has not applied."""
+
+    tracer: Tracer | None
 
 
 class Evaluate(CodeJob):
@@ -94,7 +100,10 @@ class Evaluate(CodeJob):
         context = Context(conditions.active_version, now, self._check_effect)
         for index, task in enumerate(self.tasks):
             self.running = index
-            evaluation = self._evaluate(task, context)
+            if conditions.tracer is None:
+                evaluation = self._evaluate(task, context)
+            else:
+                evaluation = self._evaluate_traced(conditions.tracer, index, context)
             run = self._run_of(task, evaluation)
             self.running = None
             self.runs.append(run)
@@ -110,6 +119,19 @@ class Evaluate(CodeJob):
         if isinstance(task.cause, NewCluster):
             return self._evaluator.new_cluster(self._fork.root, task.cause.position, context)
         return self._evaluator.command(self._fork.root, task.command, context)
+
+    def _evaluate_traced(self, tracer: Tracer, index: int, context: Context) -> Evaluation:
+        """Let the tracer name the call if it ends the process, as the log will not have it."""
+        task = self.tasks[index]
+        evaluations: list[Evaluation] = []
+
+        def run(_command: bytes) -> bytes:
+            evaluations.append(self._evaluate(task, context))
+            return evaluations[0].result
+
+        is_timer = isinstance(task.cause, DueTimer)
+        tracer(RunningCall(self.conditions.slot, index, is_timer, task.command), run)
+        return evaluations[0]
 
     def _run_of(self, task: Task, evaluation: Evaluation) -> Run:
         changes, result, error, raw_effects, growth, may_exceed = evaluation

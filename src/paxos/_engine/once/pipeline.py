@@ -20,6 +20,7 @@ from paxos._engine.once.chain import Chain
 from paxos._engine.once.evaluate import Conditions, Evaluate, Task
 from paxos._engine.once.routing import Route, Routing
 from paxos._engine.once.runner import Runner
+from paxos._engine.reports.stats import Stats
 from paxos._wire.rpc import Answered, ClusterFull, Declined, LogReply, Submit, Unclear
 from paxos.heartbeat import NEVER
 from paxos.log.log_node import LogMachine
@@ -59,6 +60,8 @@ class Outlets(NamedTuple):
 
     preface: Preface
     """Has the wall clock."""
+
+    stats: Stats
 
 
 class Pipeline:
@@ -160,6 +163,8 @@ class Pipeline:
         self._runner.end_job(job, now)
 
     def _on_part(self, part: RecordPart, outcomes: StepOutcomes) -> None:
+        if outcomes:  # the part itself was counted when it was chosen
+            self._outlets.stats.commands += len(outcomes) - 1
         if self._runner.chain is not None:
             self._runner.on_part(part, outcomes)
         if self._answered:
@@ -248,11 +253,14 @@ class Pipeline:
         if not tasks:
             return
         self._denial = self._quota.denial_of_growth()
+        replica = self._requests.replica
         conditions = Conditions(
-            own_machine(self._requests.replica.machine).active_version,
+            own_machine(replica.machine).active_version,
             recorded.host.time_for_commands(self._outlets.preface.unix_time),
             recorded.host.surroundings(),
             is_full=self._denial is not None,
+            slot=replica.applied_below,
+            tracer=executor_of(replica).tracer,
         )
         self._runner.start_job(chain.new_job(tasks, conditions), now)
 
