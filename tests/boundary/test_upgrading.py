@@ -135,7 +135,7 @@ async def test_a_member_whose_class_is_edited_too_early_recovers_by_one_repair(o
         await nodes.stop(*"AB")
         await nodes.start("AB", EditedShop)
         ticket = await nodes.call(EditedShop.draw.call())
-        with pytest.raises(FaultError, match="Upgrade with the class unchanged"):
+        with pytest.raises(FaultError, match=r"Upgrade with the class unchanged.*paxos repair"):
             await nodes.start("C", EditedShop)
         await repair(nodes.cluster, nodes.root / "C", "A", timeout=30)
         await nodes.start("C", EditedShop)

@@ -20,7 +20,7 @@ from paxos.state_machine._fenced_calls import is_for_objects
 from paxos.state_machine._fingerprints.command_code import ANY_COMMAND
 from paxos.state_machine._fingerprints.logged_calls import names_in
 from paxos.state_machine._once.recorded import recorded_of
-from paxos.state_machine._once.switch import SwitchError, is_own_active
+from paxos.state_machine._once.switch import UPGRADE_ADVICE, SwitchError, is_own_active
 from paxos.state_machine._replica.executor import SWITCHES
 from paxos.state_machine._replica.replica import Replica, executor_of
 from paxos.store._log_store import LogStore, files_of
@@ -85,8 +85,7 @@ def check_unedited(replica: Replica[StateMachine], store: LogStore, check: Repla
     if is_unchecked or _has_edited_call_in_votes(store, rewrites.edited):
         raise SwitchError(
             "this node has to replay calls of a command that is edited, and cannot check that, "
-            "because it was not stopped cleanly. The data directory is unchanged. Upgrade with "
-            "the class unchanged, and edit it once `paxos status` allows that"
+            f"because it was not stopped cleanly. {UPGRADE_ADVICE}"
         )
 
 

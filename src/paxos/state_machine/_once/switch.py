@@ -23,6 +23,11 @@ from paxos.state_machine._typed.versions import MAX_ADDED, OBJECTS_MARK
 
 DIGEST_BYTES: Final = 32
 
+UPGRADE_ADVICE: Final = (
+    "Upgrade with the class unchanged, and edit it once `paxos status` allows that. If the other "
+    "nodes are upgraded already, run `paxos repair --from MEMBER`"
+)
+
 
 class SwitchError(FaultError):
     """This code cannot work with the log, or has converted its state to something else."""
@@ -167,10 +172,10 @@ def _why_no_replay(own: StateMachine) -> str:
             f"its file, as in --with my.py:{name}"
         )
     if reason := why_not_classic(type(own)):
+        cause, *_ = reason.split(". ")  # the rest advises a classic class
         return (
-            f"this data still has calls or state from when {name} ran on every node, which this "
-            "code cannot load. Upgrade with the class unchanged, and edit it once `paxos status` "
-            f"allows that. Cause: {reason}"
+            f"this code cannot load the data from when {name} ran on every node ({cause:.200}). "
+            f"{UPGRADE_ADVICE}"
         )
     return ""
 
