@@ -20,6 +20,7 @@ HARMLESS = (
     "is incomplete: run `paxos restore` again",  # these continue a restore, which has warned
     "on all initial members, with the same file",
     "is a backup of",
+    "this cluster was restored from a backup, and",  # states a fact, and advises no restore
     "start it without a backup",
     "snapshot restore --help",
 )

@@ -1,10 +1,9 @@
-"""The guide to timers, from its first file to its upgrade, on real processes."""
+"""The guide to timers, on real processes, followed by a deploy."""
 
 import json
 import re
 import signal
 import time
-from textwrap import indent
 
 import pytest
 
@@ -12,6 +11,12 @@ from docs.pages import ROOT
 from support.hosts import ADMIN, Hosts, poll
 
 GUIDE = (ROOT / "docs/your-class/timers.md").read_text()
+
+NEW_COMMAND = """
+    @command
+    def reschedule(self, bike: str, seconds: float) -> None:
+        self.timers.set(bike, seconds, Rentals.overdue.call(bike))  # replaces its timer
+"""
 
 
 def blocks(language):
@@ -37,8 +42,8 @@ def hosts(tmp_path):
 @pytest.mark.long
 @pytest.mark.timeout(400)
 def test_each_mail_is_sent_once_despite_a_killed_leader_and_an_upgrade(hosts):
-    app, test, worker, upgrade = blocks("python")
-    starts, rent, reschedule = blocks("sh")
+    app, test, worker = blocks("python")
+    starts, rent = blocks("sh")
     commands = dict(zip((*"ABC", ADMIN), starts.splitlines(), strict=True))
 
     def sent():
@@ -65,12 +70,12 @@ def test_each_mail_is_sent_once_despite_a_killed_leader_and_an_upgrade(hosts):
     hosts.start(leader, commands[leader])
     hosts.wait_until_healthy()
 
-    save(hosts, "app.py", app + indent(upgrade, "    "))
+    save(hosts, "app.py", app + NEW_COMMAND)
     for node in "ABC":
         hosts.stop(node)
         hosts.start(node, commands[node])
         hosts.wait_until_healthy()
-    hosts.run(reschedule)
+    hosts.run("paxos call --with app.py:Rentals reschedule blue 1")
     poll(lambda: "blue" in sent())
     assert sent() == ["red", "blue"]
     assert json.loads(hosts.run(rent.splitlines()[-1])) == rented

@@ -23,7 +23,7 @@ AMBIGUOUS: Final = (
     "Releases before 0.6.0 kept the invalid value that this command leaves in a heap. If one of "
     "them applied it, this node lacks its effects, and differs from members that have them. To "
     "get them back, run `paxos backup --data-dir DIR --no-heap-checks` before the log is trimmed: "
-    'see "Invalid values in heaps" in the upgrade guide'
+    'see "Invalid values in heaps" in the changelog'
 )
 
 
