@@ -152,13 +152,13 @@ class ClassicShop(Shop):
 CLASSIC_RELEASES = ("classic", "flagged")
 EDITS = ("first", "dearer", "wider")
 
-RELEASES = dict(
-    zip(
-        (*CLASSIC_RELEASES, *EDITS),
-        (ClassicShop, FlaggedShop, Shop, DearerShop, WiderShop),
-        strict=True,
-    )
-)
+RELEASES: dict[str, type[Shop]] = {
+    "classic": ClassicShop,
+    "flagged": FlaggedShop,
+    "first": Shop,
+    "dearer": DearerShop,
+    "wider": WiderShop,
+}
 
 
 def check_release(release: str) -> None:

@@ -22,7 +22,7 @@ from paxos.proof.sim.log.nodes import service_of
 from paxos.proof.sim.log.objects import Tickers
 from paxos.proof.sim.log.plan import LogPlan, Releases
 from paxos.proof.sim.log.workload import LogWorkload
-from paxos.proof.sim.plan import Injection, draw_time, rng_for
+from paxos.proof.sim.plan import Injection, rng_for
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.timeline import Action
 from paxos.state_machine._calls.sessions import (
@@ -239,6 +239,7 @@ class Deployer:
         self._plan = plan
         self._releases = releases
         self._rng = rng_for(plan.seed, "deploys")
+        self._latest = plan.cluster.release
         self._has_boundary = plan.cluster.release in CLASSIC_RELEASES
 
     def begin(self) -> None:
@@ -247,7 +248,7 @@ class Deployer:
         if self._has_boundary:
             time.put(self._releases.upgrade_at, self._upgrade)
         for _ in range(self._releases.edits):
-            time.put(draw_time(self._rng, self._plan.lasts), self._edit)
+            time.put_in(self._rng.uniform(0.3, 1.0) * self._plan.lasts, self._edit)
 
     def _upgrade(self) -> None:
         """Give all nodes the class that runs once. One by one, if the log waits for all."""
@@ -260,11 +261,12 @@ class Deployer:
 
     def _edit(self) -> None:
         rng = self._rng
-        release = rng.choice(EDITS)
+        release = self._latest = rng.choice([each for each in EDITS if each != self._latest])
         leader = self._run.stage.leaders.newest
         node_ids = self._plan.node_ids
+        others = [node_id for node_id in node_ids if node_id != leader]
         fault = Fault.STOP if Fault.STOP in self._plan.faults else Fault.KILL
-        for node_id in rng.choice((node_ids, [leader or node_ids[0]], [rng.choice(node_ids)])):
+        for node_id in rng.choice((node_ids, others, [leader or node_ids[0]])):
             if not self._has_boundary or self._has_converted(node_id):
                 self._deploy(node_id, release, rng.choice((fault, Fault.KILL)))
 

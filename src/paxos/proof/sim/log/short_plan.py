@@ -6,7 +6,7 @@ which it aims at the moments that matter.
 """
 
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from paxos.log.messages import AcceptedIn, AcceptIn, ChosenBelow, Decisions
@@ -61,13 +61,12 @@ def plan_of_seed(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKEN
     kind = kind_of_plan(seed, options)
     if kind in {"long", "timers", "space"}:
         return log_plan.draw_log_plan(seed, options, mutants)
-    draws = {"consensus": _draw_consensus_plan, "objects": _draw_objects_plan}
-    plan = draws.get(kind, _draw_once_plan)(rng_for(seed, kind), seed, options, mutants)
+    plan = _SHORT_PLANS[kind](rng_for(seed, kind), seed, options, mutants)
     return log_plan.with_numbered_parts(plan, options.parts)
 
 
 def _draw_consensus_plan(
-    rng: random.Random, seed: int, options: LogSimOptions, mutants: Breakage
+    rng: random.Random, seed: int, options: LogSimOptions, mutants: Breakage, max_spares: int = 2
 ) -> LogPlan:
     """Generate a run in which leaders, and often members, change in quick succession."""
     drawn = rng.sample(options.faults, min(rng.choice((0, 1, 2)), len(options.faults)))
@@ -82,7 +81,7 @@ def _draw_consensus_plan(
     most = options.fewest if rng.random() < 0.8 else options.most
     plan = _draw_base(rng, seed, replace(options, faults=faults, most=most), mutants, lasts=2.5)
 
-    spare_count = rng.choice((1, 2)) if changes_members else 0
+    spare_count = rng.choice((1, max_spares)) if changes_members else 0
     cluster = replace(plan.cluster, spares=tuple(log_plan.SPARES[:spare_count]))
     if rng.random() < 0.3:  # more often than in a long plan
         cluster = replace(cluster, lease=WINDOW)
@@ -230,7 +229,7 @@ def _draw_once_plan(
     if has_boundary:  # an old copy would replay its calls with edited code
         faults = tuple(fault for fault in options.faults if fault is not Fault.STALE_DATA_DIR)
         options = replace(options, faults=faults)
-    plan = _draw_consensus_plan(rng, seed, options, mutants)
+    plan = _draw_consensus_plan(rng, seed, options, mutants, max_spares=1)
     cluster = replace(
         plan.cluster,
         typed=0,
@@ -239,19 +238,22 @@ def _draw_once_plan(
         batch=max(plan.cluster.batch, 2),
         sessions=rng.choice((3, 4, 100, 100)),
         piece=4096,
+        waiting=max(plan.cluster.waiting, 8),
     )
+    # It has fewer faults, because a record needs a leader that has applied all earlier slots.
     plan = replace(
         plan,
         cluster=cluster,
         profile=replace(plan.profile, pace=0.07, pipeline=3, silence=rng.choice((0.1, 0.1, 0.3))),
         probe_pace=0.3,
-        turns=plan.turns[::2],
-        triggers=plan.triggers[:6],
+        turns=plan.turns[::4],
+        triggers=plan.triggers[:3],
+        injections=plan.injections[-4:],
         slow_jobs=rng.choice((0.05, 0.2, 0.5)) if Fault.SLOW in options.faults else 0.0,
     )
     if not may_restart:
         return plan
-    releases = Releases(edits=rng.choice((0, 2, 4)))
+    releases = Releases(edits=rng.choice((1, 2, 3)))
     plan = replace(plan, faults=_including(Fault.KILL, plan.faults), releases=releases)
     return _with_upgrade(rng, plan, releases) if has_boundary else plan
 
@@ -263,6 +265,13 @@ def _with_upgrade(rng: random.Random, plan: LogPlan, releases: Releases) -> LogP
     turns = [it for it in plan.turns if it.at > end or it.what not in log_plan.MEMBER_CHANGES]
     triggers = [it for it in plan.triggers if it.at > end or it.disruption is not Disruption.CHANGE]
     return replace(plan, releases=releases, turns=tuple(turns), triggers=tuple(triggers))
+
+
+_SHORT_PLANS: dict[str, Callable[[random.Random, int, LogSimOptions, Breakage], LogPlan]] = {
+    "consensus": _draw_consensus_plan,
+    "objects": _draw_objects_plan,
+    "once": _draw_once_plan,
+}
 
 
 def _draw_base(
