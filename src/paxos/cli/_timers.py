@@ -1,8 +1,10 @@
 """`paxos timers`: lists, retries or discards failed timers, and corrects the log's time."""
 
 import argparse
+import asyncio
 import re
 from datetime import timedelta
+from typing import Final
 
 from msgspec import msgpack
 
@@ -16,6 +18,9 @@ from paxos.objects._machine.machine import Objects
 from paxos.runtime import Cluster, LogClient
 from paxos.state_machine import Call
 from paxos.state_machine._errors import UnknownCommandError
+
+POLL_INTERVAL: Final = 0.1
+"""Seconds between two looks at the timers that were retried."""
 
 
 def timers(options: argparse.Namespace, out: Output) -> Answer:
@@ -49,10 +54,25 @@ async def _run(cluster: Cluster, options: argparse.Namespace, out: Output) -> An
         if keys and not count:
             return FAILED, {"error": "no failed timer has such a key: run `paxos timers`"}
         out.print(f"{'Retried' if options.retry else 'Discarded'}: {count}")
+        if options.retry and count and not await _have_run(client, options.timeout):
+            error = "the timers are still running: run `paxos timers` later, to see if any fails"
+            return FAILED, {"count": count, "error": error}
         left = await _list(client, keys, out)
     if left:
         return FAILED, {"count": count, "timers": left, "error": f"failed again: {len(left)}"}
     return OK, {"count": count, "timers": left}
+
+
+async def _have_run(client: ObjectClient, timeout: float) -> bool:
+    """Wait for the due timers. Unless the class is classic, they run after the retry's entry."""
+    clock = asyncio.get_running_loop().time
+    deadline = clock() + timeout
+    last = await _ask(client, Objects.last_due.call())
+    while last is not None and await _ask(client, Objects.is_due.call(last)):
+        if clock() >= deadline:
+            return False
+        await asyncio.sleep(POLL_INTERVAL)
+    return True
 
 
 async def _confirm_gap(client: ObjectClient, out: Output) -> Answer:

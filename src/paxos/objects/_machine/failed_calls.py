@@ -81,6 +81,16 @@ class FailedCallStore(CallStore):
         """Count the failed timers with these keys, or all."""
         return len(self._failed_with(keys))
 
+    @query
+    def last_due(self) -> Timer | None:
+        """Return the last timer that waits for the leader to run it. They run in order."""
+        return next(reversed(self.due_calls), None)
+
+    @query
+    def is_due(self, timer: Timer) -> bool:
+        """Return whether a timer still waits for the leader to run it."""
+        return timer in self.due_calls
+
     def _failed_with(self, keys: list[bytes] | None) -> list[Timer]:
         wanted = set(keys or ())
         return [timer for timer in self.failed_timers if keys is None or timer[2] in wanted]
