@@ -11,6 +11,7 @@ from paxos._engine.storage.database_checks import MAX_CHECKS, REPORT_INTERVAL, D
 from paxos._wire.peers import CheckScripts
 from paxos._wire.protocol import MAX_REASON_LENGTH
 from paxos._wire.rpc import Answered, AskToActivate, MigrationFailed, Overloaded
+from paxos.objects._machine.machine import Objects
 from paxos.state_machine import ActivateVersion
 from paxos.state_machine._calls.sessions import Migrate, Verdict, decode_request
 from paxos.state_machine._typed.versions import version_of
@@ -19,6 +20,8 @@ from sqlite.solo import Solo
 TABLE = "create table t(x); insert into t values (1), (1)"
 INDEX = "create index i on t(x)"
 UNIQUE = "create unique index i on t(x)"
+
+NEWEST = Objects.version
 
 NUMBER = 12345
 TIMEOUT = 10
@@ -41,7 +44,7 @@ class Trials(list):
 
 
 class Member:
-    def __init__(self, name, *scripts, peers="A", objects=8, entry_bytes=1000):
+    def __init__(self, name, *scripts, peers="A", objects=NEWEST, entry_bytes=1000):
         self.name = name
         self.solo = Solo(*scripts, objects=objects)
         self.connected = dict.fromkeys(peers, self.solo.machine.version)
@@ -100,7 +103,7 @@ def test_a_migration_is_proposed_once_and_only_after_every_member_has_confirmed_
 @pytest.mark.parametrize("version", [2, 3, 4])
 def test_only_the_migrations_up_to_the_requested_version_run(version):
     a, b = members(TABLE, INDEX, "", "", peers="B")
-    a.begin(version_of(8, version))
+    a.begin(version_of(NEWEST, version))
     a.ask(b)
     assert a.solo.version == version
 
@@ -198,7 +201,7 @@ def test_only_so_many_activations_wait():
     assert a.caller == [Overloaded(MAX_CHECKS)]
 
 
-@pytest.mark.parametrize(("active", "activated"), [(6, [8]), (7, [8]), (8, [])])
+@pytest.mark.parametrize(("active", "activated"), [(6, [NEWEST]), (8, [NEWEST]), (NEWEST, [])])
 def test_the_newest_rules_are_activated_first(active, activated):
     a, b, c = members(TABLE, INDEX, objects=active)
     a.begin()

@@ -9,6 +9,7 @@ from objects.clusters.test_cluster import joined
 from objects.upgrades import NEW_CALLS, Use, upgrade_without_c, version_in
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import Watched
+from paxos.objects._machine.timers import CALL
 from paxos.objects._node.ticking import Ticker
 from paxos.runtime import LogClient
 from runtime.event_loop import in_event_loop, until
@@ -40,7 +41,9 @@ QUERIES = [
     Objects.held_for.call([1]),
     Objects.held_page.call(*JOBS, None),
     Objects.is_current.call({}),
+    Objects.is_due.call((CALL, "timers", BOLT)),
     Objects.item.call(1, 1),
+    Objects.last_due.call(),
     Objects.lifetimes.call(*STOCK, [BOLT]),
     Objects.line.call("invoices"),
     Objects.list_failed.call(None),
