@@ -121,6 +121,12 @@ def test_an_undeclared_rename_of_a_field_is_refused_with_the_line_to_write(tree,
         Release(tree, make([("balance", int, 0)])).check()
 
 
+def test_a_renamed_field_without_a_default_gets_that_line_too(tree):
+    Release(tree, make_dataclass("R", [("cents", int)]))()
+    with pytest.raises(SchemaError, match=r'StoredAs\("cents"\)'):
+        Release(tree, make_dataclass("R", [("balance", int)])).check()
+
+
 @each_kind
 @each_size
 def test_a_declared_rename_keeps_the_data_for_both_releases(tree, make, leaf_bytes):

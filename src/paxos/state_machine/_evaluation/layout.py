@@ -30,6 +30,7 @@ class Layout:
         for name, hint in hints.items():
             shape = builder.attribute(names[name], hint, initial[name])
             self.attributes[name] = shape, (encode(names[name]),)
+        schema.check_renames()  # first, because a renamed field needs no default
         builder.finish()
 
         self.stored = stored

@@ -95,8 +95,8 @@ class Schema:
         self._added: list[tuple[str, str, str]] = []
         """The class, the name and the type of each new field."""
 
-    def finish(self) -> bytes:
-        """Return the extended schema, unless the code may have renamed or moved a field."""
+    def check_renames(self) -> None:
+        """Raise `SchemaError` if the code may have renamed or moved a field."""
         if self._lacked and self._added:
             owners = {owner for owner, _, _ in self._added}
             owner, old = min(self._lacked, key=lambda lacked: lacked[0] not in owners)
@@ -109,6 +109,9 @@ class Schema:
                 f"new. {rename if owner == new_owner else 'If the old data may go, '}"
                 f'add `__paxos_removed__ = ("{old}",)` to {owner}'
             )
+
+    def finish(self) -> bytes:
+        """Return the extended schema."""
         return msgpack.encode(self.stored)
 
     def is_removed(self, place: str, owner: str, name: str, removed: AbstractSet[str]) -> bool:
