@@ -4,6 +4,7 @@ from paxos._history.rules import select_rules
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import Origin
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, changes_of
+from paxos.state_machine._classes.backing import BACKING
 from paxos.state_machine._incidents import Incidents
 from paxos.state_machine._typed.inactive import InactiveParts
 from paxos.state_machine._typed.undo import Journal
@@ -34,5 +35,7 @@ def follow_log(
     journal = changes.journal
     select_rules(journal, machine, origin)
     journal.incidents = incidents or Incidents()
+    if BACKING in vars(own):  # its state is a tree, which keeps the values of inactive versions
+        return
     inactive = InactiveParts(changes.attributes, vars(own))
     journal.reset_inactive = inactive.reset if inactive.exist else None
