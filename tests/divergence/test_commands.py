@@ -1,4 +1,4 @@
-"""The procedures of "Deploy a changed class", as written, on real processes."""
+"""The procedures of "Classic machines", as written, on real processes."""
 
 import asyncio
 import json
@@ -15,8 +15,7 @@ from support.hosts import TIMEOUT, Hosts, poll
 
 pytestmark = pytest.mark.long
 
-BLOCKS = blocks_of(ROOT / "docs/your-class/deploy-a-changed-class.md")
-BLOCKS |= blocks_of(ROOT / "docs/your-class/resolve-a-difference.md")
+BLOCKS = blocks_of(ROOT / "docs/reference/classic-machines.md")
 TRY_WITH_OLD, TRY = BLOCKS["Try a deploy"]
 (ACCEPT,) = BLOCKS["A command no longer decodes"]
 (STOP_SERVING,) = BLOCKS["Stop a diverged node from serving"]

@@ -1,4 +1,4 @@
-"""The two recipes of "Deploy a changed class", with their mistakes, on three real processes."""
+"""The two recipes of "Classic machines", with their mistakes, on three real processes."""
 
 import asyncio
 import json
@@ -15,7 +15,7 @@ from support.hosts import ADMIN, TIMEOUT, Hosts, poll
 
 pytestmark = pytest.mark.long
 
-BLOCKS = blocks_of(ROOT / "docs/your-class/deploy-a-changed-class.md")
+BLOCKS = blocks_of(ROOT / "docs/reference/classic-machines.md")
 CALL = f"paxos call --timeout {TIMEOUT} --with shop.py:Shop"
 
 

@@ -18,7 +18,7 @@ from support.hosts import TIMEOUT, Hosts, poll
 
 pytestmark = pytest.mark.long
 
-BLOCKS = blocks_of(ROOT / "docs/operate/troubleshoot.md")
+BLOCKS = blocks_of(ROOT / "docs/reference/classic-machines.md")
 INSPECT, REPAIR, REJECT, TRY = BLOCKS["A command kills or hangs the nodes"]
 
 SHOP = """
@@ -58,6 +58,8 @@ DIE = "os.kill(os.getpid(), 9)"
 
 class Shop(TypedStateMachine):
     """The client's view."""
+
+    runs_on_every_node = True
 
     @command
     def put(self, item: str) -> None: ...
