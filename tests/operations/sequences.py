@@ -58,6 +58,7 @@ from operations.promises import (
     keys_in,
     values_of,
 )
+from paxos import state_machine
 from paxos._engine.cluster.identity import SLOTS_A_SECOND
 from paxos._engine.divergence.monitor import CHECK_DELAY
 from paxos._engine.peers.standing import Condition
@@ -91,6 +92,7 @@ NAMES = "ABCDEF"
 PORTS = range(1, 10)
 MAX_MEMBERS = 5
 SHARE_WITH_OBJECTS = 0.25
+SHARE_THAT_RUNS_ONCE = 0.6
 FILLER_BYTES = OBJECT_BYTES // 8
 BURST = 24
 """This many concurrent writes of filler add up to three times a cluster's quota."""
@@ -118,6 +120,19 @@ WEIGHTS = {
 }
 
 
+class Register(state_machine.TypedStateMachine):
+    """Like `KeyValues`, but its commands run once."""
+
+    values: dict[str, str]
+
+    @state_machine.command(adds_data=False)  # it checks that a full cluster is available
+    def put(self, key: str, value: str) -> int:
+        if key in self.values:
+            raise ValueError(f"{key} is written twice")
+        self.values[key] = value
+        return len(self.values)
+
+
 def _has_data(path):
     return path.is_file() and path.stat().st_size > 0
 
@@ -136,6 +151,7 @@ class Operator:
         self.before_restore = []
         self.backup = None
         self.acknowledged = []
+        self._own_class = KeyValues
         self._tasks = tasks
         self._denials = Denials(self.site)
         self._keys = (f"<site/{number}>" for number in count())
@@ -148,8 +164,10 @@ class Operator:
 
     async def run(self):
         self.site.slow_down_disks()
+        if self.rng.random() < SHARE_THAT_RUNS_ONCE:
+            self._own_class = self.site.make = Register
         if self.rng.random() < SHARE_WITH_OBJECTS:
-            self.site.make = with_objects(KeyValues)
+            self.site.make = with_objects(self._own_class)
         self.members = self._new_members()
         if self.rng.random() < 0.3:  # as with `paxos init`, where no incarnations are agreed
             for node in self.members:
@@ -278,7 +296,7 @@ class Operator:
     async def _write(self, client, timeout):
         key = next(self._keys)
         with self._denials.of(key):
-            position = await client.call(KeyValues.put.call(key, ""), timeout=timeout)
+            position = await client.call(self._own_class.put.call(key, ""), timeout=timeout)
         assert position not in self._positions, f"split brain: two writes are number {position}"
         self._positions.add(position)
         self.acknowledged.append(key)
@@ -703,7 +721,7 @@ class Operator:
 
     async def fill(self):
         """Write to the objects until the cluster is full, and then make room."""
-        if self.site.make is KeyValues:
+        if self.site.make is self._own_class:
             return False
         stored = []
         writers = self.rng.choice([3, BURST])
