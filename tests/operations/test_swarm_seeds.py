@@ -22,7 +22,7 @@ def test_a_random_mix_violates_nothing(seed):
 
 
 def run_actions(features_of, *names):
-    """Perform these actions in order, with the features of a seed, and with several timings.
+    """Perform these actions in order, with a seed's features, a classic class, and several timings.
 
     A seed alone would choose other actions after each change of the protocol.
     """
@@ -33,7 +33,7 @@ def run_actions(features_of, *names):
             await step(operator)
             await operator.check_replicas()
 
-    features = switches_of(features_of).difference(ACTIONS)
+    features = switches_of(features_of).difference(ACTIONS) - {"once"}
     with patch.dict(ACTIONS, directed=Action(perform, "", weight=1)):
         for seed in range(features_of, features_of + 3):
             assert run_seed(seed, features | {"directed"}, actions=1)["perform"] == 1
@@ -97,3 +97,9 @@ def test_a_power_cut_of_the_leader_before_an_equal_comparison_does_not_prevent_a
 @pytest.mark.long
 def test_a_slow_scan_finds_a_difference():
     run_actions(28561882, "misconfigure_host")
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_a_retry_reports_the_timers_that_fail_again_on_a_slow_leader(seed):
+    switches = frozenset({"once", "timers", "slow_code", "one_node", "fail_timer"})
+    assert run_seed(seed, switches, actions=1)["fail_timer"] == 1

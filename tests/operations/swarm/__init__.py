@@ -7,7 +7,16 @@ virtual time. An operator performs a few actions, and follows the manual and the
 After each action, every replica must agree with all that the clients were told: see `ledger.py`.
 An error in a node's log, or a node that exits, fails the seed unless the action explains it.
 
-The checks:
+The most common class runs once. It uses the clock, `uuid4`, sets and Pydantic, and is edited
+between restarts. Some seeds begin with a classic class, and cross the boundary. Its checks:
+
+- Every acknowledged result stays true, all nodes hold the same bytes, and none raises an alarm.
+- An edit or a rollback needs only restarts. An undeclared rename or a new type is refused.
+- A command takes effect once, even if it is slow or large, and its leader fails. An endless one
+  fails, and delays no shared object.
+- `on_new_cluster` takes effect once after each restore.
+
+The checks of all classes, of which those about replays and differences need a classic one:
 
 - Each replica and restored backup has every acknowledged order once, with its price, its timer and
   its job.
@@ -41,7 +50,8 @@ The checks:
 |------------------------------|-----------------------------------------------------------|
 | a setting or size threshold  | `FEATURES` and `THRESHOLDS` in `features.py`              |
 | something that a class does  | `FEATURES`, and lines with that tag in `shop.template`    |
-| an unsafe edit               | `EDITS` in `bad_deploys.py`, and `shop.template`          |
+| an edit of a natural class   | `EDITS` in `edits.py`, and `shop.template`                |
+| an unsafe classic edit       | `EDITS` in `bad_deploys.py`, and `shop.template`          |
 | a change for `try-deploy`    | a table in `deploy_checks.py`, and `shop.template`        |
 | an SQL statement             | `STATEMENTS` or `REFUSED` in `sql.py`                     |
 | a fault or a procedure       | a function with `@action`, imported by `run.py`           |

@@ -12,11 +12,13 @@ import sys
 import time
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from datetime import datetime
 from functools import cache
 from math import inf
 from pathlib import Path
 from types import ModuleType
 from typing import NamedTuple
+from uuid import UUID
 
 TEMPLATE = Path(__file__).with_name("shop.template").read_text()
 TAGS = frozenset(re.findall(r"\w+", " ".join(re.findall(r"#:(.*)", TEMPLATE))))
@@ -34,6 +36,8 @@ class Environment:
     """The time of the first `record_run` for each kind and number. All processes share it."""
 
     orders_run: set = field(default_factory=set)
+    is_broken: bool = False
+    """Whether orders raise `MachineError` in this process."""
 
 
 ENVIRONMENT = ContextVar("ENVIRONMENT")
@@ -44,6 +48,10 @@ def surcharge(number):
     environment = ENVIRONMENT.get(Environment())
     environment.orders_run.add(number)
     return environment.surcharge
+
+
+def is_broken():
+    return ENVIRONMENT.get(Environment()).is_broken
 
 
 def record_run(kind, number):
@@ -57,6 +65,17 @@ class Setting(NamedTuple):
     number: int
     key: int
     delay: float | None
+
+
+class Confirmation(NamedTuple):
+    """The result of `Shop.buy`. No second run of that command would return the same one."""
+
+    key: UUID
+    number: int
+    position: int
+    cents: int
+    at: datetime
+    coupon: str
 
 
 def run_statements(database, statements):

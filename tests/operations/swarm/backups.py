@@ -8,6 +8,8 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from msgspec import msgpack
+
 from operations.hosts import TIMEOUT
 from operations.swarm.app import shop_of
 from operations.swarm.clients import PADDING
@@ -28,15 +30,19 @@ class Backup(NamedTuple):
     """What it must contain."""
 
     release: frozenset
+    is_converted: bool
+    """Whether it has the state of a class that runs once."""
 
 
-def _new_backup(operator):
-    return Backup(operator.site.new_path(), deepcopy(operator.clients.ledger), operator.release)
+def new_backup(operator):
+    clients = operator.clients
+    file = operator.site.new_path()
+    return Backup(file, deepcopy(clients.ledger), operator.release, clients.runs_once)
 
 
 async def take_backup(operator, node=None):
     """Run `paxos backup`, which also makes its node take a snapshot."""
-    backup = _new_backup(operator)
+    backup = new_backup(operator)
     options = {"node_id": node and node.name, "timeout": TIMEOUT}
     await operator.insist(
         partial(runtime.create_backup, operator.settings(), backup.file, **options)
@@ -59,7 +65,7 @@ async def back_up_cluster(operator):
 def merge_directories(operator, nodes):
     """Run `paxos backup --data-dir`, with the directory of each of these nodes."""
     operator.note(f"  back up the directories of {' '.join(map(str, nodes))}")
-    backup = _new_backup(operator)
+    backup = new_backup(operator)
     paths = [node.path for node in nodes]
     runtime.create_backup_from_dir(paths, backup.file, machine_of(operator.release))
     return backup if 2 * len(nodes) > len(operator.members) else _without_promises(backup)
@@ -70,7 +76,7 @@ async def back_up_running_node(operator):
     node = operator.rng.choice(operator.members)
     await operator.clients.work(3)
     await operator.pause(1.5)  # until the node has saved all of them
-    backup = _new_backup(operator)
+    backup = new_backup(operator)
     if "message_network" in operator.switches:
         backup = _without_promises(backup)
     limit = len(operator.clients.orders) + MAX_ORDERS_DURING_COPY
@@ -93,6 +99,7 @@ def _without_promises(backup):
     """A minority may lack acknowledged commands, but never half of one."""
     ledger = replace(backup.ledger, positions={}, finished_jobs=set(), has_all_finished_jobs=False)
     ledger.tables = None
+    ledger.confirmations = {}
     return backup._replace(ledger=ledger)
 
 
@@ -121,7 +128,7 @@ async def lose_cluster(operator):
 
 def _salvage(operator, nodes):
     """Run `paxos backup --salvage`. The backup may lack only what its warnings admit."""
-    backup = _new_backup(operator)
+    backup = new_backup(operator)
     paths = [node.path for node in nodes]
     result = rescue(paths, backup.file, machine_of(operator.release), salvage=True)
     warnings = " ".join(result.warnings())
@@ -143,8 +150,12 @@ async def salvage_damaged_log(operator):
     await operator.end(*operator.members, way="stops")
     node = operator.rng.choice(operator.members)
     order = clients.shop.place.call(number, *clients.orders[number], PADDING).payload.rstrip(b"\0")
+    damaged = order.replace(b"basic", b"basis")
+    if "once" in operator.release:  # the log has the event, but not the call
+        order = msgpack.encode("order") + msgpack.encode(number)
+        damaged = order.replace(b"order", b"older")
     for file in node.path.glob("segment*"):
-        file.write_bytes(file.read_bytes().replace(order, order.replace(b"basic", b"basis")))
+        file.write_bytes(file.read_bytes().replace(order, damaged))
     named = operator.rng.choice([[node], operator.members])
     try:
         operator.backup = merge_directories(operator, named)  # the order may have been trimmed
@@ -191,8 +202,10 @@ async def restore(operator, size):
     """Replace the cluster with one from the latest backup."""
     await operator.clients.close()
     await operator.end(*operator.members, way="kills")
-    file, operator.clients.ledger, operator.release = operator.backup
+    file, operator.clients.ledger, operator.release, is_converted = operator.backup
+    operator.has_boundary = not is_converted
     operator.backup = None
+    operator.clients.deploy(operator.release)
     file = operator.site.after_power_cut(file)
     operator.cluster_name += "-2"
     operator.members = [operator.new_node() for _ in range(size)]
@@ -202,3 +215,13 @@ async def restore(operator, size):
     await operator.start_cluster()
     await operator.clients.order()
     await operator.check_replicas()
+    if "natural" in operator.release:
+        _check_hook(operator)
+
+
+def _check_hook(operator):
+    """`on_new_cluster` has taken effect once, with the first slot of this cluster."""
+    first_slot = min(operator.site.logs.slots(operator.cluster_name))
+    positions = [position for position, _ in operator.members[0].state.sales.restores]
+    is_once = positions.count(first_slot) == 1 and positions[-1] == first_slot
+    assert is_once, f"wrong replica: on_new_cluster got {positions} for slot {first_slot}"

@@ -27,7 +27,7 @@ FAILING_MIGRATIONS = (
 )
 
 
-@action("objects !v2_active")
+@action("!once objects !v2_active")
 async def set_before_activation(operator):
     """Use an attribute, a timer or an outbox of version 2 too early."""
     edits = ["early_effects"] if "sqlite" in operator.release else ["early_effects", "early_status"]

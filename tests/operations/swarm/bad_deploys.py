@@ -120,7 +120,7 @@ async def _go_back(operator, nodes):
     operator.start(*nodes)
 
 
-@action(weight=7)
+@action("!once", weight=7)
 async def edit_history(operator):
     """Restart one node or all with an edit, make no new calls, and go back."""
     edit = _draw_edit(operator)
@@ -159,7 +159,7 @@ async def edit_history(operator):
         assert not problems, f"rewritten: {problems[0]}"
 
 
-@action("peers !message_network", weight=3)
+@action("!once peers !message_network", weight=3)
 async def edit_one_follower(operator):
     """Let a follower run new calls with an edit, go back, and repair it if necessary."""
     edit = _draw_edit(operator)
@@ -213,7 +213,7 @@ def _check_not_recommended(node, lines):
             assert not (is_outvoted and is_first), f"wrong advice: {divergence.text}"
 
 
-@action("peers !message_network", weight=1.5)
+@action("!once peers !message_network", weight=1.5)
 async def edit_majority(operator):
     """Let all followers run a new call with an edit. The one correct state must survive."""
     edit = _draw_edit(operator)
@@ -231,7 +231,7 @@ async def edit_majority(operator):
             await _recover(operator, node, correct)
 
 
-@action("peers !message_network !sqlite", weight=5)
+@action("!once peers !message_network !sqlite", weight=5)
 async def roll_out_edit(operator):
     """A follower runs a new call with an edit. The next one must not take that for the truth."""
     edit = _draw_edit(operator)
@@ -292,7 +292,7 @@ async def _recover(operator, node, source, *, may_need_repair=True, is_uncompare
     await operator.repair(node, source)
 
 
-@action("sqlite !v2_active")
+@action("!once sqlite !v2_active")
 async def use_column_after_crash(operator):
     """Crash all nodes before they have recorded their results, and deploy a broken INSERT."""
     await operator.clients.order("basic")
@@ -326,7 +326,7 @@ def _has_replayed_with_other_error(node):
     return node.has_logged("diverged from the first run: the results differ")
 
 
-@action(weight=1.5)
+@action("!once", weight=1.5)
 async def keep_calls_of_wrong_code(operator):
     """Run new calls with a wrong price on all nodes, and go back without losing them."""
     members = operator.members
@@ -351,7 +351,7 @@ async def keep_calls_of_wrong_code(operator):
     await _go_back(operator, members)
 
 
-@action("peers !message_network !unversioned_command")
+@action("!once peers !message_network !unversioned_command")
 async def forget_since(operator):
     """Call a new command while a follower lacks it, and finish the deploy."""
     release = operator.release | {"unversioned_command"}
@@ -371,7 +371,7 @@ async def forget_since(operator):
         await _recover(operator, last, source)
 
 
-@action("!sqlite !peers")
+@action("!once !sqlite !peers")
 async def accept_changed_past(operator):
     """Let a replay change the prices, on purpose or because a command is not deterministic."""
     (node,) = operator.members

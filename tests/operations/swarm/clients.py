@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from operations.hosts import TIMEOUT
 from operations.promises import NOT_APPLIED
-from operations.swarm.app import shop_of
-from operations.swarm.ledger import PRICES, Ledger
+from operations.swarm.app import Confirmation, shop_of
+from operations.swarm.ledger import Ledger
 from operations.swarm.libraries import CURRENT
 from operations.swarm.site import NEEDS_OBJECTS
 from paxos import PaxosError
@@ -23,7 +23,14 @@ PLANS = {"basic": 4, "quoted": 2, "rejected": 1, "unknown": 1}
 A quoted one returns its price, a rejected one raises `CommandError`, and an unknown one hits a bug.
 """
 
-ERRORS = {"rejected": "kept at", "unknown": "KeyError"}
+NATURAL_PLANS = PLANS | {"invalid": 1}
+"""An invalid order raises `ValueError`, after it has changed the state."""
+
+ERRORS = {"rejected": "kept at", "unknown": "KeyError", "invalid": "is invalid"}
+ERROR_CLASSES = {"unknown": KeyError, "invalid": ValueError}
+
+STAGES = frozenset({"once", "natural"})
+"""The edits that the clients also deploy."""
 
 ENDINGS = ("returns", "returns", "returns", "rejects", "crashes")
 
@@ -48,7 +55,7 @@ async def error_of(call):
 class Clients:
     def __init__(self, site, rng, release):
         self.library = CURRENT
-        self.ledger = Ledger(shop_of(release))
+        self.ledger = Ledger(shop_of(release | {"once"} if "was_flagged" in release else release))
         self.orders = {}
         self.bug_hit_at = -inf
         self.connection = None
@@ -61,6 +68,20 @@ class Clients:
     @property
     def shop(self):
         return self.library.shop_of(self._release)
+
+    def deploy(self, release):
+        self._release = self._release - STAGES | release & STAGES
+
+    @property
+    def runs_once(self):
+        return "once" in self._release and self.library is CURRENT
+
+    @property
+    def _keeps_changes(self):
+        """Whether a `CommandError` leaves the changes of its command."""
+        if self.runs_once:
+            return "keeps_changes" in self._release
+        return "atomic" not in self._release
 
     async def connect(self, settings):
         await self.close()
@@ -107,15 +128,18 @@ class Clients:
     async def try_order(self, plan=None, delays=DELAYS, *, timeout):
         """Place an order. If it gets no answer, return the error."""
         number = next(self.numbers)
-        plan = plan or self._rng.choices(list(PLANS), list(PLANS.values()))[0]
+        is_natural = "natural" in self._release
+        plans = NATURAL_PLANS if is_natural else PLANS
+        plan = plan or self._rng.choices(list(plans), list(plans.values()))[0]
         delay = self._rng.choice(delays) if "timers" in self._release else None
         self.orders[number] = Order(plan, delay)
         if delay == DISTANT:
             self.ledger.distant_timers.add(number)
         self._site.note(f"    order {number}: {plan}, delay {delay}")
-        call = self.shop.place.call(number, plan, delay, PADDING)
+        command = self.shop.buy if is_natural else self.shop.place
+        call = command.call(number, plan, delay, PADDING)
         try:
-            position, cents = await self.connection.call(call, timeout=timeout)
+            result = await self.connection.call(call, timeout=timeout)
         except self.library.module("state_machine").CommandError as error:
             self._record_error(number, plan, error)
         except UnknownOutcomeError as error:
@@ -124,19 +148,32 @@ class Clients:
             self.ledger.denied.add(number)
             return error
         else:
-            assert cents in {0, *PRICES.values()}, f"wrong answer: an order costs {cents}"
-            self.ledger.positions[number] = position
+            assert plan not in ERRORS or not is_natural, f"wrong answer: a {plan} order succeeds"
+            self._record_result(number, result)
         return None
+
+    def _record_result(self, number, result):
+        if isinstance(result, Confirmation):
+            assert result.number == number, f"wrong answer: order {number} gets {result}"
+            self.ledger.confirmations[number] = result
+            self.ledger.positions[number] = result.position
+        else:
+            position, cents = result
+            assert cents == 0 or cents in self.ledger.prices, f"wrong answer: it costs {cents}"
+            self.ledger.positions[number] = position
 
     def _record_error(self, number, plan, error):
         text = str(error)
         is_expected = plan in ERRORS and ERRORS[plan] in text
+        if plan in ERROR_CLASSES:
+            has_class = isinstance(error, ERROR_CLASSES[plan]) and plan in text
+            is_expected = has_class or (is_expected and not self.runs_once)
         assert is_expected, f"wrong answer: a {plan} order fails with: {text}"
         if plan == "unknown":
             self.bug_hit_at = self._site.now()
         if plan == "rejected" and "idioms" in self._release:
             assert error.numbers == [number], "wrong answer: an error has lost its attribute"
-        if plan == "rejected" and "atomic" not in self._release:
+        if plan == "rejected" and self._keeps_changes:
             self.ledger.positions[number] = int(text.rsplit(maxsplit=1)[-1])
         else:
             self.ledger.denied.add(number)
@@ -148,8 +185,9 @@ class Clients:
         """Make a call that ends in one of the `ENDINGS`. Return whether its changes are kept."""
         error = await error_of(self.call(call))
         expected = {"returns": "None", "rejects": "rejects", "crashes": "KeyError"}[ending]
-        assert expected in str(error), f"wrong answer: a call that {ending} gives {error!r}"
-        return ending == "returns" or (ending == "rejects" and "atomic" not in self._release)
+        text = repr(error) if self.runs_once else str(error)  # there, it has the class itself
+        assert expected in text, f"wrong answer: a call that {ending} gives {error!r}"
+        return ending == "returns" or (ending == "rejects" and self._keeps_changes)
 
     async def ask(self, query):
         return await self.connection.ask(query, timeout=TIMEOUT)

@@ -13,7 +13,6 @@ from operations.swarm.features import action
 from operations.swarm.sick_hosts import write_with_new_client
 from operations.swarm.sqlite_syncs import temporary_files_only_in
 from operations.swarm.stalls import Stalls
-from paxos.runtime._driver.code_thread import CodeThread
 from paxos.runtime._driver.interrupts import QueryTimeout
 from paxos.runtime._monitors import slow_queries
 from paxos.sqlite._guard import Guard
@@ -24,35 +23,6 @@ ENDLESS = 60
 """Seconds for which a query runs unless it is interrupted."""
 
 CONTAINER_FILES = frozenset(module.__file__ for module in (containers, item_index, undo))
-
-
-@contextmanager
-def _delaying_jobs(payload, seconds, on_run):
-    """Let the job that has this query take virtual time, as if its thread were computing."""
-    start = CodeThread.start
-    ends = {}
-
-    def start_late(thread, job):
-        payloads = [query.payload for query in job.queries] if job.is_query else []
-        if payload not in payloads:
-            start(thread, job)
-        elif index := payloads.index(payload):  # the next job begins with it
-            job.perform(lambda: len(job.results) == index)
-            thread._done(job, None)
-        else:
-            on_run()
-            job.running = 0
-            ends[job] = asyncio.get_running_loop().call_later(seconds, finish, thread, job)
-
-    def finish(thread, job):
-        with patch.object(app, "compute", lambda _: None):
-            start(thread, job)
-
-    def abandon(_thread, job):
-        ends.pop(job).cancel()
-
-    with patch.multiple(CodeThread, start=start_late, abandon=abandon):
-        yield
 
 
 @contextmanager
@@ -97,13 +67,13 @@ async def ask_slow_query(operator):
     stalls = Stalls(operator.site.network)
     with (
         _computing_in_virtual_time(operator.site, stalls) as blocked,
-        _delaying_jobs(query.payload, seconds, lambda: blocked.append(current_host().name)),
+        operator.site.code.taking(query, seconds) as runs,
         operator.expecting("it was interrupted|the query has run for more"),
     ):
         async with stalls.enabled(), operator.admin() as client:
             asking = error_of(client.ask(query, timeout=ENDLESS))
             error, _ = await asyncio.gather(asking, _write_soon(operator))
-    assert len(blocked) == 1, f"outage: one query has blocked {blocked}"
+    assert len(blocked + runs) == 1, f"outage: one query has blocked {blocked + runs}"
     if seconds == ENDLESS:
         assert "do less work" in str(error), f"no remedy: an endless query gives {error!r}"
     else:
@@ -146,7 +116,7 @@ async def update_on_read_only_root(operator):
     assert files, "unbounded: the journal of a large statement is in memory"
 
 
-@action("!sqlite", weight=0.5)
+@action("!once !sqlite", weight=0.5)
 async def move_many_records(operator):
     """The work of the state's containers grows no faster than the number of records."""
     method = operator.rng.choice(["sort", "reverse"])

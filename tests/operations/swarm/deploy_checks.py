@@ -108,7 +108,7 @@ async def try_interface_changes(operator):
             assert not _has_reason(change, objections), f"needless refusal: {report}"
 
 
-async def _check_refused_start(operator, release, reason):
+async def check_refused_start(operator, release, reason):
     node = operator.rng.choice(operator.members)
     await operator.check_replicas()
     if operator.chance(0.3):
@@ -127,14 +127,14 @@ async def _check_refused_start(operator, release, reason):
 
 @action("sqlite", weight=1.5)
 async def edit_migration(operator):
-    await _check_refused_start(operator, operator.release | {"edited_migration"}, "was edited")
+    await check_refused_start(operator, operator.release | {"edited_migration"}, "was edited")
 
 
 @action("!early_effects !early_status !unique_marks")
 async def roll_back_after_activation(operator):
     if "v2_active" not in operator.situation:
         await upgrade(operator)
-    await _check_refused_start(operator, operator.release - {"v2"}, "code")
+    await check_refused_start(operator, operator.release - {"v2"}, "code")
 
 
 @action("peers !v2", weight=1.5)

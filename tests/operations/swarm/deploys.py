@@ -33,7 +33,7 @@ async def deploy_equivalent_code(operator):
     await deploy_safely(operator, operator.release ^ {edit})
 
 
-@action("!stop_serving")
+@action("!once !stop_serving")
 async def reword_result(operator):
     await operator.clients.order("rejected")
     async with operator.expecting_alarms():

@@ -12,6 +12,8 @@ from unittest.mock import patch
 
 FEATURES = {
     # The application: see `shop.template`.
+    "once": 0.45,
+    "keeps_changes": 0.3,
     "sqlite": 0.55,
     "timers": 0.5,
     "alarms": 0.7,
@@ -29,6 +31,7 @@ FEATURES = {
     # The cluster.
     "old_data": 0.3,
     "previous_release": 0.6,  # otherwise, the cluster begins with an older one
+    "was_flagged": 0.2,
     "one_node": 0.2,
     "five_nodes": 0.04,
     "stop_serving": 0.5,
@@ -40,6 +43,7 @@ FEATURES = {
     "small_segments": 0.5,
     # The hosts.
     "slow_disks": 0.4,
+    "slow_code": 0.5,
     "clock_skew": 0.3,
     "returns_memory": 0.7,
     "kills": 0.7,
@@ -61,16 +65,22 @@ FEATURES = {
     "small_steps": 0.3,
     "small_headroom": 0.25,
     "small_ticks": 0.3,
+    "small_leaves": 0.5,
 }
 """The share of the seeds that have each feature."""
 
+CLASSIC_ONLY = ("sqlite", "atomic", "unmarked", "tries_deploys", "tries_interfaces")
+ONCE_ONLY = frozenset({"keeps_changes", "was_flagged", "slow_code", "small_leaves"})
+
 CONFLICTS = {
-    "tries_replays": {"sqlite"},  # a database runs only its uncommitted commands again
+    **{feature: {"once"} for feature in CLASSIC_ONLY},
+    "tries_replays": {"sqlite", "once"},  # a database runs only its uncommitted commands again
     "small_ticks": {"old_data"},
     "search": {"idioms", "old_data"},
     "old_data": {"idioms", "atomic", "starts_at_newest", "message_network"},
+    "was_flagged": {"old_data"},
 }
-"""A feature is off in a seed that has any of these."""
+"""A feature is off in a seed that still has any of these, after the lines above it."""
 
 THRESHOLDS = {
     "large_state": {"_engine.divergence.sampler.SMALL_BYTES": 1},
@@ -93,6 +103,10 @@ THRESHOLDS = {
         "state_machine._encoding.chunking.ITEMS_PER_PART": 4,
         "sqlite._rows.ROWS_BYTES": 100,
         "store._archive.PAGE_BYTES": 2000,
+    },
+    "small_leaves": {
+        "state_machine._tree.nodes.LEAF_BYTES": 40,
+        "state_machine._tree.chunks.CHUNK_BYTES": 700,
     },
     "small_steps": {
         "state_machine._fingerprints.checksums.STEP_BYTES": 50,
@@ -148,7 +162,20 @@ def switches_of(seed):
 
 
 def without_conflicts(switches):
-    return switches - {feature for feature, others in CONFLICTS.items() if switches & others}
+    for feature, others in CONFLICTS.items():
+        if switches & others:
+            switches -= {feature}
+    return switches if "once" in switches else switches - ONCE_ONLY
+
+
+def first_release_of(switches):
+    """A class is "natural" if only running once makes it correct. Old data needs a plain one."""
+    release = switches.intersection(FEATURES)
+    if "was_flagged" in release:
+        return release - {"once"} | {"keeps_changes"}
+    if "old_data" in release:  # the oldest release has no `atomic`
+        return release if "previous_release" in release else release - {"keeps_changes"}
+    return release | {"natural"} if "once" in release else release
 
 
 def thresholds_of(switches):

@@ -22,6 +22,18 @@ class Event(NamedTuple):
     at: int
 
 
+class Sales(NamedTuple):
+    """The attributes that a natural class adds."""
+
+    confirmations: list
+    tags: list
+    sold: set
+    recent: list
+    restores: list
+    redeemed: Counter | None
+    """None if the node's code knows no coupons."""
+
+
 class State(NamedTuple):
     """The contents of a replica."""
 
@@ -34,6 +46,7 @@ class State(NamedTuple):
     """The keys of the pending timers in `Shop.alarms`."""
 
     tables: list
+    sales: Sales | None
 
 
 def state_of(machine):
@@ -42,12 +55,19 @@ def state_of(machine):
     events = [Event(*event) for event in shop.journal()]
     jobs = _jobs_in(machine.objects) if hasattr(shop, "mail") else None
     tables = tables_in(shop.db) if hasattr(shop, "run_batch") else []
+    sales = _sales_of(shop) if hasattr(shop, "buy") else None
     if not hasattr(shop, "timers"):
-        return State(events, jobs, None, set(), tables)
+        return State(events, jobs, None, set(), tables, sales)
     calls = machine.objects.calls.items()
     timers = sorted(call for (_, attribute, _), call in calls if attribute != "alarms")
     alarms = {msgpack.decode(key) for (_, attribute, key), _ in calls if attribute == "alarms"}
-    return State(events, jobs, timers, alarms, tables)
+    return State(events, jobs, timers, alarms, tables, sales)
+
+
+def _sales_of(shop):
+    tags = [receipt.tags for receipt in shop.receipts.values()]
+    redeemed = getattr(shop, "redeemed", None)
+    return Sales(shop.confirmations(), tags, shop.sold, list(shop.recent), shop.restores, redeemed)
 
 
 def tables_in(database):
@@ -79,6 +99,12 @@ class Ledger:
     positions: dict = field(default_factory=dict)
     """Where each acknowledged order is in the journal, counted from 1."""
 
+    confirmations: dict = field(default_factory=dict)
+    """The result of each acknowledged order of a natural class."""
+
+    markups: set = field(default_factory=lambda: {0})
+    """What the code or the host of some leader may have added to a price."""
+
     denied: set = field(default_factory=set)
     """The orders that were refused, or have failed."""
 
@@ -105,6 +131,10 @@ class Ledger:
         """The journal is at least this long."""
         return max(self.positions.values(), default=0)
 
+    @property
+    def prices(self):
+        return {price + markup for price in PRICES.values() for markup in self.markups}
+
     def due_timers_in(self, state):
         distant = self._payloads(self.distant_timers)
         due = [timer for timer in state.timers or () if timer not in distant]
@@ -115,6 +145,8 @@ class Ledger:
         problems = [*self._of_jobs(state), *self._of_orders(state.events), *self._of_timers(state)]
         problems += self._of_times(state.events)
         problems += self._of_alarms(state)
+        if state.sales is not None:
+            problems += self._of_sales(state.sales, state.events)
         if self.tables not in (None, state.tables):
             problems.append("the tables differ from those of plain sqlite3")
         return "; ".join(problems[:3])
@@ -127,13 +159,32 @@ class Ledger:
                 yield f"order {order.number} exists, but has failed"
             if counts[order.number] > 1:
                 yield f"order {order.number} exists twice"
-            if order.cents != PRICES[order.version] + self.surcharges.get(order.number, 0):
+            markup = order.cents - PRICES[order.version] - self.surcharges.get(order.number, 0)
+            if markup not in self.markups:
                 yield f"order {order.number} has the wrong price"
         for number, position in self.positions.items():
             if number not in counts:
                 yield f"order {number} is lost"
             elif position not in orders or orders[position].number != number:
                 yield f"order {number} has moved"
+
+    def _of_sales(self, sales, events):
+        stored = {it.number: it for it in sales.confirmations}
+        for number, told in self.confirmations.items():
+            if stored.get(number) != (told._replace(coupon="") if sales.redeemed is None else told):
+                yield f"order {number} was confirmed as {told}, but is {stored.get(number)}"
+        starts = {position: event[:3] for position, event in enumerate(events, start=1)}
+        for it in sales.confirmations:
+            if starts.get(it.position) != ("order", it.number, it.cents):
+                yield f"receipt {it.number} has no order"
+        if sales.sold != stored.keys() or len(stored) != len(sales.confirmations):
+            yield "the set of sales does not match the receipts"
+        if sales.recent != [it.key for it in sales.confirmations[-3:]]:
+            yield "the recent sales do not match the receipts"
+        if stored and sales.tags != [{"paid", "followed"}] * (len(stored) - 1) + [{"paid"}]:
+            yield "a change of a receipt is lost"
+        if sales.redeemed not in (None, Counter(it.coupon for it in stored.values() if it.coupon)):
+            yield "the coupons do not match the receipts"
 
     def _of_timers(self, state):
         if state.timers is None:

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from math import inf
 from types import SimpleNamespace
 from typing import NamedTuple
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 from zlib import adler32
 
 from operations.swarm import sqlite_syncs
@@ -19,8 +19,10 @@ from paxos._engine.divergence.monitor import Monitor
 from paxos._engine.divergence.replay import ReplayCheck
 from paxos._engine.divergence.rewrites import Rewrites
 from paxos._engine.leadership.host_health import HostHealth
+from paxos._engine.once.runner import Runner
 from paxos._engine.storage.storage_upkeep import StorageUpkeep
 from paxos._history import rules
+from paxos.cli import _timers
 from paxos.objects._machine import timers
 from paxos.objects._machine.machine import Objects
 from paxos.runtime._backup.create import Rescue
@@ -32,7 +34,9 @@ from paxos.runtime._try_deploy import trial_verdict
 from paxos.sqlite import _files, _guard, _lint, _rows, _storage
 from paxos.sqlite._guard import Guard
 from paxos.state_machine._disk.receipts import Receipts
+from paxos.state_machine._evaluation.evaluator import Evaluator
 from paxos.state_machine._fingerprints import checksums as _checksums
+from paxos.state_machine._tree.tree import Tree
 from paxos.state_machine._typed.item_index import ItemIndex
 from paxos.state_machine._typed.undo import Journal
 
@@ -193,6 +197,36 @@ def blames_an_unchecked_replay():
 @mutant("misconfigure_host huge_state", "missed alarm")
 def compares_no_whole_states():
     return _without(Comparison, "add_scan")
+
+
+# Commands that run once.
+
+
+@mutant("once one_node", "confirmed as|do not match|is lost|has no order")
+def answers_without_changes():
+    """Records answer their callers, but those of `Shop.buy` change nothing."""
+    real_apply = Tree.apply
+    return patch.object(
+        Tree, "apply", lambda tree, it: [] if b"paid" in it else real_apply(tree, it)
+    )
+
+
+@mutant("once one_node back_up_cluster", "on_new_cluster")
+def skips_new_cluster_hook():
+    return patch.object(Evaluator, "new_cluster", lambda own, root, _, it: own.prepare(root, it))
+
+
+@mutant("once one_node run_slow_command", "no remedy|unavailable")
+def waits_for_endless_command():
+    def wait(runner, _job, _now):
+        runner.due = inf
+
+    return patch.object(Runner, "abandon_job", wait)
+
+
+@mutant("once one_node timers slow_code fail_timer", "the failed timers")
+def reports_retry_too_early():
+    return patch.object(_timers, "_have_run", AsyncMock(return_value=True))
 
 
 # Capacity.

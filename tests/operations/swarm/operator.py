@@ -9,7 +9,7 @@ from string import ascii_uppercase
 from operations.hosts import TIMEOUT
 from operations.swarm.app import holds
 from operations.swarm.clients import Clients
-from operations.swarm.features import ACTIONS, FEATURES
+from operations.swarm.features import ACTIONS, first_release_of
 from operations.swarm.site import ALARM, NEEDS_OBJECTS
 from operations.swarm.status import run_status
 from paxos import PaxosError
@@ -44,12 +44,15 @@ class Operator:
         self.rng = rng
         self.note = site.note
         self.switches = switches
-        self.release = switches.intersection(FEATURES)
+        self.release = first_release_of(switches)
         self.clients = Clients(site, rng, self.release)
         self.cluster_name = "shop"
         self.members = []
         self.backup = None
         """The latest backup, until it is restored."""
+
+        self.has_boundary = True
+        """False if the cluster was restored from a state that was already converted."""
 
         self.performed = Counter()
         self.steps = []
@@ -282,6 +285,8 @@ class Operator:
         return node.server is not None and node.server.replica.applied_below > last
 
     def _is_comparable(self, node):
+        if "once" in self.release and not node.runs_once:
+            return False
         # A crash during a commit can leave the database with an entry that no node has reported
         # as chosen. The timers and jobs don't reflect it until a leader gets it chosen again.
         return self.has_caught_up(node) and not is_ahead(node.server.machine)
@@ -299,6 +304,9 @@ class Operator:
             assert not problem, f"wrong replica: {problem} on {node}"
             assert state == states[0], f"wrong replica: {node} differs from {nodes[0]}"
             _check_sessions(node)
+        if "once" in self.release:
+            snapshots = {b"".join(node.server.machine.snapshot()) for node in nodes}
+            assert len(snapshots) == 1, "wrong replica: the nodes hold different bytes"
         await self.until_ready(nodes)
 
     async def until_timers_fire(self):

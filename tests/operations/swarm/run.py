@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import logging
+import os
 import tempfile
 from contextlib import ExitStack, contextmanager, nullcontext
 from functools import lru_cache
@@ -22,7 +23,9 @@ from operations.swarm import (  # noqa: F401 - they register their actions
     costly_calls,
     deploy_checks,
     deploys,
+    edits,
     faults,
+    leaders,
     readers,
     sick_hosts,
     threads,
@@ -34,6 +37,7 @@ from operations.swarm.commits import checking_commits
 from operations.swarm.features import (
     ENTRY_BYTES,
     SMALL_SEGMENT_BYTES,
+    first_release_of,
     switches_of,
     thresholds_of,
     without_conflicts,
@@ -45,7 +49,7 @@ from operations.swarm.room import checking_room
 from operations.swarm.site import ShopMessageSite, ShopSite
 from operations.swarm.sql import run_random_sql
 from operations.swarm.sqlite_syncs import observed_syncs
-from operations.swarm.upgrades import older_library_simulated, upgrade_library
+from operations.swarm.upgrades import older_library_simulated, remove_flag, upgrade_library
 from paxos.objects._machine.state import ObjectState
 from paxos.proof.rules.breakage import UNBROKEN
 from paxos.runtime._recovery import recover
@@ -73,7 +77,7 @@ def run_seed(seed, switches=None, actions=None):
     if switches is None:
         switches = switches_of(seed)
     switches = without_conflicts(switches)
-    shop_of(switches)  # it imports modules that have thresholds
+    shop_of(first_release_of(switches))  # it imports modules that have thresholds
     sizes = {"segment_bytes": 128 << 10, "kept_entries": 1000}
     if switches & {"short_log", "small_segments"}:
         sizes["segment_bytes"] = SMALL_SEGMENT_BYTES
@@ -88,6 +92,7 @@ def run_seed(seed, switches=None, actions=None):
         thresholds_of(switches),
         patch("paxos.runtime._config.cluster_file.MAX_ENTRY_BYTES", ENTRY_BYTES),
         patch.object(ObjectState, "max_removed", 2) if "small_ticks" in switches else nullcontext(),
+        patch.object(os, "urandom", Random(f"{seed} uuid").randbytes),
         patch.object(asyncio, "to_thread", threads.to_thread),
         patch.object(asyncio, "run_coroutine_threadsafe", threads.run_coroutine_threadsafe),
         patch.object(recover, "collisions_of", lambda _: ()),  # it is slow, and only warns
@@ -106,6 +111,7 @@ async def _run(seed, switches, actions, root):
             with (
                 _logging_to(site.on_log),
                 site.resolving_names(),
+                site.code.in_virtual_time(),
                 reporting_resources(site),
                 checking_commits(site),
                 checking_room(site, returns_memory="returns_memory" in switches),
@@ -127,7 +133,7 @@ async def _run(seed, switches, actions, root):
     raise failure
 
 
-async def _operate(operator, actions):
+async def _begin(operator):
     size = 5 if "five_nodes" in operator.switches else 3
     if "one_node" in operator.switches:
         size = 1
@@ -141,6 +147,13 @@ async def _operate(operator, actions):
     if "old_data" in operator.switches:
         with operator.step("upgrade_library"):
             await upgrade_library(operator)
+    if "was_flagged" in operator.switches:
+        with operator.step("remove_flag"):
+            await remove_flag(operator)
+
+
+async def _operate(operator, actions):
+    await _begin(operator)
     await _use_tables(operator)
     for _ in range(actions):
         await operator.clients.work(operator.rng.randint(0, 3))

@@ -16,6 +16,7 @@ from unittest.mock import patch
 from operations.deploys import messages
 from operations.hosts import LogsByName, MessageSite, Node, Site
 from operations.swarm.app import ENVIRONMENT, Environment, shop_of
+from operations.swarm.code_jobs import CodeJobs
 from operations.swarm.kernel import Resources
 from operations.swarm.ledger import state_of
 from operations.swarm.libraries import older_library_of
@@ -24,6 +25,7 @@ from paxos.log.reads import Lease
 from paxos.objects import ticking, with_objects
 from paxos.runtime import serve_log
 from paxos.runtime._sockets import dial
+from paxos.state_machine._once.recorded import recorded_of
 from paxos.testing._virtual_network import HOST, current_host
 
 HEARTBEAT = 0.4
@@ -96,6 +98,12 @@ class ShopNode(Node):
         return getattr(self.server.machine, "own", self.server.machine)
 
     @property
+    def runs_once(self):
+        """Whether its state is a tree, which records may change."""
+        recorded = self.server and recorded_of(self.server.machine)
+        return bool(recorded and recorded.is_sealed)
+
+    @property
     def state(self):
         return state_of(self.server.machine)
 
@@ -146,6 +154,7 @@ class ShopSite(Site):
         self.expected_errors = []
         self.acknowledgment = None
         self.first_runs = {}
+        self.code = CodeJobs(rng, is_slow="slow_code" in switches)
         self.object_bytes = 1 << 30
         self._switches = switches
         self._timing = Timing(HEARTBEAT, ELECTION_TIMEOUT, seed=rng.getrandbits(32))

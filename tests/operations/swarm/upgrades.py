@@ -1,13 +1,19 @@
-"""An upgrade from a real earlier release, with which some seeds begin."""
+"""Some seeds begin with an upgrade from a real earlier release, or from a classic class."""
 
+import asyncio
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from unittest.mock import patch
 
 import pytest
 
+from operations.hosts import TIMEOUT
+from operations.swarm.backups import new_backup
+from operations.swarm.edits import become_natural, until_converted
+from operations.swarm.faults import crash_soon, some_members
 from operations.swarm.features import ENTRY_BYTES, constants, values_of
 from operations.swarm.libraries import CURRENT, OLDEST, older_library_of
+from operations.swarm.operator import VERDICT_SECONDS
 from paxos.runtime._sockets import dial
 
 SHARED_THRESHOLDS = frozenset(
@@ -65,6 +71,7 @@ async def upgrade_library(operator):
     """End all nodes, of which one may lag, and start them with this code. A quorum must suffice."""
     await operator.clients.work(operator.rng.randint(0, 3))
     await _log_refused_command(operator)
+    await _keep_old_backup(operator)
     late = operator.shuffled(operator.members)[:1] if "peers" in operator.situation else []
     if late and operator.chance(0.5):
         await operator.end(*late)
@@ -76,10 +83,81 @@ async def upgrade_library(operator):
         node.is_older = False
     operator.clients.library = CURRENT
     operator.start(*operator.others(*late))
+    if "once" in operator.release and "power_cuts" in operator.switches:
+        nodes = [node for node in some_members(operator) if node not in late]
+        await asyncio.gather(*(crash_soon(operator, node, syncs=40, timeout=3) for node in nodes))
     await operator.clients.connect(operator.settings())
     await operator.clients.work(operator.rng.randint(1, 3))
+    if "once" in operator.release and late and operator.chance(0.3):
+        await _edit_without(operator, *late)
     operator.start(*late)
     await operator.check_replicas()
+    if "once" in operator.release and "natural" not in operator.release and operator.chance(0.6):
+        await become_natural(operator)
+
+
+async def _edit_without(operator, late):
+    """Edit the class before a member has converted its state. Either remedy must work."""
+    await until_converted(operator, f"but {late} may not have")
+    await operator.end(*operator.others(late))
+    operator.release |= {"natural"}
+    for node in operator.members:
+        node.release = operator.release
+    late.may_refuse = True
+    operator.start(*operator.members)
+    await operator.clients.order()
+    await operator.happens(lambda: late.refusal or operator.has_caught_up(late), VERDICT_SECONDS)
+    if late.refusal:
+        assert "paxos repair" in late.refusal, f"no remedy: {late.refusal}"
+        await operator.one_of([_repair_late_member, _convert_late_member], late)
+    late.may_refuse = False
+    await operator.check_replicas()
+    operator.clients.deploy(operator.release)
+
+
+async def _repair_late_member(operator, late):
+    await operator.repair(late, operator.rng.choice(operator.others(late)))
+
+
+async def _convert_late_member(operator, late):
+    late.release -= {"natural"}
+    late.may_refuse = False
+    operator.start(late)
+    await until_converted(operator)
+    await operator.deploy(operator.release, [late])
+
+
+async def _keep_old_backup(operator):
+    """The cluster that is restored from it crosses a boundary of its own."""
+    if "once" not in operator.switches or operator.chance(0.6):
+        return
+    library = operator.clients.library
+    backup = new_backup(operator)
+    settings = library.settings_like(operator.settings())
+    await library.module("runtime").create_backup(settings, backup.file, timeout=TIMEOUT)
+    operator.backup = backup._replace(release=backup.release | {"once"})
+
+
+async def remove_flag(operator):
+    """Deploy the class without `runs_on_every_node`. The log crosses its boundary under load."""
+    clients = operator.clients
+    await clients.work(operator.rng.randint(0, 4))
+    await _keep_old_backup(operator)
+    release = operator.release | {"once"}
+    *first, last = operator.shuffled(operator.members)
+    await operator.deploy(release, first)
+    async with clients.ordering(5):
+        await operator.end(last)
+        last.release = release
+        operator.start(last)
+        if "power_cuts" in operator.switches:
+            node = operator.rng.choice(operator.members)
+            await crash_soon(operator, node, syncs=40, timeout=3)
+    operator.release = release
+    await operator.check_replicas()
+    clients.deploy(release)
+    if operator.chance(0.6):
+        await become_natural(operator)
 
 
 async def _log_refused_command(operator):

@@ -14,7 +14,7 @@ SCAN_SECONDS = 120
 """With `frequent_scans`, a node reads only 2,000 bytes per second."""
 
 
-@action("peers !message_network", weight=5)
+@action("!once peers !message_network", weight=5)
 async def misconfigure_host(operator):
     """Let a command read a setting that differs on one follower, and repair it only later."""
     await operator.check_replicas()
@@ -28,7 +28,7 @@ async def misconfigure_host(operator):
         await operator.repair(wrong, operator.rng.choice(operator.others(wrong)))
 
 
-@action("peers !message_network !large_state !huge_state")
+@action("!once peers !message_network !large_state !huge_state")
 async def add_wrong_node(operator):
     wrong = await start_new_node(operator)
     await operator.until(lambda: operator.has_caught_up(wrong), f"{wrong} has caught up")
