@@ -15,12 +15,14 @@ from paxos.objects._node.combined import with_objects
 from paxos.runtime import LogClient, serve_log, write_cluster_file
 from paxos.runtime._backup.format import write_backup
 from paxos.state_machine._classes.key_values import KeyValues
+from runtime.backup.test_backup import counts_in
 from runtime.backup.test_backup_file import ABOUT
 from runtime.backup.test_backup_warnings import JOBS, run_schedule
 from runtime.backup.test_rescue import damage, entry, run_log, write_votes
 from runtime.event_loop import with_threads
 from runtime.log_loopback import Ledger, LogLoopback, log_loopback
 from support.command_line import Capture, told, told_error
+from support.ledger import ClassicLedger
 
 
 @pytest.fixture
@@ -52,17 +54,26 @@ async def test_a_running_cluster_is_backed_up_and_the_backup_described(
 
 
 @with_threads
-async def test_backing_up_a_data_directory_needs_its_state_machine_class(
+async def test_a_directory_of_records_is_backed_up_without_its_class(shop: LogLoopback) -> None:
+    async with shop.serve("A"), shop.client() as client:
+        await client.call(Ledger.add.call("tea"))
+    file = shop.root / "backup"
+    assert main(["backup", str(file), "--data-dir", str(shop.data_dir("A"))]) == 0
+    assert counts_in(file) == {"tea": 1}
+
+
+@with_threads
+async def test_backing_up_a_data_directory_needs_its_classic_class(
     shop: LogLoopback, capsys: Capture
 ) -> None:
     file, directory = str(shop.root / "backup"), str(shop.data_dir("A"))
-    async with shop.serve("A"), shop.client() as client:
+    async with shop.serve("A", ClassicLedger), shop.client() as client:
         await client.call(Ledger.add.call("tea"))
     assert main(["backup", file, "--data-dir", directory]) == 1
     assert "--with my.py:Ledger" in capsys.readouterr().err
     own = shop.root / "own.py"
-    own.write_text("from runtime.log_loopback import Ledger\n")
-    assert main(["backup", file, "--data-dir", directory, "--with", f"{own}:Ledger"]) == 0
+    own.write_text("from support.ledger import ClassicLedger\n")
+    assert main(["backup", file, "--data-dir", directory, "--with", f"{own}:ClassicLedger"]) == 0
     assert "no acknowledged write is missing" in capsys.readouterr().out
 
 
@@ -109,7 +120,7 @@ async def test_a_backup_is_restored_under_a_new_name(shop: LogLoopback, capsys: 
 
 def back_up_ledgers(root: Path, names: str, *options: str) -> int:
     own = root / "own.py"
-    own.write_text("from support.ledger import Ledger\n")
+    own.write_text("from support.ledger import ClassicLedger as Ledger\n")
     directories = [f"--data-dir={root / name}" for name in names]
     return main(["backup", str(root / "backup"), *directories, f"--with={own}:Ledger", *options])
 

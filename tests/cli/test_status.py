@@ -22,6 +22,7 @@ from paxos.testing._virtual_loop import VirtualLoop
 from runtime.event_loop import in_event_loop, until, with_threads
 from runtime.log_loopback import Ledger, log_loopback
 from support.command_line import Capture
+from support.ledger import corrupt
 
 Ask = Callable[..., int]
 
@@ -210,6 +211,6 @@ async def test_diverged_states_are_reported_even_if_all_results_matched(
             await until(lambda: servers["A"].replica.digest == servers["B"].replica.digest)
             asking = ["status", "--cluster", str(tmp_path / "cluster.toml")]
             assert await asyncio.to_thread(main, asking) == 0
-            servers["A"].replica.machine.counts["tea"] = 2
+            corrupt(servers["A"].replica.machine, {"tea": 2})
             assert await asyncio.to_thread(main, asking) == 1
     assert "the replicas on A and B have diverged: " in capsys.readouterr().err

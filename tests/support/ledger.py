@@ -3,6 +3,8 @@
 from pathlib import Path
 from typing import ClassVar
 
+from msgspec.msgpack import encode
+
 from durable.stores import SECRET
 from paxos import Identity, Tick, Timing
 from paxos._engine.events import Called, CodeJob, JobDone
@@ -14,7 +16,9 @@ from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.state_machine import CommandError, TypedStateMachine, command, query
 from paxos.state_machine._calls.sessions import ClientRequest, Origin, encode_request
 from paxos.state_machine._classes.mode import Mode, mode_of
+from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._replica.replica import Replica
+from paxos.state_machine._tree.changes import SET
 from paxos.store import create_log_store, open_log_store
 from paxos.store._archive import Archive
 from paxos.store._task_results import TaskRefusedError
@@ -51,6 +55,11 @@ class StillLedger(ClassicLedger):
     """Nothing may be applied to it while its chunks are taken."""
 
     snapshot_is_stable: ClassVar[bool] = False
+
+
+def corrupt(ledger, counts):
+    """Replace the counts on one node, without the log."""
+    recorded_of(ledger).tree.apply(encode([[SET, [encode("counts")], encode(counts)]]))
 
 
 def origin_for(make):

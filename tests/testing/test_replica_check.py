@@ -39,6 +39,13 @@ class Orders(TypedStateMachine):
         return uuid4().hex
 
 
+class ClassicOrders(Orders):
+    """Only the replicas of such a class can differ."""
+
+    machine_name = "Orders"
+    runs_on_every_node = True
+
+
 class WithNotes(Orders):
     machine_name = "Orders"
     version = 2
@@ -64,9 +71,7 @@ class WithWideOrders(TypedStateMachine):
         return len(self.orders)
 
 
-class Shouts(Orders):
-    machine_name = "Orders"
-
+class Shouts(ClassicOrders):
     @command
     def place(self, item: str) -> int:
         return super().place(item.upper())
@@ -95,7 +100,7 @@ class Text(StateMachine):
     [(Orders.store_random, "contents of orders"), (Orders.return_random, "return_random in slot")],
 )
 def test_a_difference_is_named_at_once_even_if_nodes_lag(method, text, lag, recwarn):
-    with LocalCluster(Orders) as cluster:
+    with LocalCluster(ClassicOrders) as cluster:
         if lag == "cut":
             cluster.cut(next(node for node in cluster.running if node != cluster.leader))
         cluster.call(method.call())
@@ -106,10 +111,18 @@ def test_a_difference_is_named_at_once_even_if_nodes_lag(method, text, lag, recw
     assert not recwarn  # it has been reported
 
 
+def test_random_values_make_no_difference_if_commands_run_once(recwarn):
+    with LocalCluster(Orders) as cluster:
+        cluster.call(Orders.store_random.call())
+        cluster.call(Orders.return_random.call())
+        cluster.check_replicas()
+    assert not recwarn
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("writes", range(10))
 def test_a_difference_is_found_during_a_snapshot(writes):
-    with LocalCluster(Orders, snapshot_entries=10) as cluster:
+    with LocalCluster(ClassicOrders, snapshot_entries=10) as cluster:
         for _ in range(writes):
             cluster.call(Orders.place.call("tea"))
             cluster.check_replicas()
@@ -122,7 +135,7 @@ def test_a_difference_is_found_during_a_snapshot(writes):
     ("ending", "action"), [("stop", "error"), ("crash", "always"), ("close", "error")]
 )
 def test_stopping_warns_once_and_never_raises(ending, action, caplog):
-    with warnings.catch_warnings(record=True) as shown, LocalCluster(Orders) as cluster:
+    with warnings.catch_warnings(record=True) as shown, LocalCluster(ClassicOrders) as cluster:
         warnings.simplefilter(action)
         cluster.call(Orders.store_random.call())
         if ending != "close":
@@ -179,7 +192,7 @@ def test_a_version_is_activated_once_all_nodes_have_kept_its_class():
 
 @pytest.mark.long
 def test_a_changed_command_is_found_even_if_all_nodes_restart_together():
-    with LocalCluster(Orders) as cluster:
+    with LocalCluster(ClassicOrders) as cluster:
         cluster.call(Orders.place.call("tea"))
         cluster.stop(*"ABC")
         cluster.start(*"ABC", machine=Shouts)
@@ -191,8 +204,9 @@ def test_a_changed_command_is_found_even_if_all_nodes_restart_together():
 def test_nodes_keep_their_class_if_a_new_one_cannot_start():
     class Empty(TypedStateMachine):
         machine_name = "Orders"
+        runs_on_every_node = True
 
-    with LocalCluster(Orders) as cluster:
+    with LocalCluster(ClassicOrders) as cluster:
         cluster.call(Orders.place.call("tea"))
         cluster.sleep(2)
         cluster.stop(*"ABC")
@@ -227,6 +241,8 @@ def test_pytest_shows_the_warning_of_the_fixture_even_if_warnings_are_errors(tmp
         from paxos.state_machine import TypedStateMachine, command
 
         class Tickets(TypedStateMachine):
+            runs_on_every_node = True
+
             @command
             def issue(self) -> str:
                 return uuid.uuid4().hex

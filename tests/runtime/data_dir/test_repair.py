@@ -4,7 +4,6 @@ import io
 from contextlib import asynccontextmanager
 
 import pytest
-from msgspec.msgpack import encode
 
 from paxos import FaultError, MisuseError
 from paxos._engine.divergence.findings import EARLIER_STATE, Span
@@ -13,12 +12,11 @@ from paxos.runtime import create_backup, create_backup_from_dir, create_store
 from paxos.runtime._data_dir.results import RESULTS_FILE
 from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.runtime._recovery.repair import repair
-from paxos.state_machine._once.recorded import recorded_of
-from paxos.state_machine._tree.changes import SET
 from paxos.store import open_log_store
 from runtime.backup.test_backup import counts_in
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, until_all_are_listed
+from support.ledger import corrupt
 
 VERDICT = QuorumVerdict(("C",), ("A", "B"), {"counts": Span(0, 1)})
 
@@ -31,8 +29,7 @@ async def with_wrong_node(log):
             await until_all_are_listed(servers)
             await client.call(Ledger.add.call("tea"))
             await until(lambda: server.replica.machine.counts)
-            wrong = [SET, [encode("counts")], encode({"tea": 1, "milk": 1})]
-            recorded_of(server.replica.machine).tree.apply(encode([wrong]))
+            corrupt(server.replica.machine, {"tea": 1, "milk": 1})
             await create_backup(log.cluster, io.BytesIO(), node_id="C")
         VerdictFile(log.data_dir("C"), "of C").write(NodeHistory(VERDICT))
         yield client
