@@ -140,6 +140,21 @@ async def test_a_new_key_does_not_count_earlier_downtime(cluster):
     assert await tokens.ttl("new") == pytest.approx(55, abs=0.1)
 
 
+@pytest.mark.parametrize("suspension", [HOUR, 30 * DAY])
+@in_virtual_time
+async def test_a_key_that_is_set_right_after_a_suspension_has_its_whole_ttl(suspension):
+    """The monotonic clocks stood still, and the leader has no new report of a wall clock yet."""
+    async with AsyncLocalCluster() as cluster:
+        tokens = await with_tokens(cluster)
+        await asyncio.sleep(6)
+        cluster._clock_offset += suspension
+        await tokens.set("new", 3, ttl=600)
+        await asyncio.sleep(10)
+        assert await tokens.copy() == {"long": 1, "new": 3}
+        await restart_after(cluster, 595)
+        assert await tokens.get("new") is None
+
+
 @on_local_nodes
 async def test_a_lease_ignores_downtime(cluster):
     async with cluster.lock("invoices") as held:
@@ -298,3 +313,39 @@ async def test_a_gap_that_affects_nothing_needs_no_confirmation(cluster):
     await restart_after(cluster, 30 * DAY)
     await asyncio.sleep(21)
     assert await jobs.pop() == "wash"
+
+
+# The timers of a class.
+
+
+async def fired(cluster):
+    return [bike for bike, _ in await cluster.ask(Rentals.history.call())]
+
+
+@pytest.mark.parametrize("pause", [0, 2])
+@in_virtual_time
+async def test_a_timer_counts_downtime_but_no_time_before_it_was_set(pause):
+    async with AsyncLocalCluster(Rentals) as cluster:
+        await cluster.call(Rentals.rent.call("first", DAY))
+        await restart_after(cluster, HOUR)
+        await cluster.call(Rentals.rent.call("short", 600))
+        await cluster.call(Rentals.rent.call("long", 620))
+        await asyncio.sleep(pause)
+        await restart_after(cluster, 610)
+        await asyncio.sleep(3)
+        assert await fired(cluster) == ["short"]
+        await asyncio.sleep(10)
+        assert await fired(cluster) == ["short", "long"]
+
+
+@in_virtual_time
+async def test_only_newer_timers_fire_during_a_gap():
+    async with AsyncLocalCluster(Rentals) as cluster:
+        await cluster.call(Rentals.rent.call("old", 600))
+        await restart_after(cluster, 30 * DAY)
+        await cluster.call(Rentals.rent.call("new", 2))
+        await asyncio.sleep(5)
+        assert await fired(cluster) == ["new"]
+        await cluster.change(Objects.confirm_gap.call())
+        await asyncio.sleep(1)
+        assert await fired(cluster) == ["new", "old"]

@@ -5,7 +5,7 @@ monotonic clock, so it stays useful while its sender is down.
 """
 
 from collections.abc import Callable, Collection, Iterable
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from paxos._engine.pacing.budget import Clock
 from paxos._wire.peers import ClockReport
@@ -30,14 +30,21 @@ have not passed, in milliseconds. If only a minority is wrong, the true time is 
 """
 
 
+class _Offsets(NamedTuple):
+    """Two Unix times at the arrival of a report, minus this node's monotonic time."""
+
+    peer: float
+    own: float
+
+
 class WallClocks:
     """The Unix time according to this node and its peers. `now` is always the monotonic time."""
 
     def __init__(self, own: Clock, max_skew: float = MAX_SKEW) -> None:
         self.own = own
         self.max_skew = max_skew
-        self._offsets: dict[str, float] = {}
-        """Each peer's Unix time minus this node's monotonic time, the oldest report first."""
+        self._offsets: dict[str, _Offsets] = {}
+        """Those of each peer's latest report, the oldest report first."""
 
     def report(self) -> ClockReport:
         """Return this node's report."""
@@ -47,13 +54,28 @@ class WallClocks:
         """Record a peer's report. An impossible time counts as unknown."""
         self._offsets.pop(peer, None)
         if 0 < report.unix_time < LATEST_TIME:
-            self._offsets[peer] = report.unix_time - now
+            self._offsets[peer] = _Offsets(report.unix_time - now, self.own() - now)
         if len(self._offsets) > MAX_PEERS:
             del self._offsets[next(iter(self._offsets))]
 
     def times_of(self, peers: Iterable[str], now: float) -> list[float]:
         """Return the clocks of those peers that have reported them."""
-        return [now + self._offsets[peer] for peer in peers if peer in self._offsets]
+        return [now + self._offsets[peer].peer for peer in peers if peer in self._offsets]
+
+    def latest_times_of(self, peers: Iterable[str], now: float) -> list[float]:
+        """Like `times_of`, but assume that each clock has jumped ahead along with this node's.
+
+        That is so after a suspension, during which the monotonic clock stands still.
+        """
+        own = self.own()
+        times: list[float] = []
+        for peer in peers:
+            offsets = self._offsets.get(peer)
+            jump = 0.0
+            if offsets is not None and 0 < own < LATEST_TIME:
+                jump = max(0.0, own - now - offsets.own)
+            times += [time + jump for time in self.times_of([peer], now)]
+        return times
 
     def majority_time(self, members: Iterable[str], recorded: float, now: float) -> float:
         """Return the median of the known clocks. `recorded` is the time in the log."""
@@ -100,26 +122,26 @@ class MajorityClock:
     def read(self) -> Reading | None:
         """Return the majority's time, or None if too few clocks are known."""
         majority = len(self._members()) // 2 + 1
-        times = self._known_times()
+        times = self._known_times(self._clocks.times_of)
         if len(times) < majority:
             return None
         reached = times[-majority]
-        limit = times[majority - 1]
+        limit = self._known_times(self._clocks.latest_times_of)[majority - 1]
         own = self._clocks.own()
         if limit < own < limit + self._clocks.max_skew:  # delayed reports seem to be behind
             limit = own
-        return int(reached * 1000), int(limit * 1000)
+        return int(reached * 1000), int(max(reached, limit) * 1000)
 
     def estimate(self) -> Reading | None:
         """Like `read`, but fall back on the few clocks that are known. Only for queries."""
         reading = self.read()
-        if reading is None and (times := self._known_times()):
+        if reading is None and (times := self._known_times(self._clocks.times_of)):
             return int(times[0] * 1000), int(times[-1] * 1000)
         return reading
 
-    def _known_times(self) -> list[float]:
+    def _known_times(self, times_of: Callable[[Iterable[str], float], list[float]]) -> list[float]:
         members = self._members()
-        times = self._clocks.times_of(members, self._monotonic())
+        times = times_of(members, self._monotonic())
         own = self._clocks.own()
         if self._node_id in members and 0 < own < LATEST_TIME:
             times.append(own)

@@ -125,6 +125,8 @@ class Epoch(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
 
     def fits_into(self, current: Self) -> bool:
         """Whether its timers may move to the current epoch."""
+        if current._is_refuted_by(self.latest + TOLERANCE):  # they would miss a downtime there
+            return False
         is_close = abs(self.earliest - current.earliest) <= TOLERANCE
         return not self.gap and is_close and self.latest <= current.latest + TOLERANCE
 
