@@ -11,6 +11,8 @@ from objects.machine.test_validates_first import Cramped, compare
 from paxos.objects._machine.downtime import MAX_EPOCHS
 from paxos.objects._machine.epochs import lane_of
 from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.overdue import OverdueStore
+from paxos.objects._machine.timers import CALL
 from paxos.state_machine import CommandError
 
 NOON = 1_800_000_000_000
@@ -105,6 +107,16 @@ def test_clocks_that_return_do_not_add_the_age_of_the_last_tick():
     assert objects.get(*SEEN, b"key") == b"1"
 
 
+def test_a_key_counts_downtime_if_the_clocks_disagree_only_at_its_first_tick():
+    objects = with_keys(0)
+    objects.put_for(*SEEN, b"key", b"1", HOUR)
+    reading = NOON, NOON + DAY
+    objects.record_clocks((1, 1), reading)
+    objects.elapse_at(objects.now, 1, objects.timers_set, [], reading)
+    tick(objects, NOON + DAY)
+    assert objects.get(*SEEN, b"key") is None
+
+
 def test_clocks_that_keep_going_back_create_a_limited_number_of_epochs():
     objects = with_keys(0)
     for number in range(3 * MAX_EPOCHS):
@@ -147,3 +159,34 @@ def test_each_timer_is_in_one_place_whatever_the_clocks_do(seed):
 @pytest.mark.parametrize("seed", range(4))
 def test_downtime_has_the_same_effects_with_and_without_undo(seed):
     assert "elapse_at" in compare(Cramped, seed, Objects.version, 500, calls_with_clocks)
+
+
+def test_hidden_values_count_toward_the_memory_limit():
+    objects = with_keys(3)
+    size = objects.sizes.total
+    tick(objects, NOON + 30 * DAY)
+    copy = Objects()
+    copy.active_version = Objects.version
+    copy.restore([*objects.snapshot()])
+    assert (objects.sizes.total, copy.sizes.total) == (size, size)
+    tick(copy, NOON)
+    objects.confirm_gap()
+    tick(objects, NOON + 30 * DAY)
+    assert (objects.sizes.total, copy.sizes.total) == (0, size)
+
+
+def test_the_size_of_an_object_does_not_visit_the_backlog_of_another(monkeypatch):
+    objects = with_keys(3 * Objects.max_removed)
+    for key, ttl in [(b"short", 2 * HOUR), (b"long", 2 * DAY)]:
+        objects.put_for("few", "dict", key, b"1", ttl)
+    objects.put("plain", "dict", b"key", b"1")
+    tick(objects, NOON + DAY)
+    monkeypatch.setattr(OverdueStore, "_overdue_by_object", None)
+    assert (objects.size("few", "dict"), objects.size("plain", "dict")) == (1, 1)
+
+
+def test_a_timer_that_is_due_but_has_not_run_counts_as_overdue():
+    objects = with_keys(0)
+    objects.set_call((CALL, "timers", b"key"), HOUR, b"call")
+    tick(objects, NOON + DAY)
+    assert objects.count_overdue((NOON + DAY, NOON + DAY)) == ({CALL: 1}, 0)

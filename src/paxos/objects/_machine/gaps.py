@@ -77,6 +77,7 @@ class GapStore(DowntimeStore, KeyStore):
             hidden = self._hide(timer)
             if hidden is None:
                 return
+            self.sizes.replace(None, timer[2], None, hidden.value)
             self.timers_set += 1
             self.timers_of.setdefault(name, {})[KEY, timer[2]] = self.timers_set
         else:
@@ -130,7 +131,9 @@ class GapStore(DowntimeStore, KeyStore):
 
     def _drop_held(self, timer: Timer) -> None:
         lane = lane_of(self.deadlines.pop(timer))
-        del self.held_timers[lane][timer]
+        hidden = self.held_timers[lane].pop(timer)
+        if hidden is not None:
+            self.sizes.replace(None, timer[2], hidden.value, None)
         if not self.held_timers[lane]:
             del self.held_timers[lane]
 

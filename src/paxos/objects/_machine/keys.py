@@ -229,8 +229,8 @@ class KeyStore(ObjectState):
         found = self._lookup(name, kind)
         if found is None:
             return 0
-        if self.timers_of and not kind.startswith("queue"):
-            return len(found.entries) - self._overdue_by_object()[name]
+        if name in self.timers_of and not kind.startswith("queue"):
+            return len(found.entries) - self._count_overdue_keys(found, name)
         return len(found.entries)
 
     @query

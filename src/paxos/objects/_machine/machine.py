@@ -71,6 +71,10 @@ class Objects(
         self.sizes.loaded_changes = self.change_bytes
         for (_, _, key), call in self.calls.items():
             self.sizes.replace_call(key, None, call)
+        for timers in self.held_timers.values():
+            for (_, _, key), hidden in timers.items():
+                if hidden is not None:
+                    self.sizes.replace(None, key, None, hidden.value)
 
     def on_new_cluster(self, position: int) -> None:
         """After a restore, end all leases, and discard the change history.

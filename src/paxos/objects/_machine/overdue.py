@@ -6,11 +6,13 @@ goes by the recorded clocks. A query also asks its node, so that it needs no wri
 
 from collections import Counter
 from collections.abc import Iterator
+from itertools import islice
 
 from paxos._engine.leadership.wall_clocks import MAX_RECORD_AGE, Reading
 from paxos.objects._machine.downtime import age_of
 from paxos.objects._machine.epochs import MAX_GAP, Epoch, lane_of
 from paxos.objects._machine.gaps import GapStore
+from paxos.objects._machine.records import Stored
 from paxos.objects._machine.state import Timer
 from paxos.objects._machine.timers import KEY, LEASE, RESOLUTION
 
@@ -29,7 +31,7 @@ class OverdueStore(GapStore):
 
     def count_overdue(self, reading: Reading) -> tuple[Counter[str], int]:
         """Return how many timers of each kind are due at a reading, and their longest gap."""
-        kinds = Counter[str]()
+        kinds = Counter(kind for kind, _, _ in self.due_calls)
         longest_gap = 0
         for timer in (*self.starting, *self.deadlines):
             position = self._position_in_epoch(timer)
@@ -76,6 +78,14 @@ class OverdueStore(GapStore):
         if next(self._overdue_candidates(), None) is None:
             return entries
         return [(key, value) for key, value in entries if not self._is_overdue(name, key)]
+
+    def _count_overdue_keys(self, stored: Stored, name: str) -> int:
+        """Visit the object's own timers, unless they are more than the backlog of all objects."""
+        timers = self.timers_of[name]
+        backlog = islice(self._overdue_candidates(), len(timers), None)
+        if next(backlog, None) is None:
+            return self._overdue_by_object()[name]
+        return sum(key in stored.entries and self._is_overdue(name, key) for _, key in timers)
 
     def _overdue_by_object(self) -> Counter[str]:
         counts = Counter[str]()
