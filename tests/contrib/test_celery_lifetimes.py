@@ -158,6 +158,18 @@ def test_an_unused_queue_expires_but_keeps_its_tasks(paxos_cluster, connect):
     assert get_all(sender, EXPIRING) == ["task"]
 
 
+def test_a_queue_expires_after_its_unacknowledged_message_has_returned(paxos_cluster, connect):
+    reader, worker = connect("reader"), connect("worker")
+    publish(reader, "message", queue=EXPIRING)
+    EXPIRING(reader).get(no_ack=False)
+    paxos_cluster.advance(62)
+    sweep(worker)
+    reader.close()
+    paxos_cluster.advance(62)
+    sweep(worker)
+    assert stored_queues(paxos_cluster) == []
+
+
 @pytest.mark.parametrize("use", ["declare", "get", "consume"])
 def test_a_queue_expires_only_after_its_last_use(paxos_cluster, connect, use):
     user, monitor = connect("user"), connect("monitor")

@@ -107,7 +107,7 @@ class Lifetimes:
             return True
         with suppress(blocking.AccessDeniedError):  # a reader may ask too
             self._end_if_abandoned(queue)
-            self._end_expired()
+            self.end_expired()
         if queue in self._records or self._store.size(self._store.levels(queue)):
             return True
         return queue in self.bindings.bound_queues()
@@ -247,8 +247,12 @@ class Lifetimes:
 
     def sweep(self) -> None:
         """Remove what is left of the queues that have ended."""
+        self.end_abandoned()
+        self.end_expired()
+
+    def end_abandoned(self) -> None:
+        """End the temporary queues that have no binding left. This may list whole queues."""
         self._end_all(self._delete_abandoned_copies())
-        self._end_expired()
 
     def sweep_soon(self) -> None:
         """Sweep in the background now and then, because there may be no worker to do it."""
@@ -300,7 +304,7 @@ class Lifetimes:
             return
         time_left = self._records.ttl(queue)
         if time_left is None:
-            self._end_expired()  # this one may be among them
+            self.end_expired()  # this one may be among them
         if time_left is None or time_left < expires:
             self._restart_expiry(queue, declaration)
 
@@ -317,7 +321,8 @@ class Lifetimes:
 
         self._store.cluster.transact(restart)
 
-    def _end_expired(self) -> None:
+    def end_expired(self) -> None:
+        """End some of the queues that have not been used for their `expires`."""
         for _ in range(_MAX_TIMERS):
             timer = self._store.receive_now([self._timers])
             if timer is None:
@@ -344,10 +349,10 @@ class Lifetimes:
             return expires
         if time_left is not None:
             return max(time_left, _MAX_SLACK / 10)
-        self._expire(queue)
-        return None
+        return None if self._expire(queue) else max(expires, _MAX_SLACK)
 
-    def _expire(self, queue: str) -> None:
+    def _expire(self, queue: str) -> bool:
+        """End a queue. Return False if it has a message that may yet have to be dropped."""
         waiting = self._waiting(queue)
         routes = [route for route in self.bindings.of_queue(queue) if not route.is_owned]
 
@@ -359,10 +364,13 @@ class Lifetimes:
             return True
 
         if not self._store.cluster.transact(unbind):
-            return
-        _drop(waiting, lambda payload: not messages.is_task(payload))
-        if self._store.delete_if_empty(queue) and not self._store.may_need_bodies(queue):
+            return True
+        has_kept = _drop(waiting, lambda payload: not messages.is_task(payload))
+        if not self._store.delete_if_empty(queue):
+            return has_kept  # otherwise, a message is new, or unacknowledged
+        if not self._store.may_need_bodies(queue):
             self._store.large_bodies(queue).chunks.delete()
+        return True
 
 
 def _drop(waiting: list[_Waiting], may_drop: Callable[[messages.Payload], bool]) -> bool:

@@ -31,7 +31,7 @@ _REST_FACTOR: Final = 20
 """After checking a chord, a worker rests this many times as long, which bounds the load."""
 
 _ORPHAN_REST_FACTOR: Final = 100
-"""The same for a search for orphaned bodies and ended queues, which may list whole queues."""
+"""The same for a search for orphaned bodies and abandoned queues, which may list whole queues."""
 
 log = logging.getLogger("paxos.contrib.celery")
 
@@ -107,10 +107,11 @@ class Maintenance(bootsteps.StartStopStep):
                 chunks = store.large_bodies(name).chunks
                 delete_unowned_bodies(chunks, partial(store.may_need_bodies, name))
                 yield
+        consumer.channel.lifetimes.end_expired()
         start = time.monotonic()
         if start >= self._next_orphan_search:
             store.delete_orphans()
-            consumer.channel.lifetimes.sweep()
+            consumer.channel.lifetimes.end_abandoned()
             elapsed = time.monotonic() - start
             self._next_orphan_search = start + _ORPHAN_REST_FACTOR * elapsed
         yield from Revocations(store).prune()
