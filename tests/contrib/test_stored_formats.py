@@ -1,7 +1,7 @@
 """What the backends keep in a cluster, which later releases must still read.
 
 Each fixture is a dump that a release wrote: 0.5.0 for number 1, 0.6.0 for 2 to 4, 0.7.0 for 5,
-and 1.0.0 for 6.
+and 1.0.0 for 6 and 7.
 """
 
 import json
@@ -225,6 +225,14 @@ def test_declarations_and_revocations_are_stored_as_in_the_fixture(
     for line in written + frozen:
         line.pop("delay", None)  # it counts down
     assert written == frozen
+
+
+def test_the_time_of_the_next_pruning_is_stored_as_in_the_fixture(connection, paxos, tmp_path):
+    paxos("load", str(FIXTURES / "celery-6.jsonl"))
+    list(Revocations(connection.default_channel.store).prune())
+    paxos("dump", str(tmp_path / "dump"))
+    (frozen,) = lines_of(FIXTURES / "celery-7.jsonl")
+    assert frozen in lines_of(tmp_path / "dump")
 
 
 def test_a_stored_declaration_makes_its_queue_exist(connection, paxos):

@@ -5,12 +5,13 @@ from random import Random
 
 from msgspec.msgpack import encode
 
+from objects.clock_commands import DAY, NOON
 from objects.commands import LEASES, random_calls
 from objects.machine.test_validates_first import crashing_workers, distorted
 from paxos.log import Commands
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import Retry
-from paxos.objects._machine.state import digest_of
+from paxos.objects._machine.state import SAFE_DEFAULTS, digest_of
 from paxos.objects._node.combined import MARK
 from paxos.state_machine import ActivateVersion, ClientRequest, OpenSession, Replica, encode_request
 from paxos.state_machine._typed.versions import version_of
@@ -65,11 +66,29 @@ def simultaneous_timers(objects, rng):
             yield Objects.elapse.call(objects.now, 1000, objects.timers_set)
 
 
+def long_gaps(objects, rng):
+    """Yield fenced writes and delayed items, and then a gap that holds their timers."""
+    while True:
+        lease = rng.randrange(10, 10_000)
+        yield Objects.open_lease.call(lease, 1000)
+        yield Objects.claim.call(f"lock {lease}", lease, 1, "")
+        write = Objects.put_for.call("a", "dict", b"0", b"0", 5000)
+        yield Objects.fenced.call([(f"lock {lease}", objects.token)], write.payload)
+        yield from [Objects.append_later.call("later", "queue", b"0", 5000)] * 2
+        yield Objects.end_delays_early.call("later", "queue", 1)
+        start, _ = objects.clock_reading or (NOON, NOON)
+        for now in (start, start + 30 * DAY):
+            yield Objects.record_clocks.call((1, 1), (now, now))
+            yield Objects.elapse_at.call(objects.now, 100, objects.timers_set, [], (now, now))
+        yield Objects.confirm_gap.call()
+
+
 def object_commands(objects, rng):
     """Yield commands in bursts of each workload. Some have extreme arguments."""
     workloads = [*[random_calls] * 4, conditional_calls, crashing_workers, simultaneous_timers]
     while True:
-        for call in islice(rng.choice(workloads)(objects, rng), 12):
+        newer = [long_gaps] if objects.active_version >= SAFE_DEFAULTS else []
+        for call in islice(rng.choice(workloads + newer)(objects, rng), 12):
             yield distorted(call.payload, rng) if rng.random() < 0.04 else call.payload
 
 
