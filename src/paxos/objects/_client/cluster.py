@@ -246,7 +246,7 @@ class ObjectCluster(ObjectClient):
         that cannot reach a quorum for its `session_ttl` loses its locks. In asyncio, the block is
         then cancelled. A thread cannot be cancelled, so pass `on_lost` or call `HeldLock.check`
         regularly. Either way, this client's writes raise `LockLostError` from then on, in the block
-        and in the tasks that inherit its context.
+        and in the tasks and threads that it starts.
 
         Args:
             name: The name of the lock.

@@ -30,6 +30,7 @@ from paxos.objects._client.deadlines import (
 from paxos.objects._client.fences import Fence, Scope
 from paxos.objects._client.names import lock_name, stored_text
 from paxos.objects._client.signals import is_crash, observe_shutdown
+from paxos.objects._client.thread_fences import pass_fences_to_threads
 from paxos.objects._leases.ephemeral_keys import KeyWrite
 from paxos.objects._leases.handles import AcquiredLock, OnLost
 from paxos.objects._leases.holds import CALLING_THREAD, ITEM, JOB, LOCK, Hold, Holds
@@ -118,6 +119,7 @@ class Locks(Holds):
         self, lock: str, note: str | None, timeout: Timeout, on_lost: OnLost, terms: Terms = PLAIN
     ) -> AsyncGenerator[HeldLock]:
         """Acquire a lock, and hold it for the block, whose writes it fences."""
+        pass_fences_to_threads()
         hold = await self._acquire_lock(lock, note, timeout, on_lost, terms)
         fence = Fence(self, hold.request.lock, hold.held)
         scope = Scope(fence)
