@@ -377,7 +377,7 @@ def test_take_skips_and_logs_unreadable_items(caplog: pytest.LogCaptureFixture) 
                 await new.put(NewJob(by))
             async with old.take(timeout=0) as job:
                 assert job == OldJob("mail")
-            assert sum("sms" in line and "'jobs'" in line for line in caplog.messages) == 2
+            assert sum("`$.by`" in line and "'jobs'" in line for line in caplog.messages) == 2
             began = local.now
             with pytest.raises(TimeoutError):
                 await old.take(timeout=3).__aenter__()

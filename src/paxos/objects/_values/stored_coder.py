@@ -4,8 +4,11 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, TypeVar
 
+from msgspec import inspect
+
 from paxos.codec._decision import UNREADABLE
 from paxos.errors import MisuseError
+from paxos.objects._values.decode_reasons import reason_of
 from paxos.objects._values.layouts import OPAQUE, Difference, LayoutBuilder, name_of
 from paxos.state_machine._errors import shown
 from paxos.state_machine._values.serializers import Coder, encode_in_order
@@ -27,7 +30,7 @@ class StoredCoder(Coder[T]):
         self.classes = frozenset[Any](record.cls for record in builder.records)
         """The classes of its records. Coders with the same ones know the same fields."""
 
-        self.holds_none = self.is_optional or self.kind == "Any"
+        self.holds_none = self.is_optional or _is_any(self.info)
         """Whether None can be stored."""
 
         self._renames = any(record.needs_renaming for record in builder.records)
@@ -47,14 +50,15 @@ class StoredCoder(Coder[T]):
         try:
             value = super().decode(self._with_own_names(data))
         except MisuseError:
-            _check_renames(
-                self.differences(data)
-            )  # if that is the cause, its message has the remedy
+            _check_renames(self.differences(data))  # if that is the cause, it has the remedy
             raise
         # Encoding is much faster than the check, but can exhaust an iterator in a model.
         if self.has_models or self._renames or not self.is_encoding_of(data, value):
             _check_renames(self._changes_in(data, value))
         return value
+
+    def _reason_of(self, error: Exception) -> str:
+        return reason_of(error)
 
     def _changes_in(self, data: bytes, value: T) -> list[Difference]:
         """Like `differences`, but without those that a model's own serializers make."""
@@ -93,6 +97,14 @@ class StoredCoder(Coder[T]):
             with suppress(IndexError, *UNREADABLE):  # the decoder reports malformed data
                 return self.layout.renamed(data, is_stored=True)
         return data
+
+
+def _is_any(info: inspect.Type) -> bool:
+    if isinstance(info, inspect.Metadata):
+        return _is_any(info.type)
+    if isinstance(info, inspect.UnionType):
+        return any(map(_is_any, info.types))
+    return isinstance(info, inspect.AnyType)
 
 
 def _check_renames(differences: list[Difference]) -> None:

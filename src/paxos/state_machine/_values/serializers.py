@@ -185,10 +185,14 @@ class Coder(Generic[T]):
         try:
             value: T = self._decoder.decode(data)
         except Exception as error:  # a `__post_init__` may raise anything
+            reason = self._reason_of(error)
             raise MisuseError(
-                f"cannot decode a {self.kind} written with a different definition: {error}"
+                f"cannot decode a {self.kind} written with a different definition: {reason}"
             ) from error
         return value
+
+    def _reason_of(self, error: Exception) -> str:
+        return str(error)
 
     def decode_key(self, data: bytes) -> T:
         """Decode a key or a set item, and check that it is hashable."""
