@@ -82,7 +82,9 @@ def test_a_stored_value_is_the_same_on_every_path(cluster, paxos, tmp_path):
     restored = restored_from_a_snapshot(cluster)
     for name, (annotation, expected) in stored.items():
         found = [*cluster.dict[str, annotation](name).copy().values()]
-        found += [cluster.queue[annotation](f"queue-{name}").pop() for _ in range(2)]
+        for _ in range(2):
+            with cluster.queue[annotation](f"queue-{name}").take() as item:  # it may be None
+                found.append(item)
         found += map(Coder(annotation).decode, restored.objects[name].entries.values())
         assert is_same([expected] * 6, found), annotation
 
