@@ -55,8 +55,7 @@ def test_an_exception_in_a_command_is_reported_to_its_caller_and_logged():
     payload = Odd.divide.call(0).payload
     reply = node.call(Submit(0, encode_request(ClientRequest(None, 0, 0, payload))))
     assert reply.outcome.answer == b"ZeroDivisionError: division by zero"
-    assert "divide was undone" in node.notes
-    assert "return 1 // by" in node.notes
+    assert "divide was undone after ZeroDivisionError: division by zero" in node.notes
 
 
 def test_an_exception_in_a_classic_command_is_reported_only_by_its_name():

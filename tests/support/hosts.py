@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shutil
 import signal
 import socket
@@ -161,7 +162,8 @@ class Hosts:
         code = self.processes[host].wait(TIMEOUT)
         del self.processes[host]
         log = self.log_of(host)
-        assert "Traceback" not in log, log
+        # The traceback of a user's command is no crash.
+        assert "Traceback" not in re.sub(r" was undone after .*\nTraceback", "", log), log
         return code
 
     def lose(self, node):

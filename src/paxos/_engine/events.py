@@ -220,6 +220,7 @@ class Note(NamedTuple):
 
     text: str
     error: Exception | None = None
+    traceback_of: BaseException | None = None
 
 
 @dataclass(slots=True)

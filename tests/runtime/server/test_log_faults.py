@@ -305,6 +305,17 @@ async def test_a_failing_command_does_not_affect_others(
 
 
 @in_event_loop
+async def test_the_leader_logs_the_traceback_of_a_command_line_by_line(log_of_one, caplog) -> None:
+    async with (
+        serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Broken),
+        log_of_one.client() as client,
+    ):
+        with pytest.raises(ZeroDivisionError):
+            await client.call(Broken.add.call(""))
+    assert "    return self.count // len(name)" in caplog.text.splitlines()
+
+
+@in_event_loop
 async def test_a_lack_of_memory_fails_only_the_call(log_of_one: LogLoopback) -> None:
     async with (
         serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Broken),

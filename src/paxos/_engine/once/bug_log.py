@@ -5,14 +5,14 @@ from typing import Final
 
 from paxos._engine.events import Note, Outputs
 from paxos.heartbeat import NEVER
-from paxos.state_machine._errors import CommandError, MachineError, line_of
+from paxos.state_machine._errors import CommandError, MachineError, line_of, words
 
 PERIOD: Final = 60.0
 """Seconds for which an error of one class, from one line, is not logged again."""
 
 MAX_PER_PERIOD: Final = 100
-MAX_FRAMES: Final = 30
-MAX_LENGTH: Final = 8000
+MAX_LENGTH: Final = 16_000
+"""Of a longer traceback, only the line that has raised the error is logged."""
 
 
 class BugLog:
@@ -34,8 +34,9 @@ class BugLog:
         if key in self._logged or len(self._logged) >= MAX_PER_PERIOD:
             return
         self._logged.add(key)
-        traceback = "".join(format_exception(error, limit=-MAX_FRAMES)).rstrip()
-        if len(traceback) > MAX_LENGTH:
-            traceback = f"{traceback[:MAX_LENGTH]}..."
-        text = f"caught an exception in a command: {name} was undone\n{traceback}"
-        self._out.notes.append(Note(text, MachineError(text)))
+        text = f"caught an exception in a command: {name} was undone after {words(error):.1000}"
+        traceback = "".join(format_exception(error))
+        if len(traceback) <= MAX_LENGTH:
+            self._out.notes.append(Note(text, MachineError(text), traceback_of=error))
+        else:
+            self._out.notes.append(Note(f"{text} ({line_of(error)})", MachineError(text)))
