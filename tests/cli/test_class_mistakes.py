@@ -43,8 +43,12 @@ class Billing(TypedStateMachine):
         return self.timers.now().timestamp()
 
 
+class ClassicBilling(Billing):
+    runs_on_every_node = True
+
+
 @asynccontextmanager
-async def running(tmp_path, capsys, nodes):
+async def running(tmp_path, capsys, nodes, machine=Billing):
     file = log_of(tmp_path, nodes)
     cluster = find_cluster(file)
     loop = asyncio.get_running_loop()
@@ -56,7 +60,7 @@ async def running(tmp_path, capsys, nodes):
         serving = serve_log(
             cluster,
             tmp_path / f"billing-{node}",
-            with_objects(Billing),
+            with_objects(machine),
             node_id=node,
             clock=lambda: loop.time() + offsets[node],
         )
@@ -78,8 +82,20 @@ async def running(tmp_path, capsys, nodes):
 
 
 @with_threads
-async def test_an_inactive_version_is_shown_and_a_drop_fails_the_status(tmp_path, capsys, caplog):
+async def test_an_inactive_version_is_shown_until_it_is_activated(tmp_path, capsys, caplog):
     async with running(tmp_path, capsys, "A") as cluster:
+        await until(lambda: "all members support version 2" in caplog.text)
+        await cluster.call(Billing.annotate.call())
+        code, text = await cluster.paxos("status")
+        assert (code, "paxos activate 2" in text) == (0, True)
+        await cluster.paxos("activate", "2")
+        code, text = await cluster.paxos("status")
+        assert (code, "paxos activate" in text) == (0, False)
+
+
+@with_threads
+async def test_an_inactive_version_is_shown_and_a_drop_fails_the_status(tmp_path, capsys, caplog):
+    async with running(tmp_path, capsys, "A", ClassicBilling) as cluster:
         await until(lambda: "all members support version 2" in caplog.text)
         code, text = await cluster.paxos("status")
         assert (code, "paxos activate 2" in text) == (0, True)
@@ -98,7 +114,7 @@ async def test_failed_timers_are_listed_retried_and_discarded(tmp_path, capsys, 
             await cluster.call(Billing.subscribe.call(user))
         await until(lambda: caplog.text.count("has a failed timer") == 2)
         assert "failed timers: 2" in (await cluster.paxos("status"))[1]
-        assert "timers[7] renew(7) the state machine failed" in (await cluster.paxos("timers"))[1]
+        assert "timers[7] renew(user=7) KeyError: 7" in (await cluster.paxos("timers"))[1]
         assert (await cluster.paxos("timers", "--retry"))[0] == 1
         assert (await cluster.paxos("timers", "--discard", "9"))[0] == 1
         assert (await cluster.paxos("timers", "--discard", "8"))[0] == 0

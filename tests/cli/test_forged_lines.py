@@ -126,7 +126,7 @@ def test_no_command_and_no_log_of_a_real_node_has_a_forged_line(tmp_path, monkey
         capsys.readouterr()
         call = "call", "--timeout", "60", "--with", "forging.py:Shop"
         texts = {name: paxos(*call, name, FORGED) for name in ("crash", "reject", "later", "look")}
-        poll(lambda: "Failed timers: 1" in paxos("timers"))
+        poll(lambda: "Failed timers: 2" in paxos("timers"))
         with blocking.connect("cluster.toml") as cluster, cluster.lock(FORGED):
             cluster.dict[str, str](FORGED).set(FORGED, FORGED)
             texts["get"] = paxos("objects", "get", FORGED)

@@ -40,11 +40,11 @@ def scaled_down(monkeypatch):
 class Album(TypedStateMachine):
     photos: dict[int, bytes]
 
-    @command(adds_data=True)
+    @command
     def add(self, key: int, photo: bytes) -> None:
         self.photos[key] = photo
 
-    @command
+    @command(adds_data=False)
     def note(self, key: int) -> None:
         self.photos[key] = b""
 
@@ -343,7 +343,7 @@ async def test_the_reserve_is_a_share_of_the_state_however_short_the_nodes_are(f
 
 
 @in_event_loop
-async def test_marked_commands_are_refused_until_the_machine_has_shrunk(monkeypatch):
+async def test_growing_commands_are_refused_until_the_machine_has_shrunk(monkeypatch):
     monkeypatch.setattr(headroom_driver, "free_pages", lambda _: 0)
     async with AsyncLocalCluster(Album, nodes="A") as cluster:
         accepted = 0
