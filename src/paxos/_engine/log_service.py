@@ -467,12 +467,11 @@ class LogService(Generic[M]):
         batches_due = self._held_until
         if batches_due == NEVER:
             batches_due = min(self._proposing.due, self._reading.due)
-        if self._pipeline is not None:
-            batches_due = min(batches_due, self._pipeline.due)
         election_due = max(self._pace.deadline(self._machine.node), self._election_paused_until)
         return min(
             election_due,
             batches_due,
+            NEVER if self._pipeline is None else self._pipeline.due,
             self._admission.expires_at,
             self._crossing.due,
             self._leader_transfer.due,
@@ -512,6 +511,8 @@ class LogService(Generic[M]):
                 self._on_calls((input,))
             case Tick():
                 self._tick()
+            case JobDone(RunQueries() as job, error=None):
+                self._is_dirty = self._end_queries(job) or was_dirty
             case _:
                 self._on_rare_input(input)
 
@@ -519,8 +520,15 @@ class LogService(Generic[M]):
         """Whether to handle this input although the machine has stopped: see `is_outdated`."""
         return self.is_outdated and not isinstance(input, (Envelope, PartReceived))
 
+    def _end_queries(self, job: RunQueries) -> bool:
+        """Take the results of a job. Return whether `ready` has more to return than replies."""
+        self._requests.class_queries.end_job(job, self._now)
+        self._requests.poll(self._election_timeout, self._now)
+        return bool(self._out.jobs or self._out.notes)
+
     def _on_rare_input(self, input: RareInput) -> None:
         now = self._now
+        self._wake_pipeline()  # a snapshot may replace the state, or release entries
         match input:
             case JobDone():
                 self._on_job_done(input)
@@ -550,9 +558,6 @@ class LogService(Generic[M]):
         now = self._now
         if isinstance(done.job, CodeJob) and done.error is not None:
             raise done.error  # a job keeps the errors of the user's code, so this one is ours
-        if isinstance(done.job, RunQueries):
-            self._requests.class_queries.end_job(done.job, now)
-            return
         if isinstance(done.job, Evaluate) and self._pipeline is not None:
             self._pipeline.end_job(done.job, now)
             return
@@ -740,10 +745,12 @@ class LogService(Generic[M]):
         Raises the same errors as `receive`.
         """
         if not self._is_dirty:
-            return NO_EFFECTS
-        if self._deferred.envelopes:
-            self._resume_deferred()
+            return self._take_replies() if self._out.replies else NO_EFFECTS
         self._flush_requests()
+        out = self._out
+        if out.jobs and isinstance(out.jobs[-1], Evaluate) and not self._machine.outputs:
+            # The job usually ends at once. Its record then joins the other effects.
+            return Ready(None, (), (), (), jobs=[out.jobs.pop()])
         ready: Ready[Any, Any] = self._machine.ready()
         events: Any = ready.events
         if events and self._disks.is_outdated:  # the machine has stopped, but the node runs on
@@ -761,7 +768,6 @@ class LogService(Generic[M]):
             self._admission.applied(self._requests.answered, self._now, max_round_trip=round_trip)
             self._requests.answered = 0
 
-        out = self._out
         send = self._thrifty.filter(ready.send, self._now)
         if self._now >= self._members.heartbeat_due and self._machine.stopped is None:
             send = (*send, *self._members.extra_heartbeat(self.node, self._now))
@@ -780,17 +786,26 @@ class LogService(Generic[M]):
         out.jobs = []
         out.notes = []
 
-        has_calls = self._reading.waiting or self._admission.has_commands or self._members.waiting
         # Work that has not reached the machine yet needs another call.
-        deferred = self._deferred.envelopes
-        is_preparing = self._is_taking_over or self._first_entry.rest
-        # An entry may have made a timer due, or ended what the pipeline was waiting for.
-        may_advance = events and self._pipeline and self._pipeline.has_work
-        self._is_dirty = bool(out.orders or has_calls or deferred or is_preparing or may_advance)
+        self._is_dirty = bool(
+            out.orders
+            or self._reading.waiting
+            or self._admission.has_commands
+            or self._members.waiting
+            or self._deferred.envelopes
+            or self._is_taking_over
+            or self._first_entry.rest
+            or (events and self._pipeline and self._pipeline.has_work)
+        )
         # If a save was already in flight, `persisted` must ask for a call that saves what is new.
         self._changed_while_saving = self._is_saving
         if ready.persist is not None:
             self._is_saving = True
+        return effects
+
+    def _take_replies(self) -> Ready[LogState[bytes], bytes]:
+        effects: Ready[Any, Any] = Ready(None, (), (), (), self._out.replies)
+        self._out.replies = []
         return effects
 
     def _resume_deferred(self) -> None:
@@ -817,9 +832,10 @@ class LogService(Generic[M]):
     # Clients.
 
     def _on_calls(self, calls: Iterable[Called[LogCall]]) -> None:
+        is_outdated = self._disks.is_outdated
         for called in calls:
             call = called.call
-            if isinstance(call, Submit) and not self._disks.is_outdated:  # faster than a case
+            if isinstance(call, Submit) and not is_outdated:  # faster than a case
                 self._submit(called.client, call)
             else:
                 self._called(called.client, call)
@@ -867,20 +883,19 @@ class LogService(Generic[M]):
             self._reply(client, Declined(number, f"{node_id} is not a member"))
 
     def _submit(self, client: Client, call: Submit) -> None:
-        number = call.number
         request = call.request
         if self._leader_transfer.is_stopping or not self._trust.may.follow:
-            self._reply(client, self._not_leader(number))
+            self._reply(client, self._not_leader(call.number))
         elif len(request) > self._value_bytes + REQUEST_OVERHEAD:
             reason = (
                 f"the command has more than {self._value_bytes} bytes: its request has "
                 f"{len(request)}. Set the same value_bytes in the cluster.toml of all nodes and "
                 "clients, and restart the nodes"
             )
-            self._reply(client, Declined(number, reason))
+            self._reply(client, Declined(call.number, reason))
         elif not request.startswith(FROM_CLIENTS):
             reason = "this is not a client request. To activate a version, ask the leader"
-            self._reply(client, Declined(number, reason))
+            self._reply(client, Declined(call.number, reason))
         elif self._pipeline is None or not self._pipeline.offer(client, call, self._now):
             self._submit_to_log(client, call)
 
@@ -891,8 +906,8 @@ class LogService(Generic[M]):
                 self._reply(client, ClusterFull(call.number, self.quota.reason()))
             else:  # a follower that held it might win the election, and propose it unchecked
                 self._reply(client, self._refusal(call.number))
-        elif not self._admission.offer(client, call, self._now):
-            self._reply(client, self._refusal(call.number))
+        else:
+            self._propose(client, call)
 
     def _compare(self, number: int) -> LogReply:
         if self.is_stopping or self.is_outdated:
@@ -1035,20 +1050,23 @@ class LogService(Generic[M]):
     # Inputs and events of the log.
 
     def _flush_requests(self) -> None:
-        """Pass the clients' requests on to the machine."""
-        replica = self._requests.replica
+        """Pass the deferred messages and the clients' requests on to the machine."""
+        if self._deferred.envelopes:
+            self._resume_deferred()
         self._held_until = NEVER
         if self._is_taking_over or self._first_entry.rest or not self._crossing.is_done:
             self._prepare_for_calls()
         if self._pipeline is not None and self._pipeline.has_work:
             self._advance_pipeline(self._pipeline)
         has_requests = self._admission.has_commands or self._reading.waiting
-        has_work = has_requests or replica.is_blank or self._members.waiting or self._out.orders
-        if not has_work or self._machine.stopped is not None:
+        replica = self._requests.replica
+        if not (has_requests or replica.is_blank or self._members.waiting or self._out.orders):
             return
         machine = self._machine
+        if machine.stopped is not None:
+            return
         now = self._now
-        log = self.node.log
+        log = machine.node.log
         waiting_since = self._leaderless_since if has_requests else NEVER
         awaits_first_entry = replica.is_blank and self._first_entry.propose(
             replica, waiting_since, now
@@ -1056,8 +1074,8 @@ class LogService(Generic[M]):
         if has_requests:
             is_preparing = awaits_first_entry or self._is_taking_over
             self._held_until = self._hold_deadline(is_preparing=is_preparing)
-        if has_requests and self._held_until == NEVER:
-            self._release_requests()
+            if self._held_until == NEVER:
+                self._release_requests()
         if self._members.waiting and log.may_change_members:
             present = log.configurations.newest
             outdated = self._outdated_peers()
@@ -1068,15 +1086,20 @@ class LogService(Generic[M]):
     def _release_requests(self) -> None:
         """Pass on the batches of commands and of queries that are due."""
         now = self._now
-        log = self.node.log
-        in_flight = log.leads and log.proposer.next_slot > log.chosen_below
-        if not log.leads:
-            self._admission.admit_all()  # so that the machine refuses them promptly
-        for commands in self._admission.batches(now, in_flight=in_flight):
-            self._append(commands)
+        if self._admission.has_commands:
+            log = self.node.log
+            in_flight = log.leads and log.proposer.next_slot > log.chosen_below
+            if not log.leads:
+                self._admission.admit_all()  # so that the machine refuses them promptly
+            for commands in self._admission.batches(now, in_flight=in_flight):
+                self._append(commands)
         read = self._reads.next_read(now) if self._reading.waiting else None
         if read is not None:
             self._machine.receive(read, now)
+
+    def _wake_pipeline(self) -> None:
+        if self._pipeline is not None:
+            self._pipeline.wake()
 
     def _advance_pipeline(self, pipeline: Pipeline) -> None:
         """Let the calls of the user's class wait for a leader, as other requests do."""
@@ -1135,6 +1158,8 @@ class LogService(Generic[M]):
             case EntryChosen(slot, proposal):
                 self.stats.chosen(proposal.value, self._now)
                 self._requests.chosen(slot, proposal.value)
+                if self._pipeline is not None:
+                    self._pipeline.review()
             case ReadReady(number, slot):
                 self._reads.confirmed(number, slot, self._now)
             case ReadFailed(number):
@@ -1153,6 +1178,7 @@ class LogService(Generic[M]):
 
     def _on_rare_event(self, event: LogEvent[bytes]) -> None:
         self._thrifty.quorum = ()  # the leader or the members may have changed
+        self._wake_pipeline()
         match event:
             case LeaderChanged(leader):
                 self._leaderless_since = self._now
@@ -1199,8 +1225,7 @@ class LogService(Generic[M]):
             self._snapshot.gather()
         self._requests.tick()
         self._admission.expire(now)
-        if self._pipeline is not None:
-            self._pipeline.wake()
+        self._wake_pipeline()
         if self._database.exists:
             self._advance_migrations()
         is_machine_due = now >= max(self.node.deadline, self._election_paused_until)

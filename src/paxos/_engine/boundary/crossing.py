@@ -72,17 +72,14 @@ class Crossing:
         self.has_proposed_boundary = False
         self._ballot = NO_PROPOSAL
         self._reports: dict[str, ConversionReport] = {}
-        self._ask_at = NEVER
+        self.due = NEVER
+        """When to ask the members again. Heartbeats are frequent enough for a failed snapshot."""
+
         self._proposed_at: dict[type, float] = {}
         self._patient_until = -NEVER
         """Until then, the leader waits for a connected member that has not answered."""
 
         self._backlog_ends: int | None = None
-
-    @property
-    def due(self) -> float:
-        """When `advance` must be called. Heartbeats are frequent enough for a failed snapshot."""
-        return self._ask_at
 
     @property
     def saved_digest(self) -> bytes:
@@ -169,7 +166,7 @@ class Crossing:
             self._start_over()
             self._ballot = ballot
             self._ask_anew(now)
-        if now >= self._ask_at:
+        if now >= self.due:
             self._ask(now)
         if not self._has_applied_backlog() or self._switch.is_converting:
             return
@@ -179,11 +176,11 @@ class Crossing:
             self._seal(now)
 
     def _ask_anew(self, now: float) -> None:
-        self._ask_at = now
+        self.due = now
         self._patient_until = now + self._machine.node.heartbeats.timeout
 
     def _ask(self, now: float) -> None:
-        self._ask_at = now + ASK_INTERVAL
+        self.due = now + ASK_INTERVAL
         for node_id in self._machine.node.log.voters:
             if node_id in self._connected:
                 self._out.parts.append((node_id, AskConversion()))

@@ -6,6 +6,7 @@ delays only the other queries of the class on its node.
 
 from collections.abc import Callable
 from functools import partial
+from operator import attrgetter
 from typing import Any, Final, Protocol
 
 from paxos._engine.calls.fair_queue import MAX_QUEUE_DELAY, FairQueue
@@ -44,6 +45,8 @@ _RERUNS: Final = object()
 """The client of the reruns of watched queries, which together get one share of the thread."""
 
 _RERUN: Final = Poll(0, b"", b"")
+
+_call_of: Final = attrgetter("call")
 
 
 class Supervisor(Protocol):
@@ -184,6 +187,10 @@ class ClassQueries:
 
     def advance(self, election_timeout: float, now: float) -> None:
         """Start or abandon a job, and set `due`."""
+        if self._job is None and not (self._arrived or self._queue.cost or self._before_hook):
+            self.has_work = False
+            self.due = self._signs_at = NEVER
+            return
         interval = election_timeout / 2
         if now >= self._signs_at:
             self._send_signs(interval, now)
@@ -248,7 +255,7 @@ class ClassQueries:
         self._since = []
         if self._queue.cost or len(arrived) > self._batch_size:
             arrived = self._share_fairly(arrived, now)
-        self._has_polls = any(query.call for query in arrived)
+        self._has_polls = any(map(_call_of, arrived))
         if self._has_polls:
             arrived = self._without_known(arrived, now)
         if arrived:

@@ -1,7 +1,9 @@
 """A leader's records that are not applied yet, each of which builds on the one before."""
 
 from collections import deque
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from paxos._engine.once.evaluate import Conditions, Evaluate, Task
 from paxos.state_machine._calls.sessions import RecordPart, StepID
@@ -12,24 +14,19 @@ from paxos.state_machine._once.records import (
     EffectRecord,
     RecordStep,
     encode_record,
-    step_after,
 )
 
 MAX_PROPOSED_BYTES: Final = 4 * PART_BYTES
 """Further parts wait outside the log, so that a large record does not delay the shared objects."""
 
 
-class Proposed(NamedTuple):
+class Proposed(Struct, frozen=True):
     """A record that is on its way through the log."""
 
     first: StepID
+    last: StepID
     tasks: list[Task]
     steps: list[RecordStep]
-
-    @property
-    def last(self) -> StepID:
-        """The ID of its last step."""
-        return step_after(self.first, len(self.steps) - 1)
 
 
 class Chain:

@@ -33,7 +33,7 @@ from paxos.state_machine._calls.sessions import (
     decode_requests,
 )
 from paxos.state_machine._errors import words
-from paxos.state_machine._fenced_calls import is_for_objects, split_fences
+from paxos.state_machine._fenced_calls import FENCE_MARK, Fences, is_for_objects, split_fences
 from paxos.state_machine._once.applier import StepOutcomes
 from paxos.state_machine._once.recorded import Recorded, recorded_of
 from paxos.state_machine._once.records import PART_BYTES, ClientCall, DueTimer, NewCluster
@@ -95,8 +95,8 @@ class Pipeline:
         self.due = NEVER
         """When `advance` must be called."""
 
-        self._is_awake = False
-        """Whether any call is in `admission`, or something has happened since `advance`."""
+        self.has_work = True
+        """Whether `advance` may have something to do."""
 
         self._backlog_ends: int | None = None
         """The slot below which an earlier record may still be chosen."""
@@ -107,19 +107,15 @@ class Pipeline:
         self._has_hook_failed = False
         """Whether `on_new_cluster` has. It then runs again only for a call."""
 
-    @property
-    def has_work(self) -> bool:
-        """Whether `advance` may have something to do."""
-        runner = self._runner
-        if self._is_awake or runner.waiting:
-            return True
-        if runner.chain is None:
-            return self._requests.terms.is_leading
-        return runner.chain.has_work
-
     def wake(self) -> None:
         """Have `advance` look at the time, the leadership and the replica again."""
-        self._is_awake = True
+        self.has_work = True
+
+    def review(self) -> None:
+        """Look for work after an entry, which may have made a timer due, or voided a record."""
+        if self._requests.terms.is_leading and not self.has_work:
+            chain = self._runner.chain
+            self.has_work = chain is None or chain.has_work or bool(self._runner.waiting)
 
     def offer(self, client: Client, call: Submit, now: float) -> bool:
         """Take a request if it calls the user's class, unless that runs on every node."""
@@ -128,7 +124,7 @@ class Pipeline:
             return False
         if self._runner.chain is None and self._routing.route() is Route.PROPOSE:
             return False
-        self._is_awake = True
+        self.has_work = True
         if not self.admission.offer(client, call, now):
             self._out.replies.append((client, self._outlets.refusal(call.number)))
         return True
@@ -150,15 +146,17 @@ class Pipeline:
             self._lead(now)
         if self._answered:
             self._measure_answers()
-        self._is_awake = admission.has_commands
         self.due = runner.due
-        if self._is_awake:
+        self.has_work = admission.has_commands
+        if self.has_work:
             batch_due = admission.batcher.due if held_until == NEVER else held_until
             self.due = min(runner.due, batch_due, admission.expires_at)
+        elif runner.job is None:  # otherwise, `end_job` comes next
+            self.review()
 
     def end_job(self, job: Evaluate, now: float) -> None:
         """Take the results of a job. Raises `MachineError` if the node must stop."""
-        self._is_awake = True
+        self.has_work = True
         self._quota.headroom.admitted += max(job.growth, 0)
         self._runner.end_job(job, now)
 
@@ -183,6 +181,7 @@ class Pipeline:
 
     def give_up(self) -> None:
         """Send all clients elsewhere, because this node cannot get their records chosen."""
+        self.has_work = True
         self._backlog_ends = None
         self._has_hook_failed = False
         runner = self._runner
@@ -201,8 +200,10 @@ class Pipeline:
             if not isinstance(request, ClientRequest):  # it is too large, which the log answers
                 self._forward(data)
                 continue
-            fences, command = split_fences(request.command)
-            session, sequence, acknowledged_below, _ = astuple(request)
+            session, sequence, acknowledged_below, command = astuple(request)
+            fences: Fences = []
+            if command.startswith(FENCE_MARK):
+                fences, command = split_fences(command)
             cause = ClientCall(session, sequence, acknowledged_below, fences)
             self._runner.waiting.append(Task(cause, command, data))
 
@@ -220,8 +221,9 @@ class Pipeline:
             return
         if runner.chain is None:
             self._begin_chain(recorded)
-        if runner.chain is not None and runner.chain.may_grow:
-            self._start_job(runner.chain, now)
+        chain = runner.chain
+        if chain is not None and (runner.waiting or chain.has_work) and chain.may_grow:
+            self._start_job(chain, now)
 
     def _begin_chain(self, recorded: Recorded | None) -> None:
         """Fork the state, once this leader has applied all that earlier ones have left."""

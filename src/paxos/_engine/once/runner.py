@@ -15,7 +15,7 @@ from paxos.state_machine._errors import MachineError, words
 from paxos.state_machine._fingerprints.logged_calls import name_of_call
 from paxos.state_machine._once.applier import StepOutcomes
 from paxos.state_machine._once.recorded import Recorded
-from paxos.state_machine._once.records import NewCluster, RecordStep
+from paxos.state_machine._once.records import NewCluster, RecordStep, step_after
 
 OVERTIME: Final = 0.1
 """Seconds between two looks at an overdue job that is between two commands."""
@@ -100,7 +100,8 @@ class Runner:
         chain = self.chain
         if chain is None or not self._is_job_wanted:
             return
-        self._run_next(job.tasks[len(runs) :])
+        if len(runs) < len(job.tasks):
+            self._run_next(job.tasks[len(runs) :])
         tasks: list[Task] = []
         steps: list[RecordStep] = []
         for task, (step, error) in zip(job.tasks, runs, strict=False):
@@ -115,7 +116,7 @@ class Runner:
         if steps:
             first = StepID(self._ballot.number, self._ballot.node_id, self._next_number)
             self._next_number += len(steps)
-            chain.add(Proposed(first, tasks, steps))
+            chain.add(Proposed(first, step_after(first, len(steps) - 1), tasks, steps))
 
     def _report(self, task: Task, error: BaseException, now: float) -> None:
         if isinstance(error, MachineError):
@@ -143,7 +144,8 @@ class Runner:
         if chain.recorded.last != proposed.last:
             void += proposed.tasks[len(outcomes) :]
             self.start_over()
-        self._run_next(void)
+        if void:
+            self._run_next(void)
 
     def start_over(self) -> None:
         """End the chain, and run all its tasks again."""

@@ -57,7 +57,8 @@ class Applier:
         record = decode_record(data)
         if not self._follows(record.base):
             return []
-        self._host.record_time(record.unix_time)
+        if record.unix_time:
+            self._host.record_time(record.unix_time)
         outcomes: StepOutcomes = []
         count = 0
         for step in record.steps:
@@ -79,6 +80,8 @@ class Applier:
         parts = self._recorded.parts
         if part.index == 0:
             parts.clear()  # a leader has not finished its record
+            if part.count == 1:
+                return part.data
         elif part.index != len(parts) or part.first != parts[0].first:
             return None
         parts.append(part)

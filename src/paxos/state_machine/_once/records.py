@@ -120,6 +120,8 @@ _records: Final[msgpack.Decoder[EffectRecord]] = msgpack_decoder(EffectRecord)
 def encode_record(first: StepID, record: EffectRecord, part_bytes: int = PART_BYTES) -> list[bytes]:
     """Return the commands for the log that carry a record."""
     data = _encode(record)
+    if len(data) <= part_bytes:
+        return [REQUEST_VERSION + _encode(RecordPart(first, 0, 1, data))]
     starts = range(0, len(data), part_bytes)
     commands: list[bytes] = []
     for index, start in enumerate(starts):
@@ -138,4 +140,6 @@ def decode_record(data: bytes) -> EffectRecord:
 
 def step_after(first: StepID, count: int) -> StepID:
     """Return the ID of the step that comes this many steps after another, from the same leader."""
+    if not count:
+        return first
     return StepID(first.ballot, first.node_id, first.number + count)
