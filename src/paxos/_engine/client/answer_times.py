@@ -57,13 +57,15 @@ class AnswerTimes:
         """Record that the client has a session, which its commands had to wait for."""
         self.prepared_at = now
 
-    def finished(self, started_at: float, now: float, *, by_quorum: bool) -> None:
-        """Record the reply to a request. A quick one shows that the network is not slow."""
-        if self.round_trip is not None and now - started_at < self.round_trip:
-            self.round_trip = now - started_at
+    def finished(self, started_at: float, now: float, by_quorum: bool) -> bool:
+        """Record the reply to a request. Return whether it has shown a shorter `round_trip`."""
         if by_quorum:
             self.served_at = now
             self._is_redirect_progress = True
+        if self.round_trip is None or now - started_at >= self.round_trip:
+            return False
+        self.round_trip = now - started_at
+        return True
 
     def _measure(self, now: float, *, is_step: bool) -> None:
         self.round_trip = now - self._asked_at

@@ -85,6 +85,7 @@ _ANSWERED = Verdict.ANSWERED
 _EXPIRED = Verdict.SESSION_EXPIRED
 _NORMAL = Priority.NORMAL
 _SLOW = Priority.SLOW
+_IN_TURN = (_NORMAL, _SLOW)
 
 _PROBLEMS = {Declined: Problem.REFUSED, Denied: Problem.DENIED, ClusterFull: Problem.FULL}
 
@@ -321,21 +322,30 @@ class Caller:
         """Handle a reply from the node."""
         if not reply.number:
             self._heard_background(reply, now)
-            return
-        request = self._in_flight.pop(reply.number, None)
-        self._liveness.progressed(self._reply_owed_from(now), owes_more=bool(self._in_flight))
-        if request is None:
-            return
-        operation, lane = request
-        if type(reply) is Answered and reply.outcome.verdict is _ANSWERED:  # the common case
+        elif type(reply) is Answered and reply.outcome.verdict is _ANSWERED:
+            self._heard_results([reply], now)
+        else:
+            request = self._in_flight.pop(reply.number, None)
+            self.receiving(now)
+            if request is not None:
+                self._heard_other(*request, reply, now)
+
+    def _heard_results(self, replies: list[Answered], now: float) -> None:
+        """Handle ordinary results. Those that arrive together are one sign of a working node."""
+        served: dict[Lane, PendingOperation] = {}
+        for reply in replies:
+            request = self._in_flight.pop(reply.number, None)
+            if request is None:
+                continue
+            operation, lane = request
             lane.answered(operation, now)
             self._is_served = True
-            if operation not in self._pending:
-                return
+            if operation in self._pending:  # otherwise it was given up while in flight
+                served[lane] = operation
+                self._end_in_flight(operation, reply)
+        self.receiving(now)
+        for lane, operation in served.items():
             self._record_success(operation, lane)
-            self._end_in_flight(operation, reply)
-        else:
-            self._heard_other(operation, lane, reply, now)
 
     def _heard_background(self, reply: LogReply, now: float) -> None:
         """Handle the reply to a request that belongs to no operation. A refusal is ignored."""
@@ -508,12 +518,12 @@ class Caller:
         """Return the calls to send now."""
         if not self._dialer.is_connected:
             return []
-        if self._main.session is None or self._slow.session is None:
-            self._open_needed_sessions(now)
         calls: list[LogCall] = []
         self._retry_at = NEVER
         if not (self._pending or self._in_flight) and now < self._refresh_members_at:
             return calls
+        if self._main.session is None or self._slow.session is None:
+            self._open_needed_sessions(now)
         for lane in self._lanes:
             if lane.retries and not self._send_retries(lane, calls, now):
                 continue
@@ -596,8 +606,7 @@ class Caller:
         self._in_flight[call.number] = operation, lane
         if isinstance(call, Submit):
             time_left = NEVER if operation.is_unclear else max(0.0, operation.deadline - now)
-            is_urgent = operation.priority is not _NORMAL and operation.priority is not _SLOW
-            return Submit(call.number, call.request, time_left, is_urgent)
+            return Submit(call.number, call.request, time_left, operation.priority not in _IN_TURN)
         if isinstance(call, Poll):
             poll_timeout = self._offers.take(call, operation.timeout)
             operation.held_until = now + poll_timeout

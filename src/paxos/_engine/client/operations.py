@@ -10,8 +10,9 @@ from __future__ import annotations
 import enum
 from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from typing import Final, TypeAlias
+
+from msgspec import Struct
 
 from paxos._engine.pacing.delay_window import REQUEST_COST, DelayWindow
 from paxos._wire.rpc import Ask, LogCall, LogReply, Poll
@@ -80,8 +81,7 @@ class Priority(enum.Enum):
     """It is urgent, and may be applied twice. So a copy can bypass a congested connection."""
 
 
-@dataclass(eq=False)
-class PendingOperation:
+class PendingOperation(Struct, eq=False):
     """One client operation, across all of its retries."""
 
     call: LogCall
@@ -117,33 +117,36 @@ class PendingOperation:
 
     reason: str = ""
 
-    detail: str = field(default="", kw_only=True)
+    detail: str = ""
     """If it ended as unreachable, why the attempts failed, without the addresses."""
 
-    priority: Priority = field(default=Priority.NORMAL, kw_only=True)
+    priority: Priority = Priority.NORMAL
 
-    deadline: float = field(default=NEVER, kw_only=True)
+    deadline: float = NEVER
     """When the driver will call `Caller.give_up`. Shortly before, nothing is sent any more."""
 
-    timeout: float = field(default=NEVER, kw_only=True)
+    timeout: float = NEVER
     """The seconds from the start to `deadline`. It never expires early in the first half."""
 
-    refusals: int = field(default=0, kw_only=True)
+    refusals: int = 0
     """How often a node has refused it as overloaded."""
 
-    position: int = field(default=0, kw_only=True)
+    position: int = 0
     """Its place among its client's operations, in the order in which they began."""
 
-    held_until: float = field(default=-NEVER, kw_only=True)
+    held_until: float = -NEVER
     """For a long poll in flight, until when the node may hold it. See `poll_timeouts`."""
 
-    blocked_since: float = field(default=NEVER, kw_only=True)
+    blocked_since: float = NEVER
     """For a renewal, when it was first seen waiting behind a transfer."""
 
-    has_copy: bool = field(default=False, kw_only=True)
+    has_copy: bool = False
     """Whether a renewal was also sent on another connection."""
 
-    on_late: OnLate = field(default=None, kw_only=True)
+    on_late: OnLate = None
+
+    cost: int = 0
+    """What it adds to the load of its lane while it is in flight."""
 
     @property
     def size(self) -> int:
@@ -172,8 +175,7 @@ class PendingOperation:
         return is_same_session and self.sequence < other.sequence
 
 
-@dataclass(eq=False, slots=True)
-class SessionSlot:
+class SessionSlot(Struct, eq=False):
     """One of a client's sessions. It is opened when a command needs it, and after an eviction."""
 
     session: SessionClient | None = None
@@ -188,8 +190,7 @@ class SessionSlot:
     """How many short sessions in a row were evicted."""
 
 
-@dataclass(eq=False, slots=True)
-class Burst:
+class Burst(Struct, eq=False):
     """The requests of one lane that were sent together. They give one measurement."""
 
     sent_at: float
@@ -259,7 +260,8 @@ class Lane:
         burst = self._burst
         if burst.sent_at != now:
             burst = self._burst = Burst(now)
-        self._load += operation.size + REQUEST_COST
+        operation.cost = operation.size + REQUEST_COST
+        self._load += operation.cost
         burst.load = self._load
         burst.unanswered += 1
         self.in_flight[operation] = burst
@@ -291,7 +293,7 @@ class Lane:
     def remove_in_flight(self, operation: PendingOperation) -> Burst:
         """Record that a request is no longer in flight, and return its burst."""
         operation.is_out = False
-        self._load -= operation.size + REQUEST_COST
+        self._load -= operation.cost
         return self.in_flight.pop(operation)
 
     def remove(self, operation: PendingOperation) -> None:

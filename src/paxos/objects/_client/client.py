@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Callable, Container, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Iterable
 from contextlib import suppress
 from copy import copy
 from datetime import timedelta
@@ -18,7 +18,6 @@ from paxos import runtime
 from paxos._engine.client.operations import OnLate, Priority
 from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT, LARGEST_COMMAND_BYTES
 from paxos.errors import MisuseError, PaxosError
-from paxos.heartbeat import NEVER
 from paxos.objects._client.contexts import timed
 from paxos.objects._client.deadlines import (
     OneTry,
@@ -312,19 +311,38 @@ class ObjectClient:
         else:
             self.check_size(_guarded(sized_as, holding))
         payload = MARK + guarded.payload
-        priority = priority_of(call)
         if timeout is None:
-            timeout = await self.call_timeout()
-        deadline = deadline_after(timeout)
+            if self._awaits_leader:
+                timeout = await self.call_timeout()
+            else:
+                timeout = shared_timeout(self.timeout)
+        start = now()
         try:
-            answer = await self._submit(payload, timeout, priority, is_essential(call), on_late)
-        except UnknownCommandError:  # the log has no objects yet
-            await self._add_objects(deadline)
-            timeout = time_for_request(deadline)
-            answer = await self._submit(payload, timeout, priority, is_essential(call), on_late)
+            answer = await self.client.submit(payload, timeout, priority_of(call), on_late)
+        except (ClusterFullError, UnknownCommandError) as refusal:
+            answer = await self._resubmit(call, payload, refusal, start, timeout, on_late)
         if guarded is not call:
             answer = cast("bytes", guarded.decode(answer))  # the encoded result of `call`
         return call.decode(answer)
+
+    async def _resubmit(
+        self,
+        call: Call[Any],
+        command: bytes,
+        refusal: PaxosError,
+        start: float,
+        timeout: float,
+        on_late: OnLate,
+    ) -> bytes:
+        """Send a refused command to the reserve, or again once the log has objects."""
+        may_use_reserve = is_essential(call)
+        if isinstance(refusal, ClusterFullError):
+            with suppress(UnknownCommandError):
+                return await self._to_reserve(command, start + timeout, refusal, may_use_reserve)
+        deadline = deadline_after(timeout, start)
+        await self._add_objects(deadline)
+        timeout = time_for_request(deadline)
+        return await self._submit(command, timeout, priority_of(call), may_use_reserve, on_late)
 
     async def _submit(
         self,
@@ -334,17 +352,23 @@ class ObjectClient:
         may_use_reserve: bool = False,
         on_late: OnLate = None,
     ) -> bytes:
-        deadline = now() + timeout if may_use_reserve else NEVER  # only its retry needs one
+        deadline = now() + timeout
         try:
             return await self.client.submit(command, timeout, priority, on_late)
-        except ClusterFullError:
-            if not (self._uses_reserve or may_use_reserve):
-                raise
+        except ClusterFullError as refusal:
+            return await self._to_reserve(command, deadline, refusal, may_use_reserve)
+
+    async def _to_reserve(
+        self, command: bytes, deadline: float, refusal: ClusterFullError, is_allowed: bool
+    ) -> bytes:
+        """Send a command that a full cluster has refused to the reserve, if it may use that."""
         if self._uses_reserve:
             return await submit_to_reserve(self.client, command, self.timeout)
+        if not is_allowed:
+            raise refusal
         return await self.client.submit(command, time_for_request(deadline), Priority.RELEASE)
 
-    async def overwrite(
+    def overwrite(
         self,
         call: Call[R],
         holding: Holding,
@@ -353,7 +377,7 @@ class ObjectClient:
         sized_as: Call[Any] | None = None,
         *,
         kept: Container[Place] = (),
-    ) -> R:
+    ) -> Awaitable[R]:
         """Run a command that changes these keys.
 
         This client stops maintaining the affected ephemeral keys, unless they are `kept`, or the
@@ -361,6 +385,19 @@ class ObjectClient:
 
         :meta private:
         """
+        if not self.locks.lease.has_keys:
+            return self.change(call, holding, sized_as=sized_as)
+        return self._overwrite(call, holding, places, removes, sized_as, kept)
+
+    async def _overwrite(
+        self,
+        call: Call[R],
+        holding: Holding,
+        places: Iterable[Place],
+        removes: bool,
+        sized_as: Call[Any] | None,
+        kept: Container[Place],
+    ) -> R:
         self.client.check_loop()
         lease = self.locks.lease
         overwrite = lease.begin_overwrite(places)

@@ -49,11 +49,11 @@ def wait_of(timeout: float | None) -> float | None:
     return NO_WAIT if timeout is not None and timeout <= 0 else timeout
 
 
-def deadline_after(timeout: float | None) -> float:
-    """Return the event loop time at which a timeout expires."""
+def deadline_after(timeout: float | None, start: float | None = None) -> float:
+    """Return the event loop time at which a timeout expires. By default, it starts now."""
     if timeout is None:
         return NEVER
-    deadline = now() + timeout
+    deadline = (now() if start is None else start) + timeout
     return OneTry(deadline) if isinstance(timeout, (OneTry, IdleTimeout)) else deadline
 
 

@@ -31,7 +31,7 @@ from msgspec.msgpack import encode
 
 from paxos.errors import MisuseError
 from paxos.objects._client.deadlines import no_change_error, one_deadline, waiting_for_change
-from paxos.objects._client.fences import unfenced
+from paxos.objects._client.fences import SCOPES, unfenced
 from paxos.objects._containers.base import HEADER_BYTES, SharedObject, first_that_fit, paced
 from paxos.objects._containers.changed import Changed
 from paxos.objects._containers.lifetimes import PERMANENT, Lifetime, lifetime_of
@@ -163,7 +163,6 @@ class Dict(SharedObject, Generic[K, V]):
         steps = self._reader(None).get_many(keys, partial(first_that_fit, room=room))
         return await self._run(steps, stale=stale)
 
-    @one_deadline
     async def set(
         self,
         key: K,
@@ -195,7 +194,24 @@ class Dict(SharedObject, Generic[K, V]):
             MisuseError: The key or the value is too large, or would not be read back intact. Or
                 a record with unknown fields would be lost, as when an item of a list is replaced.
         """
-        lifetime = lifetime_of(ttl, holding, ephemeral=ephemeral, keep_ttl=keep_ttl)
+        if ttl is not None or ephemeral or keep_ttl or not self._writes_blindly or SCOPES.get():
+            lifetime = lifetime_of(ttl, holding, ephemeral=ephemeral, keep_ttl=keep_ttl)
+            await self._set_in_steps(key, value, holding, lifetime)
+            return
+        data = self._value.encode(value)
+        stored_key = self._coders[0].encode(key, to_store=True, is_key=True)
+        put = Objects.put.call(self._name, self.kind, stored_key, data)
+        await self._cluster.overwrite(put, holding, [(self._name, stored_key)], removes=False)
+
+    @cached_property
+    def _writes_blindly(self) -> bool:
+        """Whether a write needs no read of the key's stored form, or of unknown fields."""
+        is_plain = self._coders[0].is_exact and not self._value.classes
+        return is_plain and unknown_fields_of(self._cluster) is None
+
+    @one_deadline
+    async def _set_in_steps(self, key: K, value: V, holding: Holding, lifetime: Lifetime) -> None:
+        """Like `set`, for a write that may take several requests."""
         data = self._value.encode(value)
         stored_key = await self._stored_key(key, to_store=True)
         if unknown_fields := unknown_fields_of(self._cluster):  # only in a transaction

@@ -193,6 +193,11 @@ class EphemeralKeys:
         self._end(self._keys[write.name][write.key], write)
         return True
 
+    @property
+    def exist(self) -> bool:
+        """Whether this client has any ephemeral key."""
+        return bool(self._keys)
+
     def find(self, name: str, key: bytes | None) -> list[Ephemeral]:
         """Return this key if it is ephemeral, or all ephemeral keys of the object for None."""
         keys = self._keys.get(name, {})

@@ -170,6 +170,11 @@ class LeaseDriver:
             raise self._not_sent()
         return write.result
 
+    @property
+    def has_keys(self) -> bool:
+        """Whether this client has any ephemeral key."""
+        return self._lease_client.keys.exist
+
     def begin_overwrite(self, places: Iterable[Place]) -> Overwrite | None:
         """Announce another kind of write. Return None if it affects no ephemeral key."""
         return self._lease_client.keys.begin_overwrite(places)

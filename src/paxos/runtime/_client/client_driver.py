@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import random
 import ssl
+from collections.abc import Iterable
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
@@ -138,11 +139,7 @@ class NodeConnection(asyncio.Protocol):
         lone_frame = self._frames.only(data)
         bodies = self._frames.cut(data) if lone_frame is None else (lone_frame,)
         try:
-            for body in bodies:
-                reply = wire.decode_reply(body)
-                if isinstance(reply, Refused):
-                    raise RefusalError(reply.reason, reply.kind)
-                self._client.heard(self, reply)
+            self._deliver(map(wire.decode_reply, bodies))
             if self._frames.is_incomplete:
                 self._client.receiving(self)
         except MalformedError as fault:
@@ -151,6 +148,22 @@ class NodeConnection(asyncio.Protocol):
             else:
                 self._client.lost(self, str(fault))
                 self.abort()
+
+    def _deliver(self, replies: Iterable[rpc.LogReply | Refused]) -> None:
+        """Pass replies to the client in order, and consecutive ordinary results together."""
+        results: list[rpc.Answered] = []
+        try:
+            for reply in replies:
+                if type(reply) is rpc.Answered and reply.outcome.verdict is _ANSWERED:
+                    results.append(reply)
+                elif isinstance(reply, Refused):
+                    raise RefusalError(reply.reason, reply.kind)
+                else:
+                    self._client._heard_results(self, results)
+                    results = []
+                    self._client.heard(self, reply)
+        finally:  # the results before a malformed frame are valid
+            self._client._heard_results(self, results)
 
     def send(self, calls: list[rpc.LogCall]) -> None:
         """Send requests, unless the connection is closing, when uvloop would raise an error."""
@@ -323,10 +336,7 @@ class ClientDriver:
                 self._perform_soon()
         if operation.reply is None:
             raise _error_of(operation)
-        times = self._times
-        round_trip = times.round_trip
-        times.finished(started_at, loop.time(), by_quorum=_was_served_by_quorum(operation))
-        if times.round_trip != round_trip:
+        if self._times.finished(started_at, loop.time(), _was_served_by_quorum(operation)):
             self._update_timeouts(caller)
         if self._pinned and not operation.changes:
             self._check_sender(operation.reply)
@@ -377,24 +387,26 @@ class ClientDriver:
         if self._first_node and sender:
             self._cluster.require_answer_from(self._first_node, sender)
 
-    def _wake(self, operation: PendingOperation) -> None:
-        """Resume the task that waits for an operation, which has ended or timed out."""
-        answer = self._answers.get(operation)
-        if answer is not None and not answer.done():
-            answer.set_result(None)
+    def _wake(self, *operations: PendingOperation) -> None:
+        """Resume the tasks that wait for these operations, which have ended or timed out."""
+        for operation in operations:
+            answer = self._answers.get(operation)
+            if answer is not None and not answer.done():
+                answer.set_result(None)
 
     # Reports from a connection.
+
+    def _heard_results(self, connection: NodeConnection, replies: list[rpc.Answered]) -> None:
+        """Handle ordinary results, which change no timeout."""
+        if replies and connection is self._connection and self._caller and self._loop:
+            self._caller._heard_results(replies, self._loop.time())
+            self._perform_soon(is_alone=len(self._answers) == 1)
 
     def heard(self, connection: NodeConnection, reply: rpc.LogReply) -> None:
         """Handle a reply from a node."""
         if connection is not self._connection or self._caller is None or self._loop is None:
             return
         now = self._loop.time()
-        if type(reply) is rpc.Answered and reply.number > 0 and reply.outcome.verdict is _ANSWERED:
-            self._caller.heard(reply, now)  # an ordinary result changes no timeout
-            if not self._will_perform:
-                self._perform_soon(is_alone=len(self._answers) == 1)
-            return
         sessions_before = self._caller._open_sessions
         target = self._caller.target
         self._caller.heard(reply, now)
@@ -503,8 +515,8 @@ class ClientDriver:
             self._connecting = loop.create_task(self._connect(ready.connect), context=self._context)
         if ready.send and self._connection is not None:
             self._connection.send(ready.send)
-        for operation in ready.ended:
-            self._wake(operation)
+        if ready.ended:
+            self._wake(*ready.ended)
         deadline = caller.deadline
         if deadline < self._timer_at:  # an early timer is harmless
             if self._timer is not None:
@@ -597,9 +609,10 @@ def silence_deadline(client: object, started_at: float, seconds: float) -> float
 
 def _was_served_by_quorum(operation: PendingOperation) -> bool:
     """Whether an operation has succeeded, and was neither a stale read nor a long poll."""
-    call = operation.call
-    if isinstance(call, rpc.Poll) or (isinstance(call, rpc.Ask) and call.stale):
-        return False
+    if operation.command is None:
+        call = operation.call
+        if isinstance(call, rpc.Poll) or (isinstance(call, rpc.Ask) and call.stale):
+            return False
     reply = operation.reply
     if isinstance(reply, rpc.Answered):
         return reply.outcome.verdict is _ANSWERED

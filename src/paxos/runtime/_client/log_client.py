@@ -164,9 +164,9 @@ class LogClient(ClientDriver):
         :meta private:
         """
         operation = PendingOperation(_UNSENT, command, priority=priority, on_late=on_late)
-        execute = self._renew if priority is Priority.RENEWAL else self._execute
-        reply = await execute(operation, timeout)
-        return _result(reply)
+        if priority is Priority.RENEWAL:
+            return _result(await self._renew(operation, timeout))
+        return _result(await self._execute(operation, timeout))
 
     async def query(
         self, query: bytes, *, stale: bool = False, timeout: float = DEFAULT_TIMEOUT

@@ -81,8 +81,7 @@ class ClientEnd(NodeConnection):
 
     def _on_replies(self, replies: list[rpc.LogReply]) -> None:
         self._close_reason = ""
-        for reply in replies:
-            self._client.heard(self, reply)
+        self._deliver(replies)
 
 
 class NodeEnd(Connection):

@@ -44,6 +44,8 @@ of commands, because nodes that read one entry differently would diverge."""
 REQUEST_OVERHEAD: Final = 64
 """The maximum size of a request without its command, in bytes."""
 
+_MAX_COMMAND_BYTES: Final = MAX_VALUE_BYTES - REQUEST_OVERHEAD
+
 ANSWER_OVERHEAD: Final = 128
 """The approximate memory overhead of a cached result, in bytes."""
 
@@ -716,8 +718,8 @@ class SessionClient:
 
     def _encode(self, sequence: int, command: bytes) -> bytes:
         request = ClientRequest(self.id, sequence, self.acknowledged_below, command)
-        is_valid = type(command) is bytes and len(command) + REQUEST_OVERHEAD <= MAX_VALUE_BYTES
-        if is_valid and sequence > 0:  # the first request has validated the session ID
+        # The first request has validated the session ID.
+        if sequence and type(command) is bytes and len(command) <= _MAX_COMMAND_BYTES:
             return REQUEST_VERSION + _encode(request)  # skip the costly check
         return encode_request(request)
 
