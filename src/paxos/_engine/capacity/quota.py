@@ -127,7 +127,7 @@ class Quota:
             self._short_from = None
         elif denial := self._denial_near_limit(call):
             return denial
-        if self.postpones(call):
+        if self.headroom.is_compacting and self.postpones(call):
             return Denial.POSTPONED
         if self.has_marked_commands:
             self.headroom.admitted += len(call.request)

@@ -281,12 +281,15 @@ class HistoryStore(ObjectState):
         self.changes[number] = RawChange(number, name, key, value)
         self.change_bytes += size_of(name, key, value)
 
-        max_count = self.max_changes + self.max_changes // TRIM_DIVISOR
-        max_bytes = self.max_change_bytes * HISTORY_GROWTH
         if self.active_version < TRIMS_IN_BATCHES:  # an override would slow down every write
             max_count, max_bytes = history_limits(self)
-        if len(self.changes) > max_count or self.change_bytes > max_bytes:
-            self._trim_history(max_bytes)
+            if len(self.changes) > max_count or self.change_bytes > max_bytes:
+                self._trim_history(max_bytes)
+        elif (
+            len(self.changes) > self.max_changes + self.max_changes // TRIM_DIVISOR
+            or self.change_bytes > self.max_change_bytes * HISTORY_GROWTH
+        ):
+            self._trim_history(self.max_change_bytes * HISTORY_GROWTH)
         return number
 
     def _trim_history(self, max_bytes: int) -> None:

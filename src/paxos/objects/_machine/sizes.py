@@ -40,7 +40,7 @@ class Sizes:
         for name, stored in objects.items():
             entries = stored.entries
             contents = sum(map(len, entries)) + sum(map(len, entries.values()))
-            self._add(name, contents + ENTRY_BYTES * len(entries))
+            self._change(name, contents + ENTRY_BYTES * len(entries), is_final=True)
             for key, (item, _) in stored.delayed.items():
                 self.replace(name, key, None, item)
         for lease in leases:
@@ -50,13 +50,13 @@ class Sizes:
 
     def replace(self, name: str | None, key: bytes, old: bytes | None, new: bytes | None) -> None:
         """Record the change of an entry or a delayed item. None means that the key is missing."""
-        growth = 0
-        if old is not None:
-            growth -= ENTRY_BYTES + len(key) + len(old)
-        if new is not None:
-            growth += ENTRY_BYTES + len(key) + len(new)
-        if growth:
-            self._change(name, growth)
+        if old is None:
+            if new is not None:
+                self._change(name, ENTRY_BYTES + len(key) + len(new))
+        elif new is None:
+            self._change(name, -ENTRY_BYTES - len(key) - len(old))
+        elif len(new) != len(old):
+            self._change(name, len(new) - len(old))
 
     def delete(self, name: str) -> None:
         """Record that an object was deleted."""
@@ -74,17 +74,13 @@ class Sizes:
         """Record the change of a timer's command, which belongs to no object."""
         self.replace(None, key, old, new)
 
-    def _change(self, name: str | None, growth: int) -> None:
-        if self._journal.is_open:
-            self._journal.undo.append((Sizes._add, self, name, -growth))
-        self._add(name, growth)
-
-    def _add(self, name: str | None, growth: int) -> None:
+    def _change(self, name: str | None, growth: int, is_final: bool = False) -> None:
+        if self._journal.is_open and not is_final:
+            self._journal.undo.append((Sizes._change, self, name, -growth, True))
         self.total += growth
         if name is None:
             return
-        size = self.by_name.get(name, 0) + growth
-        self.by_name[name] = size
+        size = self.by_name[name] = self.by_name.get(name, 0) + growth
         if size >= LARGE_BYTES:
             self.large[name] = None
         elif not size:

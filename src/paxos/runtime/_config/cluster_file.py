@@ -217,7 +217,7 @@ class Cluster:
     def log_limits(self) -> Limits[bytes]:
         """The limits of the log. Its pipeline window must never change."""
         largest = max(256 << 10, self.value_bytes + REQUEST_OVERHEAD)
-        return Limits(batch_weight=min(largest, MAX_ENTRY_BYTES))
+        return Limits(batch_weight=min(largest, MAX_ENTRY_BYTES), weigh=len)
 
     def load_tls(self, name: str) -> TLS | None:
         """Load a node's TLS contexts, or return None without `[tls]` or a secret.

@@ -200,8 +200,7 @@ class Frames:
             self._rest = b""
         start = 0
         size = len(data)
-        while size - start >= _HEADER_BYTES:
-            body_start = start + _HEADER_BYTES
+        while (body_start := start + _HEADER_BYTES) <= size:
             length, version = FRAME.unpack_from(data, start)
             if version != PROTOCOL or length > self.max_bytes:
                 length_of(data, self.max_bytes, start)  # raises the right error

@@ -292,12 +292,13 @@ class TypedStateMachine(StateMachine):
 
     def apply(self, command: bytes) -> bytes:
         """Run an encoded call of a `@command`, and return its encoded result."""
+        if self._is_inspected_late:  # the library's own machines are always classic
+            operation, arguments = self._commands.decode(command, self.active_version)
+            return operation.run(self, arguments)
         if self._declaration.why_not_classic or BACKING in self.__dict__:
             return _backing_of(self).apply(command)
         operation, arguments = self._commands.decode(command, self.active_version)
-        if not self._is_inspected_late:
-            return as_classic(operation.run, self, arguments)
-        return operation.run(self, arguments)
+        return as_classic(operation.run, self, arguments)
 
     def query(self, query: bytes) -> bytes:
         """Run an encoded call of a `@query`, and return its encoded result."""

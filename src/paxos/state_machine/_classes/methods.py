@@ -310,11 +310,11 @@ class MachineMethod(Generic[S, P, R]):
                     return changes.run_and_undo(state, self._answer_query, query_arguments)
                 return changes.run(state, self._answer, (machine, arguments, journal))
             # The method validates first, so neither its changes nor its result need checks.
-            function: Callable[..., R] = self.function
-            values = (machine, *astuple(arguments))
             if self.kind == "command":
-                return _encode(changes.run_without_undo(state, function, values))
-            return _encode(function(*values))
+                values = (machine, *astuple(arguments))
+                return _encode(changes.run_without_undo(state, self.function, values))
+            function: Callable[..., R] = self.function
+            return _encode(function(machine, *astuple(arguments)))
         except BaseException as error:
             error.add_note(f"in {self.kind} {self.name}")
             raise
@@ -543,7 +543,7 @@ class Operations:
         msgspec. For a command whose version is not active, new code raises the same error as old
         code, which does not know the command.
         """
-        if payload[:1] == NAMED and self._accepts_names:
+        if self._accepts_names:
             payload = self.by_position(payload, active_version)
         try:
             arguments = self._decoder.decode(payload)

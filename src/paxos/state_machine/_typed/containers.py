@@ -315,13 +315,11 @@ class NestedDict(StateDict[K, V]):
         self._store(key, value)
 
     def get(self, key: K, default: Any = None) -> Any:
-        value = _get_or_default(self, key, MISSING)
-        if value is MISSING:
-            return default
         journal = self._journal
-        if (journal.is_open or journal.views) and not journal.is_read_only:
-            return self._read(key, value)
-        return value
+        if not (journal.is_open or journal.views) or journal.is_read_only:
+            return _get_or_default(self, key, default)
+        value = _get_or_default(self, key, MISSING)
+        return default if value is MISSING else self._read(key, value)
 
     def values(self) -> Any:
         return super().values() if self._journal.is_read_only else _Values(self)
