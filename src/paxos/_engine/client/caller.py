@@ -152,6 +152,9 @@ class Caller:
         self._slow = SessionSlot()
         """A slow command would keep the window of the main session from moving."""
 
+        self._closing: PendingOperation | None = None
+        """The latest request to close the slow session. Releases wait for it."""
+
         self._commands = Lane()
         self._slow_commands = Lane()
         self._queries = Lane()
@@ -522,8 +525,8 @@ class Caller:
         self._retry_at = NEVER
         if not (self._pending or self._in_flight) and now < self._refresh_members_at:
             return calls
-        if self._main.session is None or self._slow.session is None:
-            self._open_needed_sessions(now)
+        if self._main.session is None or self._slow.session is None or self._slow.given_up_below:
+            self._update_sessions(now)
         for lane in self._lanes:
             if lane.retries and not self._send_retries(lane, calls, now):
                 continue
@@ -585,10 +588,10 @@ class Caller:
         session = slot.session
         if session is None:
             return False
-        if lane is self._releases and session.acknowledged_below < slot.given_up_below:
-            # A command that was given up must not be applied after the release. So wait until the
-            # release can acknowledge that command's number, which rules it out.
+        if lane is self._releases and self._may_overtake_given_up(session):
             return False
+        if slot is self._slow and slot.given_up_below and self._releases.unsent:
+            return False  # its session is about to be closed
         if lane is self._renewals:
             has_room = session.has_room()
         else:
@@ -599,6 +602,16 @@ class Caller:
             operation.sequence, request = session.add(operation.command)
             operation.call = Submit(next(self._numbers), request)
         return has_room
+
+    def _may_overtake_given_up(self, main: SessionClient) -> bool:
+        """Whether a command that was given up could be applied after a release that is sent now.
+
+        In the main session, the release rules that out once it can acknowledge the command's
+        number. The slow session has to be closed first.
+        """
+        if main.acknowledged_below < self._main.given_up_below or self._slow.given_up_below:
+            return True
+        return self._closing is not None and not self._closing.has_ended
 
     def _send(self, operation: PendingOperation, lane: Lane, now: float) -> LogCall:
         call = operation.call
@@ -764,7 +777,10 @@ class Caller:
 
     # The sessions.
 
-    def _open_needed_sessions(self, now: float) -> None:
+    def _update_sessions(self, now: float) -> None:
+        """Close the slow session if a release waits for that, and open those that are needed."""
+        if self._slow.given_up_below and self._releases.unsent:
+            self._close_slow_session()
         if self._main.session is None:
             for lane in self._commands, self._releases, self._renewals:
                 if lane.unsent or lane.retries:
@@ -790,6 +806,16 @@ class Caller:
             self._others.remove(opening)
             self._retry(opening, slot.opening_at)
 
+    def _close_slow_session(self) -> None:
+        """Rule out the slow commands that were given up, once the others have been answered."""
+        session = self._slow.session
+        if session is None or session.waiting:
+            return
+        self._slow = SessionSlot()
+        request = Submit(0, encode_request(CloseSession(session.id)))
+        self._closing = PendingOperation(request, changes=False, priority=Priority.RELEASE)
+        self.begin(self._closing)
+
     def _slot_opened_by(self, operation: PendingOperation) -> SessionSlot | None:
         if operation is self._main.opening:
             return self._main
@@ -800,7 +826,6 @@ class Caller:
         slot.opening = None
         if isinstance(reply, Answered) and reply.outcome.session is not None:
             slot.session = SessionClient(reply.outcome.session, window=self._max_in_flight)
-            slot.given_up_below = 0
 
     def _lower_max_in_flight(self, refused: LogCall) -> None:
         """Allow fewer requests in flight, after a command was refused as too far ahead.
@@ -824,6 +849,7 @@ class Caller:
         slot = self._slot_for(operation)
         if slot.session is session:  # another operation may have noticed this before
             slot.session = None
+            slot.given_up_below = 0
             slot.evictions += 1
         if operation.is_unclear:
             reason = "its session expired before a reply arrived: check whether it was applied"

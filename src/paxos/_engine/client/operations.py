@@ -69,7 +69,10 @@ class Priority(enum.Enum):
     """It waits for its turn."""
 
     SLOW = "slow"
-    """It may run for seconds. So it uses a second session, and no other kind waits for it."""
+    """It may run for seconds, so it uses a second session.
+
+    Only a release ever waits for that session, and only after one of its commands was given up.
+    """
 
     RELEASE = "release"
     """It waits until its own client's earlier commands are answered, and then overtakes all."""
