@@ -180,7 +180,7 @@ def test_a_value_is_read_back_as_its_row_says(node, row):
         shared = node.dict[str, declared](str(number))
         shared.set("key", written)
         assert repr(shared.get("key")) == repr(expected)
-        assert shared.compare_and_set("key", written, None), written
+        assert shared.compare_and_set("key", written, written), written
 
 
 @pytest.mark.long

@@ -397,8 +397,9 @@ class Dict(SharedObject, Generic[K, V]):
 
         Raises:
             MisuseError: A record with unknown fields cannot be matched with a record in `new`,
-                as when an item of a list is replaced. Or `old` or `new` is None, but the values are
-                declared as optional, or the key has the value None. The key was not changed.
+                as when an item of a list is replaced. Or None is ambiguous, because the values are
+                declared as optional, or as `Any` and it is `new` or the key's value. The key was
+                not changed.
         """
         lifetime = lifetime_of(ttl, holding, ephemeral=ephemeral, keep_ttl=keep_ttl)
         self._check_use_of_none(old, new, lifetime)
@@ -655,7 +656,8 @@ class Dict(SharedObject, Generic[K, V]):
             raise TypeError(f"{self!r} is not a Python dict: call its method `copy`")
 
     def _check_use_of_none(self, old: V | None, new: V | None, lifetime: Lifetime) -> None:
-        if self._value.is_optional and (old is None or new is None):
+        # For `Any`, `_check_not_none` refuses `old` only if the key has that value.
+        if (new is None and self._value.holds_none) or (old is None and self._value.is_optional):
             raise MisuseError(
                 f"in a {self.kind}, None could mean a value or a missing key: use a transaction, "
                 "with `get(key, default)`, `set` and `pop`"
