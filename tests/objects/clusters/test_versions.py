@@ -44,6 +44,7 @@ QUERIES = [
     Objects.is_due.call((CALL, "timers", BOLT)),
     Objects.item.call(1, 1),
     Objects.last_due.call(),
+    Objects.latest_change.call(),
     Objects.lifetimes.call(*STOCK, [BOLT]),
     Objects.line.call("invoices"),
     Objects.list_failed.call(None),

@@ -45,6 +45,11 @@ class HistoryStore(ObjectState):
     """Records changes, and serves pages of objects and of their changes."""
 
     @query
+    def latest_change(self) -> int:
+        """Return the number of the latest change of any object."""
+        return self.last
+
+    @query
     def catalog(self, end: int | None) -> tuple[int, list[ObjectInfo]]:
         """Return the cursor for the next call, and one page of objects, backward as in `page`."""
         end, names = self._names_before(end, self.objects)
