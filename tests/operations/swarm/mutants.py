@@ -23,7 +23,7 @@ from paxos._engine.once.runner import Runner
 from paxos._engine.storage.storage_upkeep import StorageUpkeep
 from paxos._history import rules
 from paxos.cli import _timers
-from paxos.objects._machine import timers
+from paxos.objects._machine import downtime
 from paxos.objects._machine.machine import Objects
 from paxos.runtime._backup.create import Rescue
 from paxos.runtime._monitors.class_monitor import ClassMonitor
@@ -147,7 +147,7 @@ def relies_on_checkpoints():
 
 @mutant("set_alarms timers alarms one_node", "early")
 def counts_time_before_timer():
-    return patch.object(timers, "waited_for", lambda *_: inf)
+    return patch.object(downtime, "waited_for", lambda *_: inf)
 
 
 @mutant("tries_interfaces one_node", "missed alarm")

@@ -5,15 +5,14 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from unittest.mock import patch
 
-import pytest
-
 from operations.hosts import TIMEOUT
-from operations.swarm.backups import new_backup
+from operations.swarm.backups import new_backup, take_backup
 from operations.swarm.edits import become_natural, until_converted
 from operations.swarm.faults import crash_soon, some_members
 from operations.swarm.features import ENTRY_BYTES, constants, values_of
-from operations.swarm.libraries import CURRENT, OLDEST, older_library_of
+from operations.swarm.libraries import CURRENT, older_library_of
 from operations.swarm.operator import VERDICT_SECONDS
+from operations.swarm.wrong_replicas import order_with_surcharge
 from paxos.runtime._sockets import dial
 
 SHARED_THRESHOLDS = frozenset(
@@ -139,14 +138,23 @@ async def _keep_old_backup(operator):
 
 
 async def remove_flag(operator):
-    """Deploy the class without `runs_on_every_node`. The log crosses its boundary under load."""
-    clients = operator.clients
-    await clients.work(operator.rng.randint(0, 4))
+    """Deploy the class without `runs_on_every_node`, so that the log crosses its boundary."""
+    await operator.clients.work(operator.rng.randint(0, 4))
     await _keep_old_backup(operator)
-    release = operator.release | {"once"}
+    procedures = [_cross_under_load]
+    if "peers" in operator.situation and "message_network" not in operator.switches:
+        procedures.append(_cross_beside_wrong_node)
+    await operator.one_of(procedures, operator.release | {"once"})
+    await operator.check_replicas()
+    operator.clients.deploy(operator.release)
+    if operator.chance(0.6):
+        await become_natural(operator)
+
+
+async def _cross_under_load(operator, release):
     *first, last = operator.shuffled(operator.members)
     await operator.deploy(release, first)
-    async with clients.ordering(5):
+    async with operator.clients.ordering(5):
         await operator.end(last)
         last.release = release
         operator.start(last)
@@ -154,18 +162,25 @@ async def remove_flag(operator):
             node = operator.rng.choice(operator.members)
             await crash_soon(operator, node, syncs=40, timeout=3)
     operator.release = release
-    await operator.check_replicas()
-    clients.deploy(release)
-    if operator.chance(0.6):
-        await become_natural(operator)
 
 
-async def _log_refused_command(operator):
-    """Log an order that only the rules of version 7 would accept. It must never appear."""
-    if "sqlite" not in operator.release or operator.site.older != OLDEST:
-        return
-    clients = operator.clients
-    number = next(clients.numbers)
-    clients.ledger.denied.add(number)
-    with pytest.raises(clients.library.module("state_machine").CommandError):
-        await clients.call(clients.shop.place_in_block.call(number))
+async def _cross_beside_wrong_node(operator, release):
+    """One member has saved a wrong price. Its state must never spread, and one repair suffices."""
+    await operator.until(lambda: all(map(operator.has_caught_up, operator.members)), "all agree")
+    wrong = await operator.follower()
+    async with operator.expecting_alarms():
+        await order_with_surcharge(operator, wrong)
+        await take_backup(operator, wrong)
+        await operator.end(*operator.members)
+        operator.release = release
+        for node in operator.members:
+            node.release = release
+        wrong.may_refuse = True
+        operator.start(*operator.members)
+        await operator.clients.order()
+        await operator.check_replicas(operator.others(wrong))
+        has_stopped = await operator.happens(lambda: wrong.refusal, VERDICT_SECONDS)
+        if has_stopped:
+            assert "paxos repair" in wrong.refusal, f"no remedy: {wrong.refusal}"
+            await operator.repair(wrong, operator.rng.choice(operator.others(wrong)))
+        wrong.may_refuse = False  # otherwise, it must have fetched a correct snapshot

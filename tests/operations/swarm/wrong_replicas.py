@@ -20,7 +20,7 @@ async def misconfigure_host(operator):
     await operator.check_replicas()
     wrong = await operator.follower()
     async with operator.expecting_alarms():
-        await _order_with_surcharge(operator, wrong)
+        await order_with_surcharge(operator, wrong)
         await _until_outvoted(operator, wrong)
         delays = [restart_wrong_node, return_beside_wrong_node] * 2
         await operator.one_of([*delays, join_beside_wrong_node, back_up_beside_wrong_node], wrong)
@@ -33,7 +33,7 @@ async def add_wrong_node(operator):
     wrong = await start_new_node(operator)
     await operator.until(lambda: operator.has_caught_up(wrong), f"{wrong} has caught up")
     async with operator.expecting_alarms():
-        await _order_with_surcharge(operator, wrong)
+        await order_with_surcharge(operator, wrong)
         if operator.problem_of(wrong):  # a snapshot may have skipped that order
             await _until_outvoted(operator, wrong)
             with suppress(RefusedError):
@@ -43,7 +43,7 @@ async def add_wrong_node(operator):
         operator.members.remove(wrong)
 
 
-async def _order_with_surcharge(operator, wrong):
+async def order_with_surcharge(operator, wrong):
     wrong.environment.surcharge = 30
     await operator.clients.order(operator.rng.choice(["basic", "basic", "quoted"]))
     await operator.until(lambda: operator.has_caught_up(wrong), f"{wrong} has caught up")
