@@ -32,9 +32,6 @@ MAX_BACKLOG: Final = 100_000
 BATCH: Final = 500
 """How many entries a client handles in one step of its event loop."""
 
-NO_OBJECT: Final = "\0no object"
-"""A page of a missing object is the cheapest way to learn the number of the latest change."""
-
 T = TypeVar("T")
 Entries: TypeAlias = dict[bytes, bytes]
 Update: TypeAlias = tuple[bytes, bytes | None]
@@ -164,11 +161,11 @@ class ObjectReader:
         changes = yield from self._follow()
         while changes is not None:
             if _may_be_truncated(changes):  # it may end in the middle of a transaction
-                latest: Page = yield Objects.page.call(NO_OBJECT, "", 0, 0)
-                is_complete = yield from self._follow_through(latest.number)
+                latest: int = yield Objects.latest_change.call()
+                is_complete = yield from self._follow_through(latest)
                 if not is_complete:
                     return
-                self._rewind_to(latest.number)
+                self._rewind_to(latest)
             local.apply(self._backlog, self._number)
             self._backlog = []
             changes = yield Watched(self._name, self._kind, self._number, self._prefix)

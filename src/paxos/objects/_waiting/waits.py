@@ -19,7 +19,6 @@ from paxos.objects._client.deadlines import no_change_error
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import Watched
 from paxos.objects._waiting.query_polls import QueryPolls, fail, wake
-from paxos.objects._waiting.reader import NO_OBJECT
 from paxos.objects._waiting.semaphore import FifoSemaphore
 from paxos.objects._waiting.watch import CLOSED, ChangePoller, Changes
 from paxos.state_machine._classes.application import Call
@@ -156,7 +155,9 @@ class Waits:
             async with self._reads:
                 distinct = dict.fromkeys(subjects)
                 # Subscribe first, so that each change is either read or reported.
-                number = 0 if all(map(self._feed_of, distinct)) else await self._latest_change()
+                number = 0
+                if not all(map(self._feed_of, distinct)):
+                    number = await self._cluster.read(Objects.latest_change.call())
                 self.check_open()
                 for subject in distinct:
                     stack.enter_context(self._subscribed(changed, subject, number))
@@ -165,10 +166,6 @@ class Waits:
                 return result
             await changed
         return None
-
-    async def _latest_change(self) -> int:
-        page = await self._cluster.read(Objects.page.call(NO_OBJECT, "", 0, 0))
-        return 0 if page is None else page.number
 
     def _feed_of(self, subject: Subject) -> _Feed | None:
         feed = self._feeds.get((subject.name, subject.kind))
