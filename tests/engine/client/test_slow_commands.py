@@ -72,3 +72,41 @@ def test_a_refused_session_fails_only_its_own_commands():
     _, second_opening = sent_by(client, 0.0)
     client.heard(Declined(second_opening.number, "not here"), 0.0)
     assert (write.has_ended, slow.has_ended) == (False, True)
+
+
+def with_release_after_a_slow_command_was_given_up():
+    """Return a client with another slow command in flight, and that command."""
+    client, slow = with_slow_command()
+    given_up = command(Priority.SLOW)
+    client.begin(given_up)
+    sent_by(client, 0.0)
+    client.give_up(given_up)
+    client.begin(command(Priority.RELEASE))
+    return client, slow
+
+
+def test_a_release_waits_until_a_slow_command_that_was_given_up_is_ruled_out():
+    client, slow = with_release_after_a_slow_command_was_given_up()
+    assert sent_by(client, 0.0) == []
+    client.heard(answer_to(slow), 0.0)
+    (closing,) = sent_by(client, 0.0)
+    assert (decode_request(closing.request), closing.is_urgent) == (CloseSession(SECOND), True)
+    client.heard(Answered(closing.number, Outcome(SECOND, 0, Verdict.CLOSED)), 0.0)
+    (release,) = sent_by(client, 0.0)
+    assert decode_request(release.request).session == SessionID(0, 0)
+
+
+def test_later_slow_commands_do_not_prolong_that_wait():
+    client, slow = with_release_after_a_slow_command_was_given_up()
+    client.begin(command(Priority.SLOW))
+    assert sent_by(client, 0.0) == []
+    client.heard(answer_to(slow), 0.0)
+    requests = [type(decode_request(call.request)) for call in sent_by(client, 0.0)]
+    assert requests == [CloseSession, OpenSession]
+
+
+def test_an_eviction_ends_that_wait():
+    client, slow = with_release_after_a_slow_command_was_given_up()
+    client.heard(answer_to(slow, Verdict.SESSION_EXPIRED), 2.0)
+    release, _ = sent_by(client, 2.0)
+    assert decode_request(release.request).session == SessionID(0, 0)
