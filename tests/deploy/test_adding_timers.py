@@ -6,7 +6,7 @@ import pytest
 
 from paxos import blocking
 from releases import source_of
-from support.hosts import ADMIN, Hosts
+from support.hosts import ADMIN, Hosts, poll
 
 OLD = """
 from typing import Annotated
@@ -83,7 +83,8 @@ def test_timers_can_be_added_in_a_rolling_deploy_and_fire_after_a_restore(hosts)
     launch(OLD, "ABC", source_of("0.7.0"))
     assert hosts.run(f"PYTHONPATH={source_of('0.7.0')} python -c '{FIRST_ORDER}'", "A") == "1\n"
     hosts.stop(*"ABC", by=signal.SIGKILL)
-    launch(OLD, "C")
+    deploy(OLD, "ABC")
+    poll(lambda: "the class may be edited" in hosts.run("paxos status"))
     deploy(NEW, "AB")
     hosts.run("paxos transfer A")
     assert order(0) == 2

@@ -180,7 +180,7 @@ def test_a_refused_class_stops_a_rolling_deploy_at_the_first_host(tmp_path):
             for note in notes:
                 cluster.call(Clinic.visit.call(note), timeout=TIMEOUT)
             poll(lambda: history_on(first) == notes)
-            deploy(CLINIC.replace("note]", "note][-3:]"))
+            deploy(CLINIC.replace("visits", "notes"))  # a rename that is not declared
             poll(has_failed_twice, 3 * TIMEOUT)
             poll(lambda: first.request("POST", "/orders?item=bolt")[0] == 200)
             assert first.request("GET", "/readyz")[0] == 503
