@@ -205,6 +205,8 @@ async def test_a_snapshot_of_a_peer_skips_no_command(
 
 
 class Calculator(TypedStateMachine):
+    runs_on_every_node = True  # on the thread that has made it
+
     total: int = 0
     database: ClassVar[sqlite3.Connection]
 
