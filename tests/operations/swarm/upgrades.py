@@ -5,12 +5,14 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from unittest.mock import patch
 
+import pytest
+
 from operations.hosts import TIMEOUT
 from operations.swarm.backups import new_backup, take_backup
 from operations.swarm.edits import become_natural, until_converted
 from operations.swarm.faults import crash_soon, some_members
 from operations.swarm.features import ENTRY_BYTES, constants, values_of
-from operations.swarm.libraries import CURRENT, older_library_of
+from operations.swarm.libraries import CURRENT, OLDEST, older_library_of
 from operations.swarm.operator import VERDICT_SECONDS
 from operations.swarm.wrong_replicas import order_with_surcharge
 from paxos.runtime._sockets import dial
@@ -184,3 +186,14 @@ async def _cross_beside_wrong_node(operator, release):
             assert "paxos repair" in wrong.refusal, f"no remedy: {wrong.refusal}"
             await operator.repair(wrong, operator.rng.choice(operator.others(wrong)))
         wrong.may_refuse = False  # otherwise, it must have fetched a correct snapshot
+
+
+async def _log_refused_command(operator):
+    """Log an order that only the rules of version 7 would accept. It must never appear."""
+    if "sqlite" not in operator.release or operator.site.older != OLDEST:
+        return
+    clients = operator.clients
+    number = next(clients.numbers)
+    clients.ledger.denied.add(number)
+    with pytest.raises(clients.library.module("state_machine").CommandError):
+        await clients.call(clients.shop.place_in_block.call(number))
