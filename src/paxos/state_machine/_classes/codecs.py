@@ -21,6 +21,7 @@ from paxos.state_machine._classes.rewriting import (
     with_sealed_containers,
     without_unknown_fields,
 )
+from paxos.state_machine._classes.unset_fields import without_unset_fields
 from paxos.state_machine._encoding.encoded import Record
 from paxos.state_machine._encoding.schemas import types_in
 from paxos.state_machine._typed.annotations import origin_of, plain_type
@@ -40,6 +41,13 @@ INVALID: Final = (TypeError, AttributeError, OverflowError, *UNREADABLE)
 _DEFAULT_DICT: Final[type[defaultdict[Any, Any]]] = defaultdict
 _FACTORIES: Final = (list, dict, set, int, float, str, bool, deque, Counter, OrderedDict)
 _OPAQUE: Final = (inspect.CustomType, inspect.ExtType, inspect.RawType, inspect.MemoryViewType)
+
+_REMEDIES: Final = {
+    "InitVar": ". Take that argument in a class method that builds the record",
+    "more than one dataclass": ". Use subclasses of msgspec.Struct with `tag=True`",
+    "custom type": ". Make the union the type of a field in a Pydantic model",
+}
+"""What to add to an error of msgspec that has these words."""
 
 
 class Codec(VersionedCodec[T]):
@@ -63,12 +71,14 @@ class Codec(VersionedCodec[T]):
 
     def encode(self, value: T, version: int = 0) -> bytes:
         """Encode a value without checking its type."""
-        # msgspec ignores `move_to_end`, but a copy is built in the right order.
-        return encode_any(deepcopy(value) if self._has_ordered_dicts else value)
+        needs_copy = self._has_ordered_dicts or type(value) is OrderedDict
+        return encode_any(in_order(value) if needs_copy else value)
 
-    def checked(self, value: T) -> bytes:
+    def checked(self, value: T, *, omits_unset: bool = False) -> bytes:
         """Encode a value. Raises one of `INVALID` if it would not be decoded intact."""
         data = self.encode(value)
+        if omits_unset:
+            data = without_unset_fields(value, data)
         decoded = self.decode(data)
         if self.has_models:  # a model may mask a secret, or exclude a field
             _check_intact(value, decoded)
@@ -78,6 +88,14 @@ class Codec(VersionedCodec[T]):
         """Raise `ValidationError` if decoding has skipped a field."""
         if self.encode(decoded) != data:
             _check_all_fields(data, self.annotation)
+
+
+def in_order(value: T) -> T:
+    """Return a copy, because msgspec ignores what `move_to_end` has done to an `OrderedDict`."""
+    try:
+        return deepcopy(value)
+    except TypeError:  # encoding it gives a better error
+        return value
 
 
 def _check_intact(value: object, decoded: object) -> None:
@@ -147,7 +165,7 @@ def container_of(annotation: Any, items: Any) -> object:
     """Convert a value of the `stored_form` to the declared container."""
     kind = origin_of(annotation)
     if kind is defaultdict:
-        return defaultdict(factory_for(get_args(stored_form(annotation))[1]), items)
+        return defaultdict(default_factory_of(annotation), items)
     return kind(items)
 
 
@@ -167,8 +185,15 @@ def factory_for(annotation: Any) -> Callable[[], Any] | None:
     plain = plain_type(annotation)
     kind = origin_of(plain)
     if kind is defaultdict:
-        return partial(_DEFAULT_DICT, factory_for(get_args(stored_form(plain))[1]))
+        return partial(_DEFAULT_DICT, default_factory_of(plain))
     return kind if kind in (*_FACTORIES, frozenset) else None
+
+
+def default_factory_of(annotation: Any) -> Callable[[], Any] | None:
+    """Return the factory of a `defaultdict` of this type, if no initial value gives one."""
+    value_type = plain_type(get_args(stored_form(annotation))[1])
+    is_class = isinstance(value_type, type) and value_type is not Any
+    return factory_for(value_type) or (value_type if is_class else None)
 
 
 def _info_of(annotation: Any) -> inspect.Type:
@@ -231,7 +256,13 @@ def check_type(annotation: Any, where: str, *, may_be_any: bool = False) -> None
             _check_one(info, may_be_any=may_be_any)
         decoder_for(annotation)
     except (TypeError, ValueError, NameError, NotImplementedError) as error:
-        raise MisuseError(f"{where}: {error}") from error
+        remedy = next((text for cause, text in _REMEDIES.items() if cause in str(error)), "")
+        raise MisuseError(f"{where}: {error}{remedy}") from error
+    except RecursionError:
+        raise MisuseError(
+            f"{where}: a type alias cannot refer to itself here: use a recursive dataclass, or "
+            "make it the type of a field in a Pydantic model"
+        ) from None
 
 
 def _check_one(info: inspect.Type, *, may_be_any: bool) -> None:

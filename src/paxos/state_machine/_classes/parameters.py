@@ -117,7 +117,9 @@ class Parameters:
             return encode_any(value)
         if name in self._versioned:
             return self._versioned[name].encode_for_all(value)
-        return codec.checked(value) if codec.has_models else codec.encode(value)
+        if not codec.has_models:
+            return codec.encode(value)
+        return codec.checked(value, omits_unset=True)
 
     def decode(self, data: bytes | Raw) -> Struct:
         """Decode a map of arguments. Raises one of `INVALID` if it has anything unknown."""

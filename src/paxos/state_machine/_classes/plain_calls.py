@@ -16,7 +16,8 @@ from paxos.state_machine._classes.plain_shapes import special_dict_shape
 from paxos.state_machine._classes.traits import Traits
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._typed.aliases import check_no_aliases
-from paxos.state_machine._typed.constants import SavedConstants
+from paxos.state_machine._typed.constants import check_constants, constants_of
+from paxos.state_machine._typed.overwritten import check_not_overwritten
 from paxos.state_machine._typed.undo import NEWEST, Changes, Journal, State
 
 _EVERY_VERSION: Final = NEWEST - 1
@@ -75,7 +76,7 @@ def run_command(machine: object, traits: Traits, call: Callable[[], Any]) -> Any
         journal.runs_once = True
         journal.undoes_rejected = traits.is_atomic is not False
         journal.version = _EVERY_VERSION
-        constants = SavedConstants(type(machine))
+        constants = {constant: constant.save() for constant in constants_of(type(machine))}
         try:
             result = call()
         except CommandError:
@@ -83,7 +84,7 @@ def run_command(machine: object, traits: Traits, call: Callable[[], Any]) -> Any
                 _check_changes(state, changes)
             raise
         finally:
-            constants.check()
+            check_constants(constants)
         traits.parameters.encode_result(result)
         _check_changes(state, changes)
         return result
@@ -106,7 +107,12 @@ def _use_initial_kinds(state: State, changes: Changes) -> None:
 
 def _check_changes(state: State, changes: Changes) -> None:
     check_no_aliases(state, changes)
-    for shape, record, _, before in changes.journal.records:
+    for shape, record, values, before in changes.journal.records:
+        if shape.post_init is not None:
+            old = dict(zip(shape.fields, values, strict=True))
+            changed = [name for name in old if getattr(record, name, None) is not old[name]]
+            if changed:
+                check_not_overwritten(record, shape.post_init, changed, changed.__contains__)
         if before is None or shape.post_init is not None:
             continue
         for name in record.__dict__.keys() - shape.fields.keys() - before.keys():

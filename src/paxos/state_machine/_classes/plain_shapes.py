@@ -4,6 +4,7 @@ Containers and records log their changes, as in a classic class. Anything else t
 as a model, is copied when a command reads it.
 """
 
+import dataclasses
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Mapping
 from contextlib import suppress
@@ -20,6 +21,7 @@ from paxos.state_machine._classes.codecs import (
     INVALID,
     Codec,
     check_type,
+    default_factory_of,
     factory_for,
     field_hints,
     parts_of,
@@ -82,6 +84,10 @@ def _attribute(cls: type, name: str, annotation: Any) -> Shape:
         value = factory()
     else:
         raise MisuseError(f"{where}: give it an initial value, as in `{name}: int = 0`")
+    if isinstance(value, dataclasses.Field):
+        raise MisuseError(
+            f"{where}: write the value itself, not `field`. It is copied"
+        )
     codec = _CopyingCodec(annotation)
     try:
         codec.checked(value)
@@ -128,7 +134,7 @@ class _ContainerShape(CollectionShape, frozen=True, kw_only=True):
         flat_class, nested_class = _DICT_CLASSES[self.kind]
         held = (flat_class if inside is None else nested_class).holding(entries, journal, self)
         if self.kind is defaultdict:
-            declared = factory_for(get_args(self.codec.annotation)[1])
+            declared = default_factory_of(self.codec.annotation)
             held.default_factory = getattr(value, "default_factory", declared)
         return held
 

@@ -156,7 +156,7 @@ def _own_annotations(cls: type, base: type) -> dict[str, Any]:
     reserved = hints_of(base, where=base.__qualname__)  # the base's own attributes are not state
     annotations: dict[str, Any] = {}
     for name, annotation in hints_of(cls, where=cls.__qualname__).items():
-        if origin_of(annotation) is ClassVar:
+        if origin_of(annotation) is ClassVar or annotation is Final:  # without a type, a constant
             continue
         if name.startswith("__"):
             raise MisuseError(
@@ -365,7 +365,7 @@ def _check_type(annotation: Any, where: str, *, strict: bool) -> None:
     """Raise `MisuseError` if this type, or one inside it, could differ between nodes."""
     try:
         described = type_info(annotation)
-    except (TypeError, ValueError) as error:
+    except (TypeError, ValueError, RecursionError) as error:
         raise MisuseError(f"{where}: {error}") from error
     _check_recursively(described, where, strict, enclosing=())
     if _holds(described, lambda info: isinstance(info, _UNORDERED + _WITHOUT_SCHEMA)):

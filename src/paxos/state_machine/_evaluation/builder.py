@@ -34,7 +34,6 @@ from paxos.state_machine._evaluation.records import Field, Record, Step, Unknown
 from paxos.state_machine._evaluation.schema import Schema, SchemaError, StoredField
 from paxos.state_machine._evaluation.shapes import (
     INVALID,
-    SCALARS,
     Adapted,
     Anything,
     ByteArray,
@@ -43,6 +42,7 @@ from paxos.state_machine._evaluation.shapes import (
     encode,
 )
 from paxos.state_machine._evaluation.unions import LabeledUnion, Union
+from paxos.state_machine._typed.contents import SCALARS
 from paxos.state_machine._typed.stored_as import StoredAs, removed_from
 from paxos.state_machine._typed.versions import since_in
 

@@ -117,7 +117,7 @@ class DictShape(Keyed):
 
     def inspect(self, value: Any, seen: Seen) -> None:
         self.claim(value, seen)
-        if value.__class__ is not dict:
+        if _class_of(value) is not dict:
             self._check_kind(value)
         if self.min_length or self.max_length is not None:
             self._check_length(value)
@@ -141,9 +141,9 @@ class DictShape(Keyed):
 
     def _has_same_defaults(self, factory: Any) -> bool:
         own: Any = self.factory
-        if factory is own:
+        if factory is own or factory is None:  # an attribute without an initial value has none
             return True
-        if factory is None or own is None:
+        if own is None:
             return False
         code = getattr(own, "__code__", None)
         if code is not None and code is getattr(factory, "__code__", None) and not own.__closure__:
@@ -175,7 +175,7 @@ class SetShape(Keyed):
         return self._check_distinct(self.kind(self.key.decode_all(list(entries))), entries)
 
     def inspect(self, value: Any, seen: Seen) -> None:
-        kind: type = value.__class__
+        kind = _class_of(value)
         if not issubclass(kind, AbstractSet):
             raise self.misfit(value)
         if kind is not frozenset:
@@ -242,7 +242,7 @@ class ListShape(Container):
         return deque(values, maxlen) if self.kind is deque else values
 
     def inspect(self, value: Any, seen: Seen) -> None:
-        kind: type = value.__class__
+        kind = _class_of(value)
         if kind is not tuple:
             self.claim(value, seen)
         if kind is not self.kind:
@@ -264,6 +264,12 @@ class ListShape(Container):
 
 
 _decode_bound: Final[Callable[[Any], int | None]] = msgpack_decoder(int | None).decode
+
+
+def _class_of(value: Any) -> type:
+    """This is faster than a view's `__class__`."""
+    kind: type = value._shape.kind if isinstance(value, View) and hasattr(value, "_shape") else type(value)
+    return kind
 
 
 def _was_reordered(ordered: Any) -> bool:

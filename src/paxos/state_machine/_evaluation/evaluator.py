@@ -1,14 +1,16 @@
 """Runs the commands and queries of a class on a tree, without changing the tree."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from sys import getrefcount
 from typing import Any, Final, NamedTuple, cast
 
 from paxos.errors import MisuseError
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._evaluation.blueprint import IN_COMMAND, Blueprint
-from paxos.state_machine._evaluation.constants import READ_CONSTANTS, check_constants
 from paxos.state_machine._evaluation.execution import Context, Execution, NeedsViews, Plan
+from paxos.state_machine._evaluation.handled_errors import watch_type_errors
+from paxos.state_machine._evaluation.instances import READ_CONSTANTS
 from paxos.state_machine._evaluation.kept import Kept, check_unchanged
 from paxos.state_machine._evaluation.layout import Layout
 from paxos.state_machine._evaluation.records import ORIGINS, check_unknown_fields
@@ -19,6 +21,7 @@ from paxos.state_machine._evaluation.tasks import Function, Invocation, Task
 from paxos.state_machine._evaluation.writing import Changes
 from paxos.state_machine._tree.changes import SET
 from paxos.state_machine._tree.nodes import LEAF_BYTES, NIL, Path, Root
+from paxos.state_machine._typed.constants import check_constants
 from paxos.state_machine._typed.effects import Effect
 from paxos.state_machine._typed.running import RUNNING
 
@@ -108,6 +111,7 @@ class Evaluator:
     def _layout_for(self, root: Root) -> Layout:
         layout = self._layout
         if layout is None or layout.stored != root.get(SCHEMA):
+            watch_type_errors(Evaluator._run)
             layout = self._layout = self._blueprint.layout(root)
             self._plans = {}
         return layout
@@ -139,6 +143,7 @@ class Evaluator:
         """Run with views. If code refuses one, run again with a real container, and remember.
 
         Only a command has `seen`. It gets an `Evaluation`, and any other task just its result.
+        `watch_type_errors` reads the variable `call`.
         """
         additions = layout.additions(root, self._leaf_bytes)
         if additions:
@@ -146,7 +151,7 @@ class Evaluator:
         cache = self._blueprint.cache if seen is None else None
         first = plan = self._plan_for(task.method) if self._plans else _USUAL
         while True:
-            call = Execution(root, layout.attributes, context, plan, cache, reads)
+            call = Execution(root, layout, context, plan, cache, reads)
             machine = _new(self._blueprint.running_class)
             state: dict[str, Any] = machine.__dict__
             state[RUNNING] = call
@@ -159,6 +164,8 @@ class Evaluator:
                     result = self._commit(task, call, machine, additions, seen)
             except (Exception, NeedsViews) as error:
                 call.refused = call.refused or suspects(error, call)
+                if seen is not None:
+                    self._keep_discarded(call, state)
                 if not call.refused and not call.needs_views:
                     remove_views(error, call)
                     raise
@@ -173,6 +180,14 @@ class Evaluator:
         if plan is not first and task.method is not None:
             self._plans[task.method] = plan, PLAN_CALLS
         return result
+
+    def _keep_discarded(self, call: Execution, state: dict[str, Any]) -> None:
+        """The user's code can also keep the objects of a run that has failed."""
+        seen: Seen = {}
+        for name in state.keys() & call.layout.attributes.keys():
+            with suppress(Exception):  # the value may be the cause of the failure
+                call.layout.attributes[name][0].inspect(state[name], seen)
+        self._kept.add_later(seen)
 
     def _plan_for(self, method: object) -> Plan:
         plan, calls = self._plans.pop(method, (_USUAL, 0))
@@ -221,12 +236,12 @@ class Evaluator:
         for name, value in state.items():
             if name in blueprint.transient:
                 continue
-            attribute = call.attributes.get(name)
+            attribute = call.layout.attributes.get(name)
             if attribute is not None:
                 attribute[0].inspect(value, seen)
                 touched.append((attribute, value))
             elif name == READ_CONSTANTS:
-                check_constants(blueprint.cls.__name__, value)
+                check_constants(value)
             elif name not in blueprint.others or blueprint.others[name] is not value:
                 raise MisuseError(
                     f"{blueprint.cls.__name__}.{name} is not state, so its new value would be "

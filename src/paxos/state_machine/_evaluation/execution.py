@@ -8,13 +8,14 @@ from paxos.errors import MisuseError
 from paxos.state_machine._classes.methods import traits_of
 from paxos.state_machine._evaluation.cache import MIN_RUN, ScanCache
 from paxos.state_machine._evaluation.containers import ListShape
-from paxos.state_machine._evaluation.contents import without_views
+from paxos.state_machine._evaluation.layout import Layout
 from paxos.state_machine._evaluation.list_views import LIST_VIEWS
 from paxos.state_machine._evaluation.map_views import MAP_VIEWS
 from paxos.state_machine._evaluation.records import Record
 from paxos.state_machine._evaluation.shapes import INVALID, Shape
 from paxos.state_machine._evaluation.undo import Undo
 from paxos.state_machine._evaluation.views import BaseView
+from paxos.state_machine._evaluation.without_views import without_views
 from paxos.state_machine._tree.nodes import (
     Node,
     Path,
@@ -71,8 +72,8 @@ class Execution:
         "_cache",
         "_context",
         "_plan",
-        "attributes",
         "effects",
+        "layout",
         "needs_views",
         "reads",
         "refused",
@@ -84,7 +85,7 @@ class Execution:
     def __init__(
         self,
         root: Root,
-        attributes: dict[str, tuple[Shape, Path]],
+        layout: Layout,
         context: Context,
         plan: Plan,
         cache: ScanCache | None = None,
@@ -92,7 +93,7 @@ class Execution:
     ) -> None:
         """Only a query has a `cache`. It may assume that frozen records do not change."""
         self.root = root
-        self.attributes = attributes
+        self.layout = layout
         self.reads = reads
         self.effects: list[Effect] = []
         self.undo: Undo | None = None
@@ -104,6 +105,11 @@ class Execution:
         self._plan = plan
         self.needs_views = False
         self._cache = cache
+
+    @property
+    def is_command(self) -> bool:
+        """Whether the changes of this run are meant to last."""
+        return self._cache is None
 
     def open(self, shape: Shape, node: Any, path: Path) -> Any:
         """Return the value of a node: a view if it is a large container, or else a real object."""

@@ -3,13 +3,16 @@
 from collections.abc import Iterable
 from copy import deepcopy
 from types import MemberDescriptorType
-from typing import Any, NoReturn
+from typing import Any, Final, NoReturn
 
 from paxos.errors import MisuseError
-from paxos.state_machine._evaluation.constants import constants_of
-from paxos.state_machine._evaluation.contents import without_views
+from paxos.state_machine._evaluation.without_views import without_views
+from paxos.state_machine._typed.constants import Constant, Saved, constants_of
 from paxos.state_machine._typed.effects import effect_attributes
 from paxos.state_machine._typed.running import RUNNING
+
+READ_CONSTANTS: Final = "(constants)"
+"""The key in a running instance's `vars` for the contents of each that its command has read."""
 
 
 class _Unannounced:
@@ -62,9 +65,24 @@ class _Attribute:
             return deepcopy(self._initial)
         state = machine.__dict__
         call = state[RUNNING]
-        shape, path = call.attributes[self._name]
+        shape, path = call.layout.attributes[self._name]
         value = state[self._name] = call.open(shape, call.root[path[0]], path)
         return value
+
+
+class _WatchedConstant:
+    """Saves the contents of a class attribute when a command first reads it."""
+
+    def __init__(self, constant: Constant) -> None:
+        self._constant = constant
+
+    def __get__(self, machine: Any, owner: type) -> Any:
+        constant = self._constant
+        if machine is not None and machine.__dict__[RUNNING].is_command:
+            saved: Saved = machine.__dict__.setdefault(READ_CONSTANTS, {})
+            if constant not in saved:
+                saved[constant] = constant.save()
+        return getattr(constant.cls, constant.name)
 
 
 class _EmptySlot:
@@ -85,7 +103,7 @@ def running_class(cls: type, initial: dict[str, Any], others: dict[str, Any]) ->
             raise MisuseError(f"{name} cannot be deleted: set it to an empty value instead")
         object.__delattr__(machine, name)
 
-    members: dict[str, Any] = dict(constants_of(cls))
+    members: dict[str, Any] = {it.name: _WatchedConstant(it) for it in constants_of(cls)}
     for base in cls.__mro__:
         slots = [name for name, it in vars(base).items() if isinstance(it, MemberDescriptorType)]
         members |= {name: _EmptySlot(name) for name in slots}

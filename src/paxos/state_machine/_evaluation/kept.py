@@ -4,12 +4,13 @@ In plain Python, that would change the state. Here, the object is only a copy.
 """
 
 from collections import deque
+from itertools import islice
 from sys import getrefcount
 from typing import Any, Final
 
 from paxos.errors import MisuseError
-from paxos.state_machine._evaluation.contents import Contents
 from paxos.state_machine._evaluation.shapes import Seen, Shape, View
+from paxos.state_machine._typed.contents import Contents
 
 MAX_OBJECTS: Final = 256
 """Each command compares this many of the latest kept objects."""
@@ -40,6 +41,11 @@ class Kept:
             entry = seen.pop(key)
             if not isinstance(entry[0], View) and getrefcount(entry[0]) > _UNUSED:
                 self.objects.append(entry)
+
+    def add_later(self, seen: Seen) -> None:
+        """Take the objects of a run that still refers to them. They displace no others."""
+        entries = (entry for entry in seen.values() if not isinstance(entry[0], View))
+        self.objects.extend(islice(entries, MAX_OBJECTS - len(self.objects)))
 
     def before_command(self) -> Before:
         """Forget the objects that are no longer used, and save the others."""

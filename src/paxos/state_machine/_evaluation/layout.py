@@ -1,5 +1,6 @@
 """How the attributes of one class fit one stored schema."""
 
+from collections import OrderedDict
 from collections.abc import Mapping
 from typing import Any
 
@@ -40,6 +41,7 @@ class Layout:
         self.renames = builder.has_renames
         shapes = [part for shape, _ in self.attributes.values() for part in shape.reachable()]
         self.needs_origins = any(isinstance(it, Record) and it.keeps_origin for it in shapes)
+        self.has_ordered_dicts = any(shape.kind is OrderedDict for shape in shapes)
         self._initial = initial
         self._complete_length = 1 + len(schema.stored.records[""])
         """A root with this many keys has the schema, and each attribute that it lists."""

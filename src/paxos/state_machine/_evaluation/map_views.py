@@ -209,6 +209,7 @@ class MapView(BaseView):
             raise RuntimeError(f"{name} changed size during iteration")
 
     def __iter__(self) -> Iterator[Any]:
+        self._note_serializer()  # with `default=list`, `json` would write only the keys
         return self._scan(_Wanted.KEYS)
 
     def __contains__(self, key: object) -> bool:

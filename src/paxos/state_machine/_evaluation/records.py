@@ -20,6 +20,8 @@ from paxos.state_machine._tree.nodes import (
     join,
     map_of,
 )
+from paxos.state_machine._typed.cached import cached_property
+from paxos.state_machine._typed.overwritten import assigned_attributes, check_not_overwritten
 
 type Step = bytes | int
 """The encoded name of a field, or its index if the record is stored as an array."""
@@ -83,7 +85,12 @@ class Record(Shape):
         self._has_private = self.is_model and bool(self.kind.__private_attributes__)
         self._extra = Anything(f"an extra field of {place}", Any, object)
         self._extra.finish()
-        self._inspected: list[Field] | None = None
+        self._post_init = description.post_init or _model_post_init(description)
+        assigned = assigned_attributes(description.cls) if self._post_init else set[str]()
+        self._derives_attributes = bool(description.post_init and assigned - self._attributes)
+        self._resettable = sorted(assigned & self._names) if self.is_mutable else []
+        """The fields that `_post_init` may assign."""
+
         self._order = [field.name for field in description.fields]
         self._decode_fields: Callable[[bytes], dict[str, Any]] | None = None
         self._foreign: list[Field] = []
@@ -94,7 +101,8 @@ class Record(Shape):
         self.fields = fields
         self.unknown = unknown
         self.parts = [field.shape for field in fields]
-        self.keeps_origin = bool(unknown) or self._has_private or self._derives_attributes()
+        has_others = self._has_private or self._derives_attributes
+        self.keeps_origin = bool(unknown or has_others or self._resettable)
         self.is_native &= self.description.is_native and not self.keeps_origin
         self.is_canonical &= self.description.post_init is None and not self.keeps_origin
         self.is_exact &= self.description.compares_fields and not unknown
@@ -122,12 +130,6 @@ class Record(Shape):
         return not (
             self.has_extras or model.__pydantic_post_init__ or model.__pydantic_root_model__
         )
-
-    def _derives_attributes(self) -> bool:
-        if self.description.post_init is None:
-            return False
-        assigned = [base.__dict__.get("__static_attributes__", ()) for base in self.kind.__mro__]
-        return not self._attributes.issuperset(name for names in assigned for name in names)
 
     def may_be(self, node: Node) -> bool:
         if isinstance(node, bytes) or isinstance(node, list) != self.description.is_positional:
@@ -242,14 +244,29 @@ class Record(Shape):
             self._check_attributes(value)
         elif self.kind is dict and not self._names.issuperset(value):
             raise self.misfit(value, f"it declares no key {(value.keys() - self._names).pop()!r}")
+        if self._resettable:
+            self._check_not_reset(value)
         if self.has_extras:
             self._extra.inspect_all(value.__pydantic_extra__.values(), seen)
-        if self._inspected is None:
-            self._inspected = [field for field in self.fields if field.shape.is_inspected]
         for field in self._inspected:
             item = self._get(value, field.name)
             if item is not UNSET:
                 field.shape.inspect(item, seen)
+
+    @cached_property
+    def _inspected(self) -> list[Field]:
+        return [field for field in self.fields if field.shape.is_inspected]
+
+    def _check_not_reset(self, record: Any) -> None:
+        origin = (ORIGINS.get() or {}).get(id(record))
+        if origin is None or self._post_init is None:
+            return
+
+        def was_changed(name: str) -> bool:
+            as_read = origin.shape.decode(join(origin.node))
+            return not _is_same(getattr(as_read, name), getattr(record, name))
+
+        check_not_overwritten(record, self._post_init, self._resettable, was_changed)
 
     def _check_class(self, value: Any) -> Any:
         record = self._as_record(value)
@@ -270,7 +287,7 @@ class Record(Shape):
             )
 
     def _is_as_read(self, record: Any, name: str) -> bool:
-        if not self.keeps_origin:  # no method of the class assigns it in the usual way
+        if not (self._has_private or self._derives_attributes):  # no method assigns it as usual
             return True
         origin = (ORIGINS.get() or {}).get(id(record))
         if origin is None:
@@ -311,6 +328,14 @@ def check_unknown_fields(origins: dict[int, Decoded], seen: Seen) -> None:
                     "code lacks: retry after the deploy. If the field is gone for good, add "
                     f'`__paxos_removed__ = ("{field.name}",)` to {cls}'
                 )
+
+
+def _model_post_init(description: RecordClass) -> Callable[[Any], object] | None:
+    def model_post_init(model: Any) -> None:
+        model.model_post_init(None)
+
+    has_one = description.is_model and description.cls.__pydantic_post_init__
+    return model_post_init if has_one else None
 
 
 def _item(record: Any, name: str) -> Any:

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from contextlib import suppress
 
-from paxos.state_machine._evaluation.contents import without_views
 from paxos.state_machine._evaluation.execution import Execution
 from paxos.state_machine._evaluation.shapes import Shape
+from paxos.state_machine._evaluation.without_views import without_views
 
 
 def suspects(error: BaseException, call: Execution) -> set[Shape]:
@@ -19,7 +19,8 @@ def suspects(error: BaseException, call: Execution) -> set[Shape]:
         text = _text_of(cause, call)
         for view in reversed(call.views):
             names_view = any(cls.__name__ in text for cls in type(view).__mro__[:2])
-            names_kind = isinstance(cause, TypeError) and view.__class__.__name__ in text
+            wanted = (view._shape.kind.__name__, "__dict__")  # the latter is for `vars`
+            names_kind = isinstance(cause, TypeError) and any(name in text for name in wanted)
             if names_view or (names_kind and "View" not in text):
                 return {view._shape}
     return set()

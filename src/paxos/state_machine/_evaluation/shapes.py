@@ -7,7 +7,6 @@ several times faster. The others take it apart in Python, and yield the same byt
 
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
-from types import NoneType
 from typing import Any, Final, cast
 
 from msgspec import ValidationError, msgpack
@@ -16,6 +15,7 @@ from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
 from paxos.state_machine._tree.nodes import Node, array_of, items_of
+from paxos.state_machine._typed.contents import SCALARS
 from paxos.state_machine._values.builtin_types import as_base_class, as_builtin_number
 
 type Seen = dict[int, tuple[Any, Shape]]
@@ -23,8 +23,6 @@ type Seen = dict[int, tuple[Any, Shape]]
 
 INVALID: Final = (TypeError, AttributeError, OverflowError, *UNREADABLE)
 """What encoding or decoding raises if a value does not fit its type."""
-
-SCALARS: Final = frozenset[type]({NoneType, bool, int, float, str, bytes})
 
 
 class View:

@@ -8,10 +8,10 @@ from weakref import finalize
 
 from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.blueprint import IN_COMMAND, Blueprint
-from paxos.state_machine._evaluation.contents import without_views
 from paxos.state_machine._evaluation.evaluator import Evaluator
 from paxos.state_machine._evaluation.execution import Context, Execution, Plan
 from paxos.state_machine._evaluation.instances import subclass_of
+from paxos.state_machine._evaluation.without_views import without_views
 from paxos.state_machine._tree.nodes import LEAF_BYTES, is_smaller, join
 from paxos.state_machine._tree.tree import Tree
 from paxos.state_machine._typed.effects import Effect
@@ -70,9 +70,7 @@ class _Standing:
             node = root[path[0]]  # type: ignore[index]  # it is a key
             if is_smaller(node, MAX_COPY_BYTES):
                 node = join(node)
-            call = Execution(
-                root, layout.attributes, self._context(), Plan(), self._blueprint.cache
-            )
+            call = Execution(root, layout, self._context(), Plan(), self._blueprint.cache)
         except BaseException:
             shared.release()
             raise

@@ -5,11 +5,13 @@ from typing import Any, Final, Protocol
 
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.calls import decode_call, encode_result
+from paxos.state_machine._classes.codecs import in_order
 from paxos.state_machine._classes.methods import traits_of
 from paxos.state_machine._classes.traits import Traits
-from paxos.state_machine._evaluation.contents import without_views
 from paxos.state_machine._evaluation.execution import Execution
-from paxos.state_machine._evaluation.shapes import SCALARS, View
+from paxos.state_machine._evaluation.shapes import View
+from paxos.state_machine._evaluation.without_views import without_views
+from paxos.state_machine._typed.contents import SCALARS
 
 _DEFAULT_TRAITS: Final = Traits()
 
@@ -48,7 +50,11 @@ class Invocation:
         if arguments is None:
             _, arguments = decode_call(*self._request)
         result = self.method.function(machine, **arguments)
-        if type(result) in SCALARS or not call.views:
+        if type(result) in SCALARS:
+            return encode_result(self.method, result)
+        if call.layout.has_ordered_dicts:
+            return encode_result(self.method, in_order(call.plain(result)))
+        if not call.views:
             return encode_result(self.method, result)
         return self._encode_with_views(result, call)
 

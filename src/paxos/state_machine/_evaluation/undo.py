@@ -3,8 +3,8 @@
 from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager
 
-from paxos.state_machine._evaluation.contents import Contents
-from paxos.state_machine._evaluation.shapes import SCALARS, View
+from paxos.state_machine._evaluation.shapes import View
+from paxos.state_machine._typed.contents import SCALARS, Contents
 
 
 class Undo:

@@ -6,6 +6,7 @@ evaluator then runs the call again with a real container.
 """
 
 import operator
+import sys
 from collections import Counter
 from collections.abc import Callable, Generator, Hashable, Iterator, Sequence
 from copy import deepcopy
@@ -19,6 +20,9 @@ from paxos.state_machine._tree.nodes import Node, Path
 
 MAX_RUN: Final = 1024
 """A scan decodes runs that grow to this length, so that a single `next` is cheap, too."""
+
+_SERIALIZERS: Final = frozenset({"iterencode", "_iterencode", "model_dump", "dump_python"})
+"""The functions from which `json` and Pydantic enter C."""
 
 
 class Reader(Protocol):
@@ -103,8 +107,15 @@ class BaseView(View):
 
     @property  # type: ignore[misc]  # it cannot be assigned
     def __class__(self) -> type:  # pyright: ignore[reportIncompatibleMethodOverride] - read-only
+        self._note_serializer()
         kind: type = self._shape.kind
         return kind
+
+    def _note_serializer(self) -> None:
+        """These pass over an unknown type, or give it to a hook, without raising an error."""
+        caller = sys._getframe(1).f_back  # pyright: ignore[reportPrivateUsage] - Python documents it
+        if caller and caller.f_code.co_name in _SERIALIZERS and self._call is not _ENDED:
+            self._call.refused.add(self._shape)
 
     def __len__(self) -> int:
         raise NotImplementedError

@@ -1,62 +1,78 @@
-"""Notices when a plain instance changes a class attribute whose annotation was forgotten."""
+"""Notices a change to a class attribute whose annotation was forgotten, such as `orders = {}`."""
 
-from collections import deque
-from copy import copy
+from collections.abc import Iterator
 from functools import lru_cache
-from itertools import islice
-from operator import is_
-from typing import Any, Final, get_type_hints
+from typing import Final, get_type_hints
 
 from paxos.errors import MisuseError
-from paxos.state_machine._typed.aliases import mutables_in
+from paxos.state_machine._typed.contents import Contents, is_mutable
 
-MAX_ITEMS: Final = 1000
-"""A larger value is a table, and too costly to compare."""
+FREE_ITEMS: Final = 1000
+"""A value of at most this size is compared in every command."""
 
-_CONTAINERS: Final = (dict, list, set, deque)
+MAX_COMPARED_ITEMS: Final = 1_000_000
+"""A larger one is taken for a table once commands have left this many items unchanged, in total."""
+
+MAX_OBJECTS: Final = 20_000
+"""Only this many of the containers and records in a value are compared, outermost first."""
+
+type Saved = dict[Constant, list[Contents]]
 
 
-class SavedConstants:
-    """The contents of the containers in such attributes, before a command."""
+class Constant:
+    """A mutable class attribute that is neither state nor a `ClassVar`."""
 
-    def __init__(self, cls: Any) -> None:
-        self._owner: str = cls.__name__
-        self._saved: list[tuple[str, Any, Any]] = []
-        for name in _unannotated(cls):
-            values = list(islice(mutables_in(getattr(cls, name)), MAX_ITEMS + 1))
-            containers = [it for it in values if issubclass(it.__class__, _CONTAINERS)]
-            if len(values) <= MAX_ITEMS and sum(map(len, containers)) <= MAX_ITEMS:
-                self._saved += [(name, each, copy(each)) for each in containers]
+    def __init__(self, cls: type, name: str) -> None:
+        self.cls = cls
+        self.name = name
+        self.was_changed = False
+        self._compared_items = 0
 
-    def check(self) -> None:
-        """Undo the changes to these containers, and raise `MisuseError` if there were any."""
-        changed = [saved for saved in self._saved if _differ(*saved[1:])]
-        for _, container, before in changed:
-            container.clear()
-            add = container.update if hasattr(container, "update") else container.extend
-            add(before)
-        for name, _, _ in changed:
-            raise MisuseError(
-                f"{self._owner}.{name} is not state, so this change would be lost: annotate it "
-                f"with its type, as in `{name}: dict[str, int]`. Only a cache may be a ClassVar"
-            )
+    def save(self) -> list[Contents]:
+        """Return the present contents, for `check_constants`."""
+        if self._compared_items > MAX_COMPARED_ITEMS and not self.was_changed:
+            return []
+        saved = list(_mutable_contents(getattr(self.cls, self.name)))
+        size = sum(len(contents.items) for contents in saved)
+        if size > FREE_ITEMS:
+            self._compared_items += size
+        return saved
 
 
 @lru_cache(maxsize=256)
-def _unannotated(cls: Any) -> list[str]:
-    members: dict[str, Any] = {}
+def constants_of(cls: type) -> list[Constant]:
+    """Return the constants of a class and its bases."""
+    annotated = {name for name, hint in get_type_hints(cls).items() if hint is not Final}
+    members: dict[str, object] = {}
     for base in reversed(cls.__mro__):
-        members.update(base.__dict__)
-    annotated = get_type_hints(cls)
-    names = [name for name in members if name not in annotated and not name.startswith("__")]
-    return [name for name in names if issubclass(members[name].__class__, _CONTAINERS)]
+        members.update(vars(base))
+    return [
+        Constant(cls, name)
+        for name, value in members.items()
+        if name not in annotated and not name.startswith("__") and any(_mutable_contents(value))
+    ]
 
 
-def _differ(container: Any, before: Any) -> bool:
-    if len(container) != len(before):
-        return True
-    if hasattr(container, "values"):
-        return list(container) != list(before) or _differ([*container.values()], [*before.values()])
-    if hasattr(container, "add"):
-        return bool(container != before)
-    return not all(map(is_, container, before))
+def check_constants(saved: Saved) -> None:
+    """Undo the changes to these attributes, and raise `MisuseError` if there were any."""
+    changed = [it for it, contents in saved.items() if any(map(Contents.has_changed, contents))]
+    for constant in changed:
+        constant.was_changed = True
+        for contents in saved[constant]:
+            contents.restore()
+    if changed:
+        name = changed[0].name
+        raise MisuseError(
+            f"{changed[0].cls.__name__}.{name} is not state, so this change would be lost: "
+            f"annotate it with its type, as in `{name}: dict[str, int]`. Only a cache may be a "
+            "ClassVar"
+        )
+
+
+def _mutable_contents(value: object) -> Iterator[Contents]:
+    pending = [value]
+    for each in pending:  # grows during the loop
+        contents = Contents(each)
+        if is_mutable(each):
+            yield contents
+        pending += contents.inner()[: MAX_OBJECTS - len(pending)]

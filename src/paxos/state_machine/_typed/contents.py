@@ -1,14 +1,14 @@
 """Looks one level into a value of any supported type, without knowing its shape."""
 
 from collections import deque
-from copy import copy
 from operator import is_
+from types import NoneType
 from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import force_setattr
 
-from paxos.state_machine._evaluation.shapes import SCALARS, View
+SCALARS: Final = frozenset[type]({NoneType, bool, int, float, str, bytes})
 
 _RECORD_MARKS: Final = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields_set__")
 _PYDANTIC_PARTS: Final = ("__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
@@ -107,22 +107,3 @@ def _attributes_of(value: Any) -> dict[str, Any]:
         return {}
     attributes = {name: getattr(value, name) for name in names if hasattr(value, name)}
     return attributes | getattr(value, "__dict__", {})
-
-
-def without_views(value: Any) -> Any:
-    """Return a value with real containers in place of views. What has none is not copied."""
-    kind: Any = _class_of(value)
-    if kind in SCALARS:
-        return value
-    if issubclass(kind, View):
-        return without_views(value.copy())
-    contents = Contents(value)
-    plain = list(map(without_views, contents.inner()))
-    if all(map(is_, plain, contents.items)):
-        return value
-    if tuple in kind.__mro__:
-        return getattr(kind, "_make", kind)(plain)
-    contents.items = plain
-    duplicate = copy(value)
-    contents.write_to(duplicate)
-    return duplicate

@@ -1,0 +1,27 @@
+"""Replaces the views in a value that outlives its call."""
+
+from copy import copy
+from operator import is_
+from typing import Any
+
+from paxos.state_machine._evaluation.shapes import View
+from paxos.state_machine._typed.contents import SCALARS, Contents
+
+
+def without_views(value: Any) -> Any:
+    """Return a value with real containers in place of views. What has none is not copied."""
+    kind: Any = type(value)  # a view's `__class__` is that of a container
+    if kind in SCALARS:
+        return value
+    if issubclass(kind, View):
+        return without_views(value.copy())
+    contents = Contents(value)
+    plain = list(map(without_views, contents.inner()))
+    if all(map(is_, plain, contents.items)):
+        return value
+    if tuple in kind.__mro__:
+        return getattr(kind, "_make", kind)(plain)
+    contents.items = plain
+    duplicate = copy(value)
+    contents.write_to(duplicate)
+    return duplicate
