@@ -317,3 +317,41 @@ def test_a_conflict_fails_a_command_and_writes_nothing(tree):
     with pytest.raises(SchemaError):
         release("self.b.append('x')")
     assert release.changes == []
+
+
+def test_a_new_enum_member_cannot_take_the_number_of_a_removed_one(tree):
+    Release(tree, Enum("E", "OPEN PAID"))("self.b.append(R.PAID)")
+    with pytest.raises(SchemaError, match="stores PAID as 2, which would be read as REFUNDED"):
+        Release(tree, Enum("E", "OPEN REFUNDED"))("")
+
+
+def test_an_alias_declares_the_rename_of_a_numbered_member(tree):
+    Release(tree, Enum("E", "OPEN PAID"))("self.b.append(R.PAID)")
+    Release(tree, Enum("E", {"OPEN": 1, "SETTLED": 2, "PAID": 2}))("")
+    assert Release(tree, Enum("E", "OPEN SETTLED"))("r = self.b[0].name") == "'SETTLED'"
+
+
+class Lenient(Enum):
+    UNKNOWN = "?"
+
+    @classmethod
+    def _missing_(cls, _value):
+        return cls.UNKNOWN
+
+
+def test_the_fallback_of_an_enum_replaces_only_a_member_that_is_declared_as_removed(tree):
+    Release(tree, Enum("E", {"UNKNOWN": "?", "NEW": "new"}))("self.b.append(R.NEW)")
+    with pytest.raises(MisuseError, match="cannot read a stored value"):
+        Release(tree, Lenient)("self.b.append(R.UNKNOWN)")
+    assert Release(tree, Lenient, removed=("NEW",))("r = self.b[0].name") == "'UNKNOWN'"
+
+
+def test_a_removal_may_lack_its_comma(tree):
+    Release(tree, cents=list[int])("")
+    assert Release(tree, removed="cents", other=list[int])("r = self.other") == "[]"
+
+
+def test_a_misspelled_stored_name_is_corrected(tree):
+    Release(tree, cents=list[int])("")
+    with pytest.raises(SchemaError, match=r'change its mark to `StoredAs\("cents"\)`'):
+        Release(tree, total=Annotated[list[int], StoredAs("cent")])("")

@@ -66,7 +66,7 @@ def run_query(machine: object, traits: Traits, call: Callable[[], Any]) -> Any:
     return changes.run_and_undo(state, run)
 
 
-def run_command(machine: object, traits: Traits, call: Callable[[], Any]) -> Any:
+def run_command(machine: Any, traits: Traits, call: Callable[[], Any]) -> Any:
     """Run a command, and undo it after any error but a `CommandError` with `atomic=False`."""
     state = vars(machine)
     changes: Changes = state[Changes.KEY]
@@ -76,7 +76,7 @@ def run_command(machine: object, traits: Traits, call: Callable[[], Any]) -> Any
         journal.runs_once = True
         journal.undoes_rejected = traits.is_atomic is not False
         journal.version = _EVERY_VERSION
-        constants = {constant: constant.save() for constant in constants_of(type(machine))}
+        constants = {constant: constant.save() for constant in constants_of(machine.__class__)}
         try:
             result = call()
         except CommandError:

@@ -37,6 +37,7 @@ from paxos.state_machine._evaluation.shapes import (
     Adapted,
     Anything,
     ByteArray,
+    LenientEnum,
     Shape,
     Tuple,
     encode,
@@ -134,8 +135,13 @@ class Builder:
         if _is_ambiguous(kinds):
             return self._labeled_union(place, hints, example)
         self._schema.declare_kinds(place, list(dict.fromkeys(kind for kind, _ in kinds)))
-        self._declare_members(place, hints)
-        members = [self._member(place, hint, example) for hint in hints]
+        lacked = self._declare_members(place, hints)
+        members = [
+            self._added(LenientEnum(place, hint.origin, lacked))
+            if lacked and _has_fallback(hint.origin)
+            else self._member(place, hint, example)
+            for hint in hints
+        ]
         if self._schema.stored.places[place].later_kinds:  # a stored int may be read as a float
             for member in members:
                 member.is_canonical = False
@@ -151,7 +157,7 @@ class Builder:
         self._schema.declare_kinds(place, [f"a type named {label}" for label in members])
         return self._added(LabeledUnion(place, members))
 
-    def _declare_members(self, place: str, hints: list[Hint]) -> None:
+    def _declare_members(self, place: str, hints: list[Hint]) -> set[str]:
         members: dict[str, str] = {}
         removed: set[str] = set()
         for hint in hints:
@@ -161,8 +167,7 @@ class Builder:
             elif _is_enum(hint.origin):
                 members |= {name: repr(it.value) for name, it in hint.origin.__members__.items()}
                 removed |= removed_from(hint.origin)
-        if members:
-            self._schema.declare_members(place, members, removed)
+        return self._schema.declare_members(place, members, removed) if members else set()
 
     def _added[S: Shape](self, shape: S) -> S:
         self._shapes.append(shape)
@@ -405,6 +410,11 @@ def _annotation_of(hint: Hint) -> Any:
 
 def _is_enum(origin: object) -> bool:
     return isinstance(origin, type) and issubclass(origin, Enum)
+
+
+def _has_fallback(origin: Any) -> bool:
+    """Whether this is an enum that defines `_missing_`."""
+    return _is_enum(origin) and origin._missing_.__module__ != Enum.__module__
 
 
 def _class_of_choice(hint: Hint) -> type:

@@ -143,7 +143,12 @@ class Execution:
             self.reads.update((*path, field.step, None) for field in shape.fields)
             if shape.description.is_positional:
                 self.reads.add(path)
-        return shape.open(node, lambda part, child, step: self.open(part, child, (*path, step)))
+        try:
+            return shape.open(node, lambda part, child, step: self.open(part, child, (*path, step)))
+        except MisuseError:
+            raise
+        except INVALID as error:
+            raise _unreadable(shape, error) from error
 
     def open_run(self, shape: Shape, nodes: list[Any], position: Hashable) -> list[Any] | None:
         """Return the values of many nodes, or None if each must be opened by itself.

@@ -104,6 +104,8 @@ class Schema:
             rename = (
                 f'If it is a rename, write `{new}: Annotated[{hint}, StoredAs("{old}")]`. Else, '
             )
+            if "StoredAs(" in hint:
+                rename = f'If it is a rename, change its mark to `StoredAs("{old}")`. Else, '
             raise SchemaError(
                 f"the state has {owner}.{old}, which this code lacks, and {new_owner}.{new} is "
                 f"new. {rename if owner == new_owner else 'If the old data may go, '}"
@@ -166,8 +168,11 @@ class Schema:
 
     def declare_members(
         self, place: str, members: dict[str, str], removed: AbstractSet[str]
-    ) -> None:
-        """Add the values of the enums and literals at a place."""
+    ) -> set[str]:
+        """Add the values of the enums and literals at a place. Return those that this code lacks.
+
+        Each value is given as its `repr`. One that is declared as removed is not returned.
+        """
         stored = self.stored.places[place].members
         where = f"{self._machine}.{place}"
         for name, value in members.items():
@@ -176,16 +181,18 @@ class Schema:
                     f"{where} stores {name} as {stored[name]}, but this code has {value}: "
                     f"write `{name} = {stored[name]}`"
                 )
+        _check_numbers(where, stored, members)
         values = set(members.values())
         added = values.difference(stored.values())
-        for name, value in stored.items():
-            if added and value not in values and name not in removed | self._removed:
-                raise SchemaError(
-                    f"{where} may hold {value}, which this code lacks, and {min(added)} is new: "
-                    f'restore the value, or add `__paxos_removed__ = ("{name}",)` to '
-                    f"{self._machine}"
-                )
+        gone = {stored[name] for name in stored.keys() & {*removed, *self._removed}}
+        lacked = {name: it for name, it in stored.items() if it not in values and it not in gone}
+        for name, value in lacked.items() if added else ():
+            raise SchemaError(
+                f"{where} may hold {value}, which this code lacks, and {min(added)} is new: "
+                f'restore the value, or add `__paxos_removed__ = ("{name}",)` to {self._machine}'
+            )
         stored.update(members)
+        return set(lacked.values())
 
     def declare_key_format(self, place: str, key_format: str) -> bool:
         """Return whether all releases have encoded the keys at a place in this way."""
@@ -193,6 +200,20 @@ class Schema:
         if key_format not in formats:
             formats.append(key_format)
         return len(formats) == 1
+
+
+def _check_numbers(where: str, stored: dict[str, str], members: dict[str, str]) -> None:
+    """Refuse a new enum member with the number of a former one, as `auto()` may give it."""
+    for name, value in members.items():
+        if name in stored or name == value or not value.lstrip("-").isdigit():
+            continue  # the name of a literal is its value
+        former = [old for old, it in stored.items() if it == value != old]
+        if former and members.keys().isdisjoint(former):
+            raise SchemaError(
+                f"{where} stores {former[-1]} as {value}, which would be read as {name}. If it is "
+                f"a rename, add `{former[-1]} = {name}` below it, for one release. Else, give "
+                f"{name} an unused value"
+            )
 
 
 def _source_of(annotation: Any) -> str:

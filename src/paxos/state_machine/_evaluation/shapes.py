@@ -198,6 +198,26 @@ class ByteArray(Shape):
             self.claim(value, seen)
 
 
+class LenientEnum(Shape):
+    """An enum whose `_missing_` would replace a member that only other releases have."""
+
+    is_native = False
+
+    def __init__(self, place: str, cls: type, lacked: set[str]) -> None:
+        super().__init__(place, cls, cls)
+        self._lacked = lacked
+        self._decode_member: Callable[[bytes], Any] = msgpack_decoder(cls).decode
+
+    def _encode(self, value: Any) -> bytes:
+        return encode(value)
+
+    def _decode(self, data: bytes) -> Any:
+        value = repr(msgpack.decode(data))
+        if value in self._lacked:
+            raise ValidationError(f"Invalid enum value {value}")
+        return self._decode_member(data)
+
+
 class Anything(Shape):
     """A place without a type. It holds only what MessagePack returns in the same form."""
 

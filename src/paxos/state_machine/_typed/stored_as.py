@@ -18,5 +18,6 @@ def removed_from(cls: type) -> frozenset[str]:
     """Return the stored names that a class or its bases list in `__paxos_removed__`."""
     names: set[str] = set()
     for base in cls.__mro__:
-        names.update(vars(base).get("__paxos_removed__", ()))
+        listed = vars(base).get("__paxos_removed__", ())
+        names.update([listed] if isinstance(listed, str) else listed)  # `("name")` is a string
     return frozenset(names)
