@@ -7,14 +7,15 @@ import json
 from collections import OrderedDict, defaultdict
 from dataclasses import InitVar, dataclass, field
 from decimal import Decimal
-from typing import Final
+from typing import Annotated, Final
 from uuid import UUID, uuid4
 
 import pytest
+from msgspec import Struct
 from pydantic import BaseModel, Field
 
 from paxos.errors import MisuseError
-from paxos.state_machine import CommandError, TypedStateMachine, command, query
+from paxos.state_machine import CommandError, Since, TypedStateMachine, command, query
 from paxos.state_machine._typed import constants
 from state_machine.evaluation.tree_kit import Leader
 
@@ -298,3 +299,25 @@ type Json = int | list[Json]
 def test_a_refused_attribute_gets_a_remedy(annotation, values, remedy):
     with pytest.raises(MisuseError, match=remedy):
         type("M", (TypedStateMachine,), {"__annotations__": {"x": annotation}, **values})
+
+
+class Ticket(Struct):
+    priority: Annotated[int, Since(2)] = 0
+
+
+class Desk(TypedStateMachine):
+    version = 2
+    tickets: list[Ticket]
+
+    @command
+    def escalate(self) -> int:
+        self.tickets.append(Ticket(5))
+        return len(self.tickets)
+
+
+def test_a_plain_instance_refuses_a_field_whose_version_is_not_active():
+    desk = Desk()
+    with pytest.raises(MisuseError, match="activated version 2"):
+        desk.escalate()
+    desk.active_version = 2
+    assert desk.escalate() == 1

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from copy import copy, deepcopy
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from msgspec.structs import asdict
 
@@ -18,10 +18,7 @@ from paxos.state_machine._errors import CommandError
 from paxos.state_machine._typed.aliases import check_no_aliases
 from paxos.state_machine._typed.constants import check_constants, constants_of
 from paxos.state_machine._typed.overwritten import check_not_overwritten
-from paxos.state_machine._typed.undo import NEWEST, Changes, Journal, State
-
-_EVERY_VERSION: Final = NEWEST - 1
-"""No value waits for its version. `NEWEST` itself would mean that no command is running."""
+from paxos.state_machine._typed.undo import Changes, Journal, State
 
 
 def is_plain(machine: Any) -> bool:
@@ -75,7 +72,6 @@ def run_command(machine: Any, traits: Traits, call: Callable[[], Any]) -> Any:
     def run() -> Any:
         journal.runs_once = True
         journal.undoes_rejected = traits.is_atomic is not False
-        journal.version = _EVERY_VERSION
         constants = {constant: constant.save() for constant in constants_of(machine.__class__)}
         try:
             result = call()

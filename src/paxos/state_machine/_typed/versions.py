@@ -67,7 +67,7 @@ class VersionedCodec(Generic[T]):
         older = _encode(self._older(version).decode(data))
         if _encode(self.decode(older)) != _encode(self.decode(data)):
             raise TooEarlyError(
-                f"{shown(value)} has a field that nodes with old code would lose: leave it at its "
+                f"{shown(value)} has a field that older nodes do not support: leave it at its "
                 f"default until the log has activated version {self.newest}"
             )
         return older
