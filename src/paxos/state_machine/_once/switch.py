@@ -165,8 +165,8 @@ def is_own_active(machine: StateMachine) -> bool:
 
 
 def _why_no_replay(own: StateMachine) -> str:
-    name = name_of(own)
     if isinstance(own, MissingClass):
+        name = name_of(own)
         return (
             f"this data needs your class {name}, whose commands have run on every node: specify "
             f"its file, as in --with my.py:{name}"
@@ -174,8 +174,8 @@ def _why_no_replay(own: StateMachine) -> str:
     if reason := why_not_classic(type(own)):
         cause, *_ = reason.split(". ")  # the rest advises a classic class
         return (
-            f"this code cannot load the data from when {name} ran on every node ({cause:.200}). "
-            f"{UPGRADE_ADVICE}"
+            f"this code cannot load the data from when {name_of(own)} ran on every node "
+            f"({cause:.200}). {UPGRADE_ADVICE}"
         )
     return ""
 
