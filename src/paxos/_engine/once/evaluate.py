@@ -145,8 +145,8 @@ class Evaluate(CodeJob):
             effect_bytes = sum(map(_size_of, raw_effects))
             growth += effect_bytes
             self._bytes += effect_bytes
-        is_exempt = may_exceed or not isinstance(task.cause, ClientCall)
-        if growth > 0 and self.conditions.is_full and not is_exempt:
+        is_too_much = self.conditions.is_full and growth > 0 and not may_exceed
+        if is_too_much and isinstance(task.cause, ClientCall):
             return Run(None)
         self.growth += growth
         self._bytes += len(changes) + len(result)

@@ -167,10 +167,11 @@ class ObjectClient:
 
     async def _call(self, call: Call[R], timeout: float, guard: Guard) -> R:
         fences = None if guard is None else fences_of(guard)
-        deadline = deadline_after(timeout)
+        start = now()
         try:
             return await self.client._call_apart(call, timeout, fences)  # pyright: ignore[reportPrivateUsage] - not for applications
         except UnknownCommandError as unknown:
+            deadline = deadline_after(timeout, start)
             # If the log has no state machine yet, ours may have just been added to the nodes.
             # Activate its first version, and try again.
             node_info = await self.client.node_info(timeout=time_for_request(deadline))
