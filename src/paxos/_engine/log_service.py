@@ -281,7 +281,6 @@ class LogService(Generic[M]):
         self.round_trips = RoundTrips()
         timing = machine.node.heartbeats.timing
         self._pace = HeartbeatPace(timing, self.round_trips, is_enabled=idle_pace)
-
         self._reads = ReadRounds(self._requests, read_numbers(nonce), max_pending)
         self._reading = self._reads.batcher
         self._members = MemberChanges(self._out)

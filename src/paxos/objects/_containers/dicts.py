@@ -397,9 +397,8 @@ class Dict(SharedObject, Generic[K, V]):
 
         Raises:
             MisuseError: A record with unknown fields cannot be matched with a record in `new`,
-                as when an item of a list is replaced. Or None is ambiguous, because the values are
-                declared as optional, or as `Any` and it is `new` or the key's value. The key was
-                not changed.
+                as when an item of a list is replaced. Or None is ambiguous: for optional values
+                always, and for `Any` as `new` or as the key's value. The key was not changed.
         """
         lifetime = lifetime_of(ttl, holding, ephemeral=ephemeral, keep_ttl=keep_ttl)
         self._check_use_of_none(old, new, lifetime)
