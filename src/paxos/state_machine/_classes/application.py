@@ -55,6 +55,7 @@ from paxos.state_machine._classes.plain_shapes import (
     plain_attributes,
     plain_jobs,
 )
+from paxos.state_machine._classes.shared_state import check_state_not_shared
 from paxos.state_machine._classes.without_log import WithoutLog
 from paxos.state_machine._encoding.chunking import encode_lazily
 from paxos.state_machine._encoding.joining import Strings, decode_parts, join_parts
@@ -88,7 +89,10 @@ __all__ = [
 
 
 class StateMachine(ABC):
-    """The low-level base class of state machines. Commands, queries and results are bytes."""
+    """The low-level base class of state machines. Commands, queries and results are bytes.
+
+    A class that implements these methods itself is *classic*: every node runs its commands.
+    """
 
     version: ClassVar[int] = 1
     """The newest version of the commands that this code supports."""
@@ -170,8 +174,8 @@ class StateMachine(ABC):
     def on_new_cluster(self, position: int) -> None:  # noqa: B027 - most machines need nothing here
         """Reset what belonged to the old cluster when a new one is restored from a backup.
 
-        For example, revoke all leases. This is called once on each initial member, before the first
-        command, and must be deterministic.
+        For example, revoke all leases. The first leader runs this like a command, before any other.
+        A classic machine runs it on each initial member instead, so there it must be deterministic.
 
         Args:
             position: The first slot of the new log. It is higher than any slot of an earlier log,
@@ -291,7 +295,10 @@ class TypedStateMachine(StateMachine):
         return {name: value for name, value in vars(self).items() if name != Changes.KEY}
 
     def apply(self, command: bytes) -> bytes:
-        """Run an encoded call of a `@command`, and return its encoded result."""
+        """Run an encoded call of a `@command` on this instance, and return its encoded result.
+
+        Overriding this, `query`, `snapshot` or `restore` makes a class classic.
+        """
         if self._is_inspected_late:  # the library's own machines are always classic
             operation, arguments = self._commands.decode(command, self.active_version)
             return operation.run(self, arguments)
@@ -404,6 +411,8 @@ def _checking_state(init: Callable[..., None]) -> Callable[..., None]:
                 others = set(machine.__dict__).intersection(other_attributes(machine))
                 if others and machine.runs_on_every_node is None:
                     raise MisuseError(machine._declaration.ask_for_flag(machine))
+                if machine.runs_on_every_node is False:
+                    check_state_not_shared(machine, others)
                 changes.allow(others, may_assign=bool(machine.runs_on_every_node))
             changes.initial_kinds |= empty_special_dicts(machine.__dict__, changes.attributes)
             changes.accept({})  # treat every attribute as unchecked
