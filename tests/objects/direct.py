@@ -205,7 +205,7 @@ class DirectClient:
 
 
 def name_in(payload: bytes) -> str:
-    return decode(payload.removeprefix(MARK))[0]
+    return next(iter(decode(payload.removeprefix(MARK))))  # of a list, or of a call by name
 
 
 class DirectCluster(ObjectCluster):
