@@ -71,7 +71,8 @@ class Codec(VersionedCodec[T]):
 
     def encode(self, value: T, version: int = 0) -> bytes:
         """Encode a value without checking its type."""
-        needs_copy = self._has_ordered_dicts or type(value) is OrderedDict
+        kind: object = type(value)
+        needs_copy = self._has_ordered_dicts or kind is OrderedDict
         return encode_any(in_order(value) if needs_copy else value)
 
     def checked(self, value: T, *, omits_unset: bool = False) -> bytes:

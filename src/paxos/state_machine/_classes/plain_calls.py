@@ -65,7 +65,7 @@ def run_query(machine: object, traits: Traits, call: Callable[[], Any]) -> Any:
 
 def run_command(machine: Any, traits: Traits, call: Callable[[], Any]) -> Any:
     """Run a command, and undo it after any error but a `CommandError` with `atomic=False`."""
-    state = vars(machine)
+    state: State = machine.__dict__
     changes: Changes = state[Changes.KEY]
     journal = changes.journal
 

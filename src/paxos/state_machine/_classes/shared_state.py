@@ -18,7 +18,7 @@ MAX_OBJECTS: Final = 100_000
 
 def check_state_not_shared(machine: Any, others: Iterable[str]) -> None:
     """Raise `MisuseError` if one of these attributes refers to the value of one that is state."""
-    values: dict[str, Any] = vars(machine)
+    values: dict[str, Any] = machine.__dict__
     state = {id(values[name]): name for name in machine._attributes if _can_change(values[name])}
     for other in others:
         level = [values[other]]

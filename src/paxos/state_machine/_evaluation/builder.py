@@ -15,6 +15,7 @@ from uuid import UUID
 from msgspec import NODEFAULT, UNSET, Meta
 
 from paxos.errors import MisuseError
+from paxos.state_machine._classes.codecs import INVALID
 from paxos.state_machine._evaluation.containers import (
     Container,
     DictShape,
@@ -24,16 +25,15 @@ from paxos.state_machine._evaluation.containers import (
 )
 from paxos.state_machine._evaluation.descriptions import Declared, RecordClass, describe
 from paxos.state_machine._evaluation.hints import (
-    Hint,
+    Alternative,
     alternatives,
     mark_in,
     substituted,
     type_arguments,
 )
-from paxos.state_machine._evaluation.records import Field, Record, Step, Unknown
+from paxos.state_machine._evaluation.records import Field, RecordShape, Step, Unknown
 from paxos.state_machine._evaluation.schema import Schema, SchemaError, StoredField
 from paxos.state_machine._evaluation.shapes import (
-    INVALID,
     Adapted,
     Anything,
     ByteArray,
@@ -92,8 +92,8 @@ class Builder:
 
         self._schema = schema
         self._shapes: list[Shape] = []
-        self._records: dict[tuple[str, Any], Record] = {}
-        self._enclosing: list[Record] = []
+        self._records: dict[tuple[str, Any], RecordShape] = {}
+        self._enclosing: list[RecordShape] = []
         self._recursive: dict[Any, str] = {}
         """The place that describes each recursive class of the present attribute."""
 
@@ -109,14 +109,14 @@ class Builder:
     def finish(self) -> None:
         """Complete all shapes. A default is encoded in Python, since msgspec may not be usable."""
         for shape in self._shapes:
-            if not shape.parts and not isinstance(shape, Record | Tuple):
+            if not shape.parts and not isinstance(shape, RecordShape | Tuple):
                 shape.finish()
         for settle in self._defaults:
             settle()
         for shape in self._shapes:
             shape.finish()
         for shape in self._shapes:
-            if isinstance(shape, Record):
+            if isinstance(shape, RecordShape):
                 shape.speed_up()
             elif isinstance(shape, Keyed):
                 is_uniform = self._schema.declare_key_format(shape.key.place, _format_of(shape.key))
@@ -128,7 +128,7 @@ class Builder:
         """`example` is an initial value. It supplies what an annotation cannot say."""
         hints = list(alternatives(annotation))
         if any(hint.plain in self._containers for hint in hints):  # a recursive alias, as for JSON
-            hints = [Hint(Any, ())]
+            hints = [Alternative(Any, ())]
         if self._enclosing and _stores_enum_values(self._enclosing[-1].kind):
             hints = [_values_of_enum(hint) for hint in hints]
         kinds = [_kind_of(hint) for hint in hints]
@@ -147,7 +147,7 @@ class Builder:
                 member.is_canonical = False
         return members[0] if len(members) == 1 else self._added(Union(place, members))
 
-    def _labeled_union(self, place: str, hints: list[Hint], example: Any) -> Shape:
+    def _labeled_union(self, place: str, hints: list[Alternative], example: Any) -> Shape:
         members: dict[str, Shape] = {}
         for hint in hints:
             label = getattr(hint.origin, "__name__", "value")
@@ -157,7 +157,7 @@ class Builder:
         self._schema.declare_kinds(place, [f"a type named {label}" for label in members])
         return self._added(LabeledUnion(place, members))
 
-    def _declare_members(self, place: str, hints: list[Hint]) -> set[str]:
+    def _declare_members(self, place: str, hints: list[Alternative]) -> set[str]:
         members: dict[str, str] = {}
         removed: set[str] = set()
         for hint in hints:
@@ -173,7 +173,7 @@ class Builder:
         self._shapes.append(shape)
         return shape
 
-    def _member(self, place: str, hint: Hint, example: Any) -> Shape:
+    def _member(self, place: str, hint: Alternative, example: Any) -> Shape:
         if hint.origin in _CONTAINERS:
             self._containers.append(hint.plain)
             container = self._container(place, hint, example)
@@ -186,14 +186,14 @@ class Builder:
             return self._added(_scalar(place, hint))
         return self._record(place, hint.plain, description, example)
 
-    def _tuple(self, place: str, hint: Hint) -> Shape:
+    def _tuple(self, place: str, hint: Alternative) -> Shape:
         if _repeats(hint):
             return Tuple(place, [self._shape(f"{place}[]", hint.argument(0))], repeats=True)
         arguments = enumerate(get_args(hint.plain))
         items = [self._shape(f"{place}[{index}]", item) for index, item in arguments]
         return Tuple(place, items, repeats=False)
 
-    def _container(self, place: str, hint: Hint, example: Any) -> Container:
+    def _container(self, place: str, hint: Alternative, example: Any) -> Container:
         kind = _CONTAINERS[hint.origin]
         shape: Container
         if kind in {list, deque}:
@@ -213,7 +213,7 @@ class Builder:
                 shape.max_length = shape.max_length if meta.max_length is None else meta.max_length
         return shape
 
-    def _dict(self, place: str, hint: Hint, example: Any) -> DictShape:
+    def _dict(self, place: str, hint: Alternative, example: Any) -> DictShape:
         kind = _CONTAINERS[hint.origin]
         item_type = int if kind is Counter else hint.argument(1)
         if kind is dict and example.__class__ in _DICTS:
@@ -237,7 +237,7 @@ class Builder:
             return self._records[place, annotation]
         if len(self._enclosing) > _MAX_DEPTH:
             raise MisuseError(f"the type of {place:.100} is nested too deeply: flatten it")
-        record = self._added(Record(place, annotation, description))
+        record = self._added(RecordShape(place, annotation, description))
         self._records[place, annotation] = record
         outer_containers = self._containers
         self._containers = []
@@ -258,7 +258,7 @@ class Builder:
             stored.recursions.setdefault(place, self._recursive[annotation])
         return stored.recursions.get(place, place)
 
-    def _define(self, record: Record, example: Any) -> None:
+    def _define(self, record: RecordShape, example: Any) -> None:
         description = record.description
         owner = description.cls.__name__
         removed = removed_from(description.cls)
@@ -319,7 +319,7 @@ def _constant_default(declared: Declared, annotation: Any) -> Any:
 
 
 def _settle_default(
-    record: Record, index: int, stored: StoredField, value: Any, *, is_new: bool
+    record: RecordShape, index: int, stored: StoredField, value: Any, *, is_new: bool
 ) -> None:
     """Store the first default of a field, and use it for the records that lack the field."""
     field = record.fields[index]
@@ -345,7 +345,7 @@ def _settle_default(
             record.is_native = False  # msgspec would give one default object to all records
 
 
-def _kind_of(hint: Hint) -> tuple[str, str]:
+def _kind_of(hint: Alternative) -> tuple[str, str]:
     """Return the kind of a type in the schema, and the form of its encoding."""
     origin = hint.origin
     if origin in _KINDS:
@@ -379,7 +379,7 @@ def _is_ambiguous(kinds: list[tuple[str, str]]) -> bool:
     return any(forms[form] > 1 for form in ("map", "array", "str", "bytes"))
 
 
-def _scalar(place: str, hint: Hint) -> Shape:
+def _scalar(place: str, hint: Alternative) -> Shape:
     origin = hint.origin
     annotation = _annotation_of(hint)
     if origin is Any or origin is object:
@@ -403,7 +403,7 @@ def _adapted(place: str, annotation: Any) -> Shape:
     raise MisuseError(f"{place} cannot store a {annotation}: use a dataclass or a built-in type")
 
 
-def _annotation_of(hint: Hint) -> Any:
+def _annotation_of(hint: Alternative) -> Any:
     constraints = [mark for mark in hint.marks if isinstance(mark, Meta)]
     return cast("Any", Annotated)[hint.plain, *constraints] if constraints else hint.plain
 
@@ -417,7 +417,7 @@ def _has_fallback(origin: Any) -> bool:
     return _is_enum(origin) and origin._missing_.__module__ != Enum.__module__
 
 
-def _class_of_choice(hint: Hint) -> type:
+def _class_of_choice(hint: Alternative) -> type:
     """Return the class of the stored values of an enum or a literal."""
     members = get_args(hint.plain) if hint.origin is Literal else hint.origin.__members__.values()
     values = [getattr(member, "value", member) for member in members]
@@ -428,13 +428,13 @@ def _stores_enum_values(cls: type) -> bool:
     return bool(getattr(cls, "model_config", {}).get("use_enum_values"))
 
 
-def _values_of_enum(hint: Hint) -> Hint:
+def _values_of_enum(hint: Alternative) -> Alternative:
     if not _is_enum(hint.origin):
         return hint
-    return Hint(cast("Any", Literal)[tuple(member.value for member in hint.origin)], ())
+    return Alternative(cast("Any", Literal)[tuple(member.value for member in hint.origin)], ())
 
 
-def _repeats(hint: Hint) -> bool:
+def _repeats(hint: Alternative) -> bool:
     return hint.plain is tuple or ... in get_args(hint.plain)
 
 
@@ -453,6 +453,6 @@ def _factory_of(item: Shape) -> Callable[[], Any] | None:
 
 def _format_of(key: Shape) -> str:
     """Describe what the bytes of a key depend on, besides its value."""
-    records = [shape for shape in key.reachable() if isinstance(shape, Record)]
+    records = [shape for shape in key.reachable() if isinstance(shape, RecordShape)]
     steps = [encode([field.step for field in record.fields]).hex() for record in records]
     return " ".join(["exact" if key.is_exact else "inexact", *steps])

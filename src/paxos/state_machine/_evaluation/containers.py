@@ -9,7 +9,8 @@ from msgspec import ValidationError, msgpack
 
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
-from paxos.state_machine._evaluation.shapes import INVALID, Seen, Shape, View, encode
+from paxos.state_machine._classes.codecs import INVALID
+from paxos.state_machine._evaluation.shapes import Seen, Shape, View, encode
 from paxos.state_machine._tree.nodes import NIL, Node, array_of, entries_of, items_of, map_of
 
 _BOUND: Final = 1
@@ -117,7 +118,7 @@ class DictShape(Keyed):
 
     def inspect(self, value: Any, seen: Seen) -> None:
         self.claim(value, seen)
-        if _class_of(value) is not dict:
+        if _kind_of(value) is not dict:
             self._check_kind(value)
         if self.min_length or self.max_length is not None:
             self._check_length(value)
@@ -175,7 +176,7 @@ class SetShape(Keyed):
         return self._check_distinct(self.kind(self.key.decode_all(list(entries))), entries)
 
     def inspect(self, value: Any, seen: Seen) -> None:
-        kind = _class_of(value)
+        kind = _kind_of(value)
         if not issubclass(kind, AbstractSet):
             raise self.misfit(value)
         if kind is not frozenset:
@@ -242,7 +243,7 @@ class ListShape(Container):
         return deque(values, maxlen) if self.kind is deque else values
 
     def inspect(self, value: Any, seen: Seen) -> None:
-        kind = _class_of(value)
+        kind = _kind_of(value)
         if kind is not tuple:
             self.claim(value, seen)
         if kind is not self.kind:
@@ -266,9 +267,10 @@ class ListShape(Container):
 _decode_bound: Final[Callable[[Any], int | None]] = msgpack_decoder(int | None).decode
 
 
-def _class_of(value: Any) -> type:
+def _kind_of(value: object) -> type:
     """This is faster than a view's `__class__`."""
-    kind: type = value._shape.kind if isinstance(value, View) and hasattr(value, "_shape") else type(value)
+    shape: Any = getattr(value, "_shape", None) if isinstance(value, View) else None
+    kind: type = value.__class__ if shape is None else shape.kind
     return kind
 
 

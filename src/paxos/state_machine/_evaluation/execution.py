@@ -5,14 +5,15 @@ from datetime import datetime
 from typing import Any, Final, NamedTuple
 
 from paxos.errors import MisuseError
+from paxos.state_machine._classes.codecs import INVALID
 from paxos.state_machine._classes.methods import traits_of
 from paxos.state_machine._evaluation.cache import MIN_RUN, ScanCache
 from paxos.state_machine._evaluation.containers import ListShape
 from paxos.state_machine._evaluation.layout import Layout
 from paxos.state_machine._evaluation.list_views import LIST_VIEWS
 from paxos.state_machine._evaluation.map_views import MAP_VIEWS
-from paxos.state_machine._evaluation.records import Record
-from paxos.state_machine._evaluation.shapes import INVALID, Shape
+from paxos.state_machine._evaluation.records import RecordShape
+from paxos.state_machine._evaluation.shapes import Shape
 from paxos.state_machine._evaluation.undo import Undo
 from paxos.state_machine._evaluation.views import BaseView
 from paxos.state_machine._evaluation.without_views import without_views
@@ -126,7 +127,11 @@ class Execution:
             view = _VIEWS[member.kind](self, member, node, path)
             self.views.append(view)
             return view
-        if isinstance(member, Record) and member.may_be(node) and not _stays_whole(member, node):
+        if (
+            isinstance(member, RecordShape)
+            and member.may_be(node)
+            and not _stays_whole(member, node)
+        ):
             return self._open_record(member, node, path)
         return self._decode(shape, join(node), path)
 
@@ -138,7 +143,7 @@ class Execution:
         except INVALID as error:
             raise _unreadable(shape, error) from error
 
-    def _open_record(self, shape: Record, node: Node, path: Path) -> Any:
+    def _open_record(self, shape: RecordShape, node: Node, path: Path) -> Any:
         if self.reads is not None:  # also the fields that are absent
             self.reads.update((*path, field.step, None) for field in shape.fields)
             if shape.description.is_positional:
@@ -227,7 +232,7 @@ class Execution:
         return contents if len(self.views) == 1 else without_views(contents)
 
 
-def _stays_whole(shape: Record, node: Node) -> bool:
+def _stays_whole(shape: RecordShape, node: Node) -> bool:
     return shape.has_extras or (shape.is_model and is_smaller(node, WHOLE_MODEL_BYTES))
 
 

@@ -35,7 +35,7 @@ _VALIDATED: Final[dict[str, type]] = {
 """Pydantic's names for checks of plain values. A stored value may no longer pass them."""
 
 
-class Hint(NamedTuple):
+class Alternative(NamedTuple):
     """A type that is neither a union nor another name for a type."""
 
     plain: Any
@@ -53,7 +53,7 @@ class Hint(NamedTuple):
         return arguments[index] if index < len(arguments) else Any
 
 
-def alternatives(annotation: Any, marks: tuple[object, ...] = ()) -> Iterator[Hint]:
+def alternatives(annotation: Any, marks: tuple[object, ...] = ()) -> Iterator[Alternative]:
     """Yield the members of a union, or the only type. `UnsetType` is skipped: it is not stored."""
     origin: Any = get_origin(annotation)
     arguments = get_args(annotation)
@@ -72,9 +72,9 @@ def alternatives(annotation: Any, marks: tuple[object, ...] = ()) -> Iterator[Hi
     elif hasattr(annotation, "__supertype__"):
         yield from alternatives(annotation.__supertype__, marks)
     elif getattr(annotation, "__module__", "").startswith("pydantic."):
-        yield Hint(_VALIDATED.get(getattr(annotation, "__name__", ""), annotation), marks)
+        yield Alternative(_VALIDATED.get(getattr(annotation, "__name__", ""), annotation), marks)
     elif annotation is not UnsetType:
-        yield Hint(NoneType if annotation is None else annotation, marks)
+        yield Alternative(NoneType if annotation is None else annotation, marks)
 
 
 def mark_in[T](annotation: Any, kind: type[T]) -> T | None:

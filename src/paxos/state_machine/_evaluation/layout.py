@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from paxos.state_machine._evaluation.builder import Builder, stored_name
-from paxos.state_machine._evaluation.records import Record
+from paxos.state_machine._evaluation.records import RecordShape
 from paxos.state_machine._evaluation.schema import SCHEMA, Schema
 from paxos.state_machine._evaluation.shapes import Shape, encode
 from paxos.state_machine._evaluation.writing import encoded
@@ -40,7 +40,7 @@ class Layout:
 
         self.renames = builder.has_renames
         shapes = [part for shape, _ in self.attributes.values() for part in shape.reachable()]
-        self.needs_origins = any(isinstance(it, Record) and it.keeps_origin for it in shapes)
+        self.needs_origins = any(isinstance(it, RecordShape) and it.keeps_origin for it in shapes)
         self.has_ordered_dicts = any(shape.kind is OrderedDict for shape in shapes)
         self._initial = initial
         self._complete_length = 1 + len(schema.stored.records[""])

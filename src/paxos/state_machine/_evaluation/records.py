@@ -22,6 +22,7 @@ from paxos.state_machine._tree.nodes import (
 )
 from paxos.state_machine._typed.cached import cached_property
 from paxos.state_machine._typed.overwritten import assigned_attributes, check_not_overwritten
+from paxos.state_machine._values.models import without_parameters
 
 type Step = bytes | int
 """The encoded name of a field, or its index if the record is stored as an array."""
@@ -51,7 +52,7 @@ class Decoded(NamedTuple):
     """The stored form of a record that the running command has decoded."""
 
     record: Any
-    shape: Record
+    shape: RecordShape
     node: Node
     unknown: dict[Step, Node]
 
@@ -60,7 +61,7 @@ ORIGINS: Final = ContextVar[dict[int, Decoded] | None]("origins", default=None)
 """By the ID of each record that holds more than its fields. Only a command needs them."""
 
 
-class Record(Shape):
+class RecordShape(Shape):
     """A map from the stored names of its fields, after the tag of a struct that has one.
 
     A named tuple or an `array_like` struct is an array instead, in the order of the schema.
@@ -271,7 +272,7 @@ class Record(Shape):
     def _check_class(self, value: Any) -> Any:
         record = self._as_record(value)
         # `Page` and `Page[int]` are different classes in Pydantic.
-        if _generic_origin(record.__class__) is not _generic_origin(self.kind):
+        if without_parameters(record.__class__) is not without_parameters(self.kind):
             raise self.misfit(value, f"it would be read back as a {self.kind.__name__}")
         return record
 
@@ -340,10 +341,6 @@ def _model_post_init(description: RecordClass) -> Callable[[Any], object] | None
 
 def _item(record: Any, name: str) -> Any:
     return record.get(name, UNSET)
-
-
-def _generic_origin(cls: Any) -> object:
-    return getattr(cls, "__pydantic_generic_metadata__", {}).get("origin") or cls
 
 
 def _is_same(one: object, other: object) -> bool:

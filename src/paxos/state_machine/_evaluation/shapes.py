@@ -11,7 +11,6 @@ from typing import Any, Final, cast
 
 from msgspec import ValidationError, msgpack
 
-from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
 from paxos.state_machine._tree.nodes import Node, array_of, items_of
@@ -20,9 +19,6 @@ from paxos.state_machine._values.builtin_types import as_base_class, as_builtin_
 
 type Seen = dict[int, tuple[Any, Shape]]
 """The objects that a command leaves in the state, by ID, each before those that it contains."""
-
-INVALID: Final = (TypeError, AttributeError, OverflowError, *UNREADABLE)
-"""What encoding or decoding raises if a value does not fit its type."""
 
 
 class View:

@@ -5,12 +5,12 @@ from operator import is_
 from typing import Any
 
 from paxos.state_machine._evaluation.shapes import View
-from paxos.state_machine._typed.contents import SCALARS, Contents
+from paxos.state_machine._typed.contents import SCALARS, Contents, class_of
 
 
 def without_views(value: Any) -> Any:
     """Return a value with real containers in place of views. What has none is not copied."""
-    kind: Any = type(value)  # a view's `__class__` is that of a container
+    kind: Any = class_of(value)
     if kind in SCALARS:
         return value
     if issubclass(kind, View):

@@ -5,9 +5,10 @@ from typing import Any, Final
 from msgspec import UNSET
 
 from paxos.errors import MisuseError
+from paxos.state_machine._classes.codecs import INVALID
 from paxos.state_machine._evaluation.containers import SetShape
-from paxos.state_machine._evaluation.records import ORIGINS, Record, entries_in
-from paxos.state_machine._evaluation.shapes import INVALID, Shape
+from paxos.state_machine._evaluation.records import ORIGINS, RecordShape, entries_in
+from paxos.state_machine._evaluation.shapes import Shape
 from paxos.state_machine._evaluation.views import BaseView
 from paxos.state_machine._tree.changes import DELETE, SET, SPLICE, Change, differences
 from paxos.state_machine._tree.nodes import Node, Path, join, size_of, split
@@ -57,7 +58,7 @@ class Changes:
     def _update_record(self, shape: Shape, old: Node, value: Any, path: Path) -> bool:
         """Write a large record field by field. Return False if that is not possible."""
         record = shape.of_node(old)
-        if not isinstance(record, Record) or not _has_same_fields(record, old, value):
+        if not isinstance(record, RecordShape) or not _has_same_fields(record, old, value):
             return False
         if record.description.post_init is not None:  # as decoding would, it checks and derives
             record.description.post_init(value)
@@ -113,7 +114,7 @@ def _key_size(path: Path) -> int:
     return len(key) if type(key) is bytes else 0
 
 
-def _has_same_fields(shape: Record, old: Node, record: Any) -> bool:
+def _has_same_fields(shape: RecordShape, old: Node, record: Any) -> bool:
     """Whether a record can be written by setting the fields of this branch."""
     if record.__class__ is not shape.kind or not shape.may_be(old) or shape.has_extras:
         return False

@@ -25,7 +25,7 @@ class Contents:
         """The keys of a dict, or the names of a record's attributes."""
 
         self.items: list[Any] = []
-        kind = _class_of(value)
+        kind = class_of(value)
         if issubclass(kind, dict):
             self.keys = list(value)
             self.items = list(value.values())
@@ -54,7 +54,7 @@ class Contents:
 
     def write_to(self, target: Any) -> None:
         """Give these contents to a mutable object of the same class."""
-        kind = _class_of(target)
+        kind = class_of(target)
         if issubclass(kind, dict):
             if list(target) != self.keys:  # a loop over it may be running
                 target.clear()
@@ -72,7 +72,7 @@ class Contents:
     def _write_attributes(self, record: Any) -> None:
         for name in getattr(record, "__dict__", {}).keys() - set(self.keys):
             del record.__dict__[name]
-        is_struct = issubclass(_class_of(record), Struct)
+        is_struct = issubclass(class_of(record), Struct)
         for name, item in zip(self.keys, self.items, strict=True):
             if is_struct and name in record.__struct_fields__:
                 force_setattr(record, name, item)
@@ -82,7 +82,7 @@ class Contents:
                 object.__setattr__(record, name, item)
 
 
-def _class_of(value: object) -> type:
+def class_of(value: object) -> type:
     """Unlike `isinstance`, this does not take a view for a container."""
     return type(value)
 
@@ -96,7 +96,7 @@ def is_mutable(value: object) -> bool:
 
 
 def _attributes_of(value: Any) -> dict[str, Any]:
-    kind: Any = _class_of(value)
+    kind: Any = class_of(value)
     if issubclass(kind, Struct):
         names = list(kind.__struct_fields__)
     elif any(hasattr(kind, mark) for mark in _RECORD_MARKS):
