@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar, assert_never
 
-from paxos._engine.boundary.crossing import Crossing, activation_request
+from paxos._engine.boundary.crossing import Crossing, Saving, activation_request
 from paxos._engine.calls.admission import Admission
 from paxos._engine.calls.long_poll import Query
 from paxos._engine.calls.query_job import RunQueries
@@ -304,9 +304,7 @@ class LogService(Generic[M]):
         self._refused: dict[str, float] = {}
         """The peers that refuse this node's connections, and when each last did."""
 
-        self._crossing = Crossing(
-            machine, self._requests, store, self._connected, self._schedule.hurry, self._out
-        )
+        self._crossing = self._new_crossing()
         self._pipeline = self._new_pipeline(max_command_seconds)
         if self.is_outdated:
             self._retire()
@@ -319,6 +317,10 @@ class LogService(Generic[M]):
         entry_bytes = self.node.log.slots.limits.batch_weight
         trials = MigrationTrials(self.replica, self._admission, self._refusal, self._out)
         return DatabaseChecks(self.replica, self._connected, self._out, entry_bytes, trials)
+
+    def _new_crossing(self) -> Crossing:
+        saving = Saving(self._store, self._snapshot, self._schedule.hurry)
+        return Crossing(self._machine, self._requests, saving, self._connected, self._out)
 
     def _new_pipeline(self, max_command_seconds: float) -> Pipeline | None:
         if not self._requests.may_run_once:
@@ -747,8 +749,9 @@ class LogService(Generic[M]):
             return self._take_replies() if self._out.replies else NO_EFFECTS
         self._flush_requests()
         out = self._out
-        if out.jobs and isinstance(out.jobs[-1], Evaluate) and not self._machine.outputs:
+        if len(out.jobs) == 1 and isinstance(out.jobs[0], Evaluate) and not self._machine.outputs:
             # The job usually ends at once. Its record then joins the other effects.
+            # It must not overtake another job, which may be the `Abandon` that frees its thread.
             return Ready(None, (), (), (), jobs=[out.jobs.pop()])
         ready: Ready[Any, Any] = self._machine.ready()
         events: Any = ready.events

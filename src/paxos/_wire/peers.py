@@ -83,6 +83,9 @@ class ConversionReport(Wire, tag="conversion", frozen=True):
     digest: Annotated[bytes, Meta(max_length=64)]
     """Empty until a snapshot has the converted state."""
 
+    cannot_save: bool = False
+    """Whether that snapshot has failed, as on a full disk."""
+
 
 ConversionMessage: TypeAlias = AskConversion | ConversionReport
 

@@ -1,12 +1,14 @@
 """Takes a node across the boundary, and the log too while that node leads."""
 
 from collections.abc import Callable, Collection
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
-from paxos._engine.boundary.votes import agreed_digest, describe_disagreement, is_quorum
+from paxos._engine.boundary.votes import agreed_digest, describe_obstacle, is_quorum
 from paxos._engine.calls.requests import PendingRequests
 from paxos._engine.events import Note, Outputs, StoreView
+from paxos._engine.leadership.backlog import Backlog
 from paxos._engine.storage.classic_copy import is_unsaved
+from paxos._engine.storage.snapshot_taking import SnapshotTaking
 from paxos._wire.peers import AskConversion, ConversionMessage, ConversionReport
 from paxos.errors import FaultError
 from paxos.heartbeat import NEVER
@@ -36,6 +38,14 @@ SAVE_INTERVAL: Final = 5.0
 """Seconds after which a question, a lost proposal or a failed snapshot is repeated."""
 
 
+class Saving(NamedTuple):
+    """How a node saves its converted state."""
+
+    store: StoreView
+    taking: SnapshotTaking
+    take_snapshot: Callable[[], None]
+
+
 class Crossing:
     """Exists on every node, because even classic code must answer the leader."""
 
@@ -43,31 +53,30 @@ class Crossing:
         self,
         machine: LogMachine[bytes],
         requests: PendingRequests,
-        store: StoreView,
+        saving: Saving,
         connected: Collection[str],
-        take_snapshot: Callable[[], None],
         out: Outputs,
     ) -> None:
         self._machine = machine
         self._requests = requests
-        self._store = store
+        self._store, self._taking, self._take_snapshot = saving
         self._connected = connected
-        self._take_snapshot = take_snapshot
         self._out = out
         self._switch = executor_of(requests.replica).switch
         self.is_done = self._switch.mode is Mode.ALWAYS_CLASSIC
         """Whether `advance` has nothing left to do, as long as this process runs."""
 
         self._save_at = -NEVER
-        self._saved_before = store.snapshot
+        self._saved_before = self._store.snapshot
         self._asker = ""
         """The leader that waits for this node's digest."""
 
+        self._backlog = Backlog(machine, requests.replica)
         self._start_over()
 
     def _start_over(self) -> None:
         self.disagreement = ""
-        """Why commands must fail, if the members have converted different states."""
+        """Why commands must fail, if no quorum has saved one converted state, or can."""
 
         self.has_proposed_boundary = False
         self._ballot = NO_PROPOSAL
@@ -79,7 +88,7 @@ class Crossing:
         self._patient_until = -NEVER
         """Until then, the leader waits for a connected member that has not answered."""
 
-        self._backlog_ends: int | None = None
+        self._backlog.reset()
 
     @property
     def saved_digest(self) -> bytes:
@@ -156,7 +165,9 @@ class Crossing:
         self._out.parts.append((leader, report))
 
     def _own_report(self) -> ConversionReport:
-        return ConversionReport(self._switch.blueprint is not None, self.saved_digest)
+        digest = self.saved_digest
+        cannot_save = not digest and self._taking.has_failed_conversion
+        return ConversionReport(self._switch.blueprint is not None, digest, cannot_save)
 
     # The leader.
 
@@ -168,7 +179,7 @@ class Crossing:
             self._ask_anew(now)
         if now >= self.due:
             self._ask(now)
-        if not self._has_applied_backlog() or self._switch.is_converting:
+        if not self._backlog.is_applied() or self._switch.is_converting:
             return
         if recorded_of(self._requests.replica.machine) is None:
             self._choose_mode(now)
@@ -184,14 +195,6 @@ class Crossing:
         for node_id in self._machine.node.log.voters:
             if node_id in self._connected:
                 self._out.parts.append((node_id, AskConversion()))
-
-    def _has_applied_backlog(self) -> bool:
-        """Whether this leader knows what earlier ones have done."""
-        log = self._machine.node.log
-        if self._backlog_ends is None and log.proposer.has_all_reports(log.slots):
-            self._backlog_ends = max(log.slots.end, log.proposer.next_slot)
-        applied_below = self._requests.replica.applied_below
-        return self._backlog_ends is not None and applied_below >= self._backlog_ends
 
     def _members_reports(self) -> dict[str, ConversionReport]:
         node = self._machine.node
@@ -223,13 +226,14 @@ class Crossing:
             self._propose(self._switch.new_boundary(is_unanimous=is_unanimous), now)
 
     def _seal(self, now: float) -> None:
-        digests = {name: report.digest for name, report in self._members_reports().items()}
+        reports = self._members_reports()
+        digests = {name: report.digest for name, report in reports.items()}
         if agreed := agreed_digest(digests, self._machine.node.log.configurations.newest.quorums):
             self.disagreement = ""
             self._propose(Seal(agreed), now)
             return
-        is_pending = not all(digests.values()) or self._awaits_answer(now)
-        disagreement = "" if is_pending else describe_disagreement(digests)
+        unable = [name for name, report in reports.items() if report.cannot_save]
+        disagreement = "" if self._awaits_answer(now) else describe_obstacle(digests, unable)
         if disagreement and disagreement != self.disagreement:
             self._out.notes.append(Note(f"refuses commands: {disagreement}", FaultError()))
         self.disagreement = disagreement

@@ -18,8 +18,15 @@ def agreed_digest(digests: Mapping[str, bytes], quorums: Quorums) -> bytes:
     return b""
 
 
-def describe_disagreement(digests: Mapping[str, bytes]) -> str:
-    """Explain that no quorum agrees, or return "" if these members do not differ."""
+def describe_obstacle(digests: Mapping[str, bytes], unable: Collection[str]) -> str:
+    """Explain why no quorum agrees, or return "" if one may soon. `unable` have failed to save."""
+    if any(not digest and node_id not in unable for node_id, digest in digests.items()):
+        return ""
+    if unable:
+        return (
+            f"the converted state of the class cannot be saved on {', '.join(sorted(unable)):.600}"
+            ". Free some disk space there, or see that node's log for the cause"
+        )
     sides = ["+".join(node_ids) for node_ids in _sides(digests).values()]
     if len(sides) < 2:
         return ""

@@ -15,6 +15,7 @@ from paxos._engine.calls.requests import PendingRequests
 from paxos._engine.calls.waiting import WaitingClients
 from paxos._engine.capacity.quota import Denial, Quota
 from paxos._engine.events import Client, Outputs
+from paxos._engine.leadership.backlog import Backlog
 from paxos._engine.leadership.preface import Preface
 from paxos._engine.once.chain import Chain
 from paxos._engine.once.evaluate import Conditions, Evaluate, Task
@@ -32,7 +33,8 @@ from paxos.state_machine._calls.sessions import (
     command_in,
     decode_requests,
 )
-from paxos.state_machine._errors import words
+from paxos.state_machine._errors import MachineError, words
+from paxos.state_machine._evaluation.schema import SchemaError
 from paxos.state_machine._fenced_calls import FENCE_MARK, Fences, is_for_objects, split_fences
 from paxos.state_machine._once.applier import StepOutcomes
 from paxos.state_machine._once.recorded import Recorded, recorded_of
@@ -98,8 +100,9 @@ class Pipeline:
         self.has_work = True
         """Whether `advance` may have something to do."""
 
-        self._backlog_ends: int | None = None
-        """The slot below which an earlier record may still be chosen."""
+        self._backlog = Backlog(machine, requests.replica)
+        self._were_timers_behind = False
+        """Whether the latest job had timers behind its calls. It may have ended before them."""
 
         self._denial: Denial | None = None
         """What the quota said when the latest job began."""
@@ -182,7 +185,7 @@ class Pipeline:
     def give_up(self) -> None:
         """Send all clients elsewhere, because this node cannot get their records chosen."""
         self.has_work = True
-        self._backlog_ends = None
+        self._backlog.reset()
         self._has_hook_failed = False
         runner = self._runner
         runner.start_over()
@@ -227,14 +230,12 @@ class Pipeline:
 
     def _begin_chain(self, recorded: Recorded | None) -> None:
         """Fork the state, once this leader has applied all that earlier ones have left."""
-        log = self._machine.node.log
-        if self._backlog_ends is None and log.proposer.has_all_reports(log.slots):
-            self._backlog_ends = max(log.slots.end, log.proposer.next_slot)
-        if self._backlog_ends is None or self._requests.replica.applied_below < self._backlog_ends:
+        if not self._backlog.is_applied():
             return
         route = self._routing.route()
         if route is Route.EVALUATE and recorded is not None:
-            self._runner.begin(recorded, log.ballot)
+            _require_fitting_class(recorded)
+            self._runner.begin(recorded, self._machine.node.log.ballot)
         while route is Route.PROPOSE and self._runner.waiting:
             self._forward(self._runner.waiting.popleft().request)
         if route is Route.REFUSE:
@@ -245,9 +246,7 @@ class Pipeline:
     def _start_job(self, chain: Chain, now: float) -> None:
         recorded = chain.recorded
         if recorded.new_cluster_at is None:
-            tasks = self._take_calls()
-            if recorded.host.has_due_timers():
-                tasks += self._due_timers(chain)
+            tasks = self._take_tasks(chain)
         elif chain.records or (self._has_hook_failed and not self._runner.waiting):
             return
         else:
@@ -265,6 +264,13 @@ class Pipeline:
             tracer=executor_of(replica).tracer,
         )
         self._runner.start_job(chain.new_job(tasks, conditions), now)
+
+    def _take_tasks(self, chain: Chain) -> list[Task]:
+        """Return the calls and then the timers, which get a job of their own every other time."""
+        timers = self._due_timers(chain) if chain.recorded.host.has_due_timers() else []
+        calls = [] if timers and self._were_timers_behind else self._take_calls()
+        self._were_timers_behind = bool(calls and timers)
+        return calls + timers
 
     def _take_calls(self) -> list[Task]:
         """Return the waiting calls, apart from those that their sessions would not run."""
@@ -315,3 +321,11 @@ class Pipeline:
             reply = partial(ClusterFull, reason=self._quota.reason())
         self._clients.give_up(requests, reply)
         self._answered += len(requests)
+
+
+def _require_fitting_class(recorded: Recorded) -> None:
+    """Stop a node that has learned the schema after its start. It would fail calls and timers."""
+    try:
+        recorded.blueprint.layout(recorded.tree.root)
+    except SchemaError as error:
+        raise MachineError(f"this node cannot lead, so it is stopping: {error}") from error

@@ -86,6 +86,9 @@ class SnapshotTaking:
         self.resume_at = NEVER
         """When this node's turn to write the snapshot starts. Call `resume` at that time."""
 
+        self.has_failed_conversion = False
+        """Whether a snapshot has failed that would have been the first after the boundary."""
+
         self._procedure: Steps | None = None
 
     @property
@@ -192,6 +195,7 @@ class SnapshotTaking:
             self.due_at = self._after(below)  # its size is known now
             out.notes.append(Note(f"has a snapshot of all slots below {below}"))
         except REFUSALS:  # it is tried again when the next one is due
+            self.has_failed_conversion = is_unsaved(replica.machine, self._store)
             self._release()
             if storage and is_whole:
                 storage.record_failed_copy()
