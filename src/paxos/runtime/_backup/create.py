@@ -285,7 +285,7 @@ def create_backup_from_dir(
         salvage: Save the newest state that can be verified, even if a directory is damaged. Stop
             the nodes first, because their directories are then read without a copy.
         check_heaps: False replays the log like releases before 0.6.0, in which `heapq` could push
-            an invalid value. The upgrade guide says when you need that.
+            an invalid value. The changelog says when you need that.
 
     Returns:
         The backup's metadata.

@@ -213,8 +213,8 @@ def _check_mode(replica: Replica[StateMachine], store: LogStore, cluster: Cluste
     if is_new and switch.mode is not Mode.ONCE and starts_with_records(store):
         raise MisuseError(
             "this cluster was created for a class that runs on its leader only, which this machine "
-            "does not. This node has no commands yet. If no other node has any, create the cluster "
-            "anew, with empty data directories"
+            f"does not. Start the node with that class, as in --with my.py:{store.machine}. Or, if "
+            "no node has any commands yet, create the cluster anew, with empty data directories"
         )
 
 
