@@ -1,5 +1,7 @@
 """No call or timer of a class waits forever, or fails for a fault of its leader."""
 
+from functools import partial
+
 import pytest
 
 from engine.once.test_pipeline import Raffle, open_session, submit
@@ -113,17 +115,22 @@ def test_a_full_cluster_refuses_growth_but_not_that_of_a_timer():
 
 
 def test_the_next_leader_runs_a_timer_whose_node_has_failed():
-    with pytest.raises(MachineError, match="no disk"), LocalCluster(Kitchen) as cluster:
-        broken_nodes.append("no disk")
-        cluster.call(Kitchen.wind_up.call(1))
-        cluster.sleep(20)
-        rings, _ = cluster.call(Kitchen.cook.call())
-    assert rings == 1
+    def run():
+        with LocalCluster(Kitchen) as cluster:  # at its end, it raises the error of that node
+            cluster.call(Kitchen.wind_up.call(1))
+            cluster.sleep(20)
+            results.append(cluster.call(Kitchen.cook.call()))
+
+    results = []
+    broken_nodes.append("no disk")
+    with pytest.raises(MachineError, match="no disk"):
+        run()
+    assert [rings for rings, _ in results] == [1]
 
 
 def test_a_leader_whose_class_does_not_fit_the_state_stops():
-    machines = iter([Raffle, Raffle, RenamedRaffle, RenamedRaffle])  # the first is only inspected
-    cluster = Cluster(make=lambda: next(machines)(), origin=Origin(7, 0)).elect("A")
+    machines = [Raffle(), Raffle(), RenamedRaffle(), RenamedRaffle()]  # the first is only inspected
+    cluster = Cluster(make=partial(machines.pop, 0), origin=Origin(7, 0)).elect("A")
     cluster.call("A", submit(Raffle.draw.call("ann"))).outcome.value()
     cluster.disconnect("A")
     with pytest.raises(MachineError, match=r'StoredAs\("tickets"\)'):

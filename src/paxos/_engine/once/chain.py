@@ -19,6 +19,9 @@ from paxos.state_machine._once.records import (
 MAX_PROPOSED_BYTES: Final = 4 * PART_BYTES
 """Further parts wait outside the log, so that a large record does not delay the shared objects."""
 
+MAX_FORK_BYTES: Final = 16 << 20
+"""A chain ends after this many bytes of changes, because its fork holds a second copy of them."""
+
 
 class Proposed(Struct, frozen=True):
     """A record that is on its way through the log."""
@@ -38,9 +41,10 @@ class Chain:
         """Oldest first."""
 
         self.is_closed = False
-        """Whether the fork is lost to an abandoned job. The records so far can still be applied."""
+        """Whether the fork is too large, or lost to an abandoned job. Its records still apply."""
 
         self._fork = recorded.tree.fork()
+        self._fork_bytes = 0
         self._evaluator = Evaluator(recorded.blueprint)
         self._last = recorded.last
         self._unix_time = 0
@@ -74,6 +78,10 @@ class Chain:
         self._unsent += encode_record(proposed.first, record, self._part_bytes)
         self._last = proposed.last
         self.records.append(proposed)
+        for step in proposed.steps:
+            self._fork_bytes += len(step.changes)
+        if self._fork_bytes >= MAX_FORK_BYTES:
+            self.is_closed = True
 
     def take_commands(self) -> list[bytes]:
         """Return the parts to append to the log now."""
