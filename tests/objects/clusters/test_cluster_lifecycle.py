@@ -182,9 +182,9 @@ async def visit(cluster, value, *, uses_objects, has_objects):
         if has_objects:
             async with program.lock("invoices") as held:
                 token = held.fencing_token
-        return Seen(
-            program.client.cluster_id, program.client._caller._main.session.id.place, token, before
-        )
+        caller = program.client._caller
+        session = caller._main.session or caller._slow.session
+        return Seen(program.client.cluster_id, session.id.place, token, before)
 
 
 def sweep():
