@@ -7,7 +7,7 @@ import pytest
 from boundary.kit import restored
 from boundary.old_classes import Shop, Stamps, Tally
 from paxos.cli import main
-from paxos.runtime import RefusedError, UnknownOutcomeError, create_backup_from_dir
+from paxos.runtime import RefusedError, create_backup_from_dir
 from paxos.runtime._backup.format import BackupError
 from paxos.runtime._recovery.classic_state import CLASSIC_STATE
 from runtime.event_loop import in_event_loop, with_threads
@@ -75,7 +75,7 @@ async def test_a_node_reports_no_digest_that_it_has_not_saved(old):
     async with old("tally") as nodes:
         (nodes.root / "B" / CLASSIC_STATE).write_text("in the way")
         await nodes.start("AB", Tally)
-        with pytest.raises(UnknownOutcomeError):
+        with pytest.raises(RefusedError, match="cannot be saved on B"):
             await nodes.call(Tally.add.call("c"), timeout=20)
         assert await nodes.ask(Tally.all.call()) == {"a": 2, "b": 1}
 
