@@ -215,12 +215,24 @@ CatchUpMessage: TypeAlias = Part | Decisions[bytes]
 """A message to or from a lagging node: a snapshot message, or old entries."""
 
 
+class UserCodeError(Exception):
+    """The error of a note about an exception in the user's code."""
+
+    def __init__(self, text: str, original: BaseException) -> None:
+        super().__init__(text)
+        self.original = original
+
+
 class Note(NamedTuple):
     """A message for the node's text log. It is a warning if it has an error."""
 
     text: str
     error: Exception | None = None
-    traceback_of: BaseException | None = None
+
+    @property
+    def traceback_of(self) -> BaseException | None:
+        """The exception whose traceback follows the text, if there is one."""
+        return self.error.original if isinstance(self.error, UserCodeError) else None
 
 
 @dataclass(slots=True)

@@ -3,7 +3,7 @@
 from traceback import format_exception
 from typing import Final
 
-from paxos._engine.events import Note, Outputs
+from paxos._engine.events import Note, Outputs, UserCodeError
 from paxos.heartbeat import NEVER
 from paxos.state_machine._errors import CommandError, MachineError, line_of, words
 
@@ -37,6 +37,6 @@ class BugLog:
         text = f"caught an exception in a command: {name} was undone after {words(error):.1000}"
         traceback = "".join(format_exception(error))
         if len(traceback) <= MAX_LENGTH:
-            self._out.notes.append(Note(text, MachineError(text), traceback_of=error))
+            self._out.notes.append(Note(text, UserCodeError(text, error)))
         else:
             self._out.notes.append(Note(f"{text} ({line_of(error)})", MachineError(text)))
