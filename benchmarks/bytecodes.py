@@ -1,8 +1,9 @@
 """Counts the bytecodes of a write and a read, and compares them with `bytecodes.json`.
 
 Three nodes and a client run in one process, with real sockets and files. The clock is virtual, and
-disk tasks run on the event loop, which also waits for the threads that run the class. So the load of
-the host does not change the counts. They omit the event loop itself, code in C and the kernel, so confirm a gain in wall time.
+disk tasks run on the event loop, which also waits for the threads that run the class. So the host's
+load does not change the counts. They omit the event loop itself, code in C and the kernel, so
+confirm a gain in wall time.
 
 Usage: python benchmarks/bytecodes.py [--record] [--functions 20] [dict.set:64 ...]
 """

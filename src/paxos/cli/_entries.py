@@ -64,7 +64,7 @@ def _described_request(request: Request | str) -> dict[str, Any]:
 
 def _described_step(step: RecordStep) -> dict[str, object]:
     """The log has the effects of a call that ran once, but neither its name nor its arguments."""
-    changes = msgpack.decode(step.changes) if step.changes else []
+    changes: list[Any] = msgpack.decode(step.changes) if step.changes else []
     keys = {change[1][0] for change in changes} - {SCHEMA}
     names = sorted(str(msgpack.decode(key)) for key in keys)
     return {"outcome": step.verdict.name.lower(), "changed": names}

@@ -147,5 +147,6 @@ def _record_clocks(objects: Any, clocks: MajorityClock) -> list[bytes]:
     reading = clocks.read()
     if reading is None and objects.clock_reading is None:
         return []
-    call = type(objects).record_clocks.call(clocks.mark(), reading)
+    cls: Any = objects.__class__
+    call = cls.record_clocks.call(clocks.mark(), reading)
     return [encode_request(ClientRequest(None, 0, 0, OBJECTS_MARK + call.payload))]

@@ -48,7 +48,7 @@ class Attempt:
         """
         self._cluster = cluster
         self._original = cluster if original is None else original
-        self._holding = holding
+        self._holding: Holding = holding
         self._deadline = deadline
         self._backoff = backoff
         self._draft = TransactionBuffer()

@@ -303,7 +303,8 @@ class StateOrderedDict(_PosingDict):
 
     def __new__(cls, /, *items: Any, **named: Any) -> Any:
         """Return a plain `OrderedDict`, for functions that copy with `type(value)(items)`."""
-        return OrderedDict(*items, **named)
+        plain: Any = OrderedDict
+        return plain(*items, **named)
 
     @property  # type: ignore[misc]  # `isinstance` reads it
     def __class__(self) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride] - for `isinstance`
