@@ -160,9 +160,14 @@ def test_every_timer_belongs_to_a_lease_a_key_or_a_delayed_item(seed: int) -> No
         objects.apply(call.payload)
         indexed = [(kind, name, key) for name, it in objects.timers_of.items() for kind, key in it]
         assert sorted(indexed) == [timer for timer in timers_in(objects) if timer[0] != "lease"]
+        held = {timer: it for lane in objects.held_timers.values() for timer, it in lane.items()}
         for kind, name, key in indexed:
-            stored = objects.objects[name]
-            assert key in (stored.entries if kind == "key" else stored.delayed)
+            if held.get((kind, name, key)) is None:
+                stored = objects.objects[name]
+                assert key in (stored.entries if kind == "key" else stored.delayed)
+            else:  # a hidden key is kept with its timer, and only there
+                assert kind == "key"
+                assert name not in objects.objects or key not in objects.objects[name].entries
 
 
 def test_the_clock_of_a_failed_node_raises_nothing() -> None:

@@ -246,9 +246,10 @@ def test_the_index_stays_consistent_and_survives_a_snapshot(seed: int) -> None:
         objects.apply(call.payload)
         assert objects.schedule == sorted(objects.buckets)
         assert all(objects.buckets.values())
-        assert sorted(it for at in objects.schedule for it in objects.buckets[at]) == sorted(
-            objects.deadlines
-        )
+        scheduled = [timer for at in objects.schedule for timer in objects.buckets[at]]
+        held = [timer for lane in objects.held_timers.values() for timer in lane]
+        assert sorted(scheduled + held) == sorted(objects.deadlines)
+        assert all(kind != "lease" for kind, _, _ in held)
         timers = [*objects.starting, *objects.deadlines]
         assert sorted(int(name) for kind, name, _ in timers if kind == "lease") == sorted(
             objects.leases

@@ -92,6 +92,7 @@ def test_a_queue_with_cancelled_items_behaves_like_a_list(
 ) -> None:
     monkeypatch.setattr(Objects, "page_items", 3)
     rng, objects, model, held = random.Random(seed), with_jobs(), [], {}
+    failures, backing_off = Counter(), []
     for number in range(1, 600):
         step = rng.choice(["put"] * 5 + ["cancel"] * 3 + ["pop", "take", "return"])
         if step == "put" or not model:
@@ -109,8 +110,15 @@ def test_a_queue_with_cancelled_items_behaves_like_a_list(
         elif held:
             claim = rng.choice([*held])
             objects.release(1, claim)
-            model.insert(0, held.pop(claim))
+            item = held.pop(claim)
+            failures[item] += 1
+            if failures[item] < 3:
+                model.insert(0, item)
+            else:
+                backing_off.append(item)
         assert [job.item for job in listed(objects)] == ready(objects) == model
+    elapse(objects, 2000)
+    model += backing_off
     assert [*iter(lambda: objects.pop_first(*JOBS), None)] == model
     assert objects.gaps == {}
 
