@@ -61,8 +61,8 @@ def corrections(program, old, new):
 
 
 def since(release):
-    names = [*RELEASES, NEXT_RELEASE]
-    return names[names.index(release) :]
+    names = [*RELEASES]
+    return [] if release == NEXT_RELEASE else names[names.index(release) :]
 
 
 def is_compatible(release, program, old, new):
