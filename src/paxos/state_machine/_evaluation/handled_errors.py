@@ -13,8 +13,11 @@ from typing import Any, Final
 
 from paxos.state_machine._evaluation.refusals import suspects
 
-_TOOLS: Final = (3, 2, 5)
-"""IDs of `sys.monitoring`, unreserved first. The runtime uses 4, and debuggers need 0 and 1."""
+_TOOLS: Final = (5, 3, 2)
+"""IDs of `sys.monitoring`, least used first, because the listener keeps its ID.
+
+Hypothesis needs 3, cProfile 2, the runtime 4, and debuggers and coverage tools 0 and 1.
+"""
 
 
 @cache
