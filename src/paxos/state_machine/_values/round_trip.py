@@ -13,7 +13,7 @@ from dataclasses import fields, is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from itertools import count
+from itertools import count, cycle
 from types import NoneType
 from typing import Any, Final, TypeAlias
 from uuid import UUID
@@ -329,15 +329,18 @@ def _pair_unordered(place: Place) -> list[tuple[Any, Any]]:
 
     # Some were converted. A wrong pair can only cause a refusal, because each pair is compared.
     encodings = [models.encode_part(item) for item in given]
-    decoded = {models.encode_part(item): item for item in place.decoded}
+    decoded: dict[bytes, list[Any]] = {}
+    for item in place.decoded:  # NaNs differ from each other, but share an encoding
+        decoded.setdefault(models.encode_part(item), []).append(item)
     if set(encodings) != decoded.keys():
         in_model = [models.encode_in_model(item) or b"" for item in given]
         if set(in_model) == decoded.keys():
             encodings = in_model
     if len(set(encodings)) != len(decoded):
         raise AlteredError(place, _CONTENT_REMEDY)
-    partners = dict(zip(sorted(set(encodings)), sorted(decoded), strict=True))
-    return [(item, decoded[partners[data]]) for item, data in zip(given, encodings, strict=True)]
+    groups = (cycle(decoded[data]) for data in sorted(decoded))
+    partners = dict(zip(sorted(set(encodings)), groups, strict=True))
+    return [(item, next(partners[data])) for item, data in zip(given, encodings, strict=True)]
 
 
 def _is_scalar_preserved(given: Any, decoded: Any) -> bool:
