@@ -58,7 +58,9 @@ async def restored(shop):
 
 
 @pytest.mark.parametrize("count", [1, 10], ids=["a commit", "a snapshot"])
-@pytest.mark.parametrize("step", ["pinned", "_copy", "Survivor", "merge", "write_backup"])
+@pytest.mark.parametrize(
+    "step", ["pinned", "_copy", "Survivor", "merge_across_seal", "write_backup"]
+)
 @with_threads
 async def test_a_node_may_write_before_any_step(tmp_path, monkeypatch, step, count):
     loop = asyncio.get_running_loop()
