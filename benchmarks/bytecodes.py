@@ -98,7 +98,7 @@ class DiskOnTheLoop(InlineDisk):
 
     @staticmethod
     def pacing_of_code(time_limit: float) -> Pacing:
-        return Pacing(patience=time_limit, turn=time_limit)
+        return Pacing(wait=time_limit, turn=time_limit)
 
     def _run(self) -> None:
         """End the thread immediately."""

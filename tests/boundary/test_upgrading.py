@@ -329,11 +329,11 @@ async def test_a_member_that_has_missed_old_calls_gets_the_sealed_state_instead(
 
 
 @in_event_loop
-async def test_an_empty_cluster_with_records_tells_classic_code_how_to_start_anew(old):
+async def test_an_empty_cluster_with_records_tells_classic_code_how_to_start_again(old):
     async with old("alone") as nodes:
         shutil.rmtree(nodes.root / "A")
         await nodes.start("A", Tally)
         await until(lambda: nodes.servers["A"].cluster_id)
         await nodes.stop("A")
-        with pytest.raises(MisuseError, match="create the cluster anew"):
+        with pytest.raises(MisuseError, match="create the cluster again"):
             await nodes.start("A", ClassicTally)

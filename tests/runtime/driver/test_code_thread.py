@@ -40,7 +40,7 @@ class Runner:
 
     def __init__(self, patience=0.0):
         self.done = asyncio.Queue()
-        self.thread = CodeThread("code", Pacing(patience), lambda *end: self.done.put_nowait(end))
+        self.thread = CodeThread("code", Pacing(wait), lambda *end: self.done.put_nowait(end))
 
     def __enter__(self):
         return self

@@ -129,7 +129,7 @@ class Crossing:
         """Handle a peer that has connected or left. It may have other code, or another state."""
         self._reports.pop(node_id, None)
         if self._ballot != NO_PROPOSAL:
-            self._ask_anew(now)
+            self._restart_asking(now)
 
     def advance(self, now: float, *, leads: bool) -> None:
         """Save the converted state, and do the leader's part."""
@@ -176,7 +176,7 @@ class Crossing:
         if ballot != self._ballot:
             self._start_over()
             self._ballot = ballot
-            self._ask_anew(now)
+            self._restart_asking(now)
         if now >= self.due:
             self._ask(now)
         if not self._backlog.is_applied() or self._switch.is_converting:
@@ -186,7 +186,7 @@ class Crossing:
         else:
             self._seal(now)
 
-    def _ask_anew(self, now: float) -> None:
+    def _restart_asking(self, now: float) -> None:
         self.due = now
         self._patient_until = now + self._machine.node.heartbeats.timeout
 

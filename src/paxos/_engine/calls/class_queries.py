@@ -212,7 +212,7 @@ class ClassQueries:
 
     def _send_signs(self, interval: float, now: float) -> None:
         pause = now - self._signs_at
-        if pause > interval:  # the whole process has stood still, which is not the query's fault
+        if pause > interval:  # the whole process has stalled, which is not the query's fault
             self._started_at = min(self._started_at + pause, now)
         self._signs_at = NEVER
         clients = {id(query.client): query.client for query in self._waiting_outside_queue()}

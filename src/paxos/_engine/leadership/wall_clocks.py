@@ -65,7 +65,7 @@ class WallClocks:
     def latest_times_of(self, peers: Iterable[str], now: float) -> list[float]:
         """Like `times_of`, but assume that each clock has jumped ahead along with this node's.
 
-        That is so after a suspension, during which the monotonic clock stands still.
+        That is so after a suspension, during which the monotonic clock stops.
         """
         own = self.own()
         times: list[float] = []
@@ -113,7 +113,7 @@ class MajorityClock:
         return int(own * 1000) if 0 < own < LATEST_TIME else 0, int(self._monotonic() * 1000)
 
     def is_recent(self, mark: Mark) -> bool:
-        """Whether this node has just made that mark. Either clock may have stood still since."""
+        """Whether this node has just made that mark. Either clock may have stopped since."""
         wall, monotonic = mark
         if not 0 <= self._monotonic() * 1000 - monotonic < MAX_RECORD_AGE:
             return False

@@ -1,4 +1,4 @@
-"""Revocations that outlast the workers that have heard of them."""
+"""Revocations that outlast the workers that have received them."""
 
 # Celery has no type annotations, and kombu has few.
 # mypy: disable-error-code="import-untyped, no-untyped-call"

@@ -38,7 +38,7 @@ WhenDone: TypeAlias = Callable[[CodeJob, BaseException | None], object]
 class Pacing(NamedTuple):
     """How an event loop shares its time with a job, in seconds."""
 
-    patience: float = 0.002
+    wait: float = 0.002
     """How long the event loop blocks."""
 
     turn: float = 0.02
@@ -219,7 +219,7 @@ class CodeThread:
             self._loop.call_soon_threadsafe(self._end_slow_job, worker, job)
 
         worker.begin(job)
-        if worker.wait(self._pacing.patience, wake):
+        if worker.wait(self._pacing.wait, wake):
             self._done(job, worker.error)
         else:
             self._slow_job = job

@@ -214,7 +214,7 @@ def _check_mode(replica: Replica[StateMachine], store: LogStore, cluster: Cluste
         raise MisuseError(
             "this cluster was created for a class that runs on its leader only, which this machine "
             f"does not. Start the node with that class, as in --with my.py:{store.machine}. Or, if "
-            "no node has any commands yet, create the cluster anew, with empty data directories"
+            "no node has any commands yet, create the cluster again, with empty data directories"
         )
 
 
