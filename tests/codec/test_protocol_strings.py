@@ -45,7 +45,7 @@ CONSTANTS = {
     "_engine.replication.link.PART": b"\1",
     "state_machine._calls.markers.ACKNOWLEDGMENT": b"\0acknowledge all differences",
     "state_machine._calls.markers.COMPARISON": b"\0compare all states",
-    "state_machine._fingerprints.checksums.OBJECTS": "the shared objects",
+    "state_machine._inspection.checksums.OBJECTS": "the shared objects",
     "log.entries.JOINED_SUFFIX": "-joined",
     "objects._node.combined.MARK": b"\xc1",
     "objects._machine.locks.QUEUE": "\0queue ",

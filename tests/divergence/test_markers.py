@@ -24,7 +24,7 @@ from paxos.log import Commands
 from paxos.runtime._recovery.checked_replay import CheckedReplay
 from paxos.state_machine import Replica, command
 from paxos.state_machine._calls.markers import COMPARISON
-from paxos.state_machine._fingerprints.checksums import (
+from paxos.state_machine._inspection.checksums import (
     DATABASE,
     Key,
     checksums_of,

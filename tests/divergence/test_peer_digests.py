@@ -18,7 +18,7 @@ from paxos._engine.divergence.record import Sample
 from paxos._engine.divergence.verdict import RESULTS, NodeHistory, QuorumVerdict, Run
 from paxos.messages import MAX_NUMBER
 from paxos.state_machine._calls.composite import OBJECTS
-from paxos.state_machine._fingerprints.checksums import Key
+from paxos.state_machine._inspection.checksums import Key
 
 SAME = bytes(8)
 OTHER = b"another!"

@@ -30,7 +30,7 @@ from paxos.state_machine import (
     UnknownCommandError,
     command,
 )
-from paxos.state_machine._fingerprints.type_checksums import signature_of
+from paxos.state_machine._inspection.type_checksums import signature_of
 from runtime.event_loop import in_event_loop
 
 T = TypeVar("T")

@@ -35,7 +35,7 @@ from paxos._engine.divergence.rewrites import Refusing
 from paxos.objects import with_objects
 from paxos.state_machine import CommandError, Outbox, command
 from paxos.state_machine._calls.composite import OBJECTS, OWN
-from paxos.state_machine._fingerprints.checksums import DATABASE, checksums_of
+from paxos.state_machine._inspection.checksums import DATABASE, checksums_of
 from paxos.state_machine._trust import Doubt
 
 OTHER = Till.ignore.call(b"")

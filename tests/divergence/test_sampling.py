@@ -14,7 +14,7 @@ from paxos._engine.pacing.budget import stopped_clock
 from paxos.state_machine import Replica
 from paxos.state_machine._calls.composite import OBJECTS, OWN
 from paxos.state_machine._disk.stored import durable_receipts
-from paxos.state_machine._fingerprints.checksums import checksums_of
+from paxos.state_machine._inspection.checksums import checksums_of
 from paxos.state_machine._replica.executor import SLOW
 from paxos.state_machine._trust import Doubt
 

@@ -19,7 +19,7 @@ from paxos.state_machine import (
 )
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.storage import Place
-from paxos.state_machine._fingerprints.checksums import Checksummer, checksums_of
+from paxos.state_machine._inspection.checksums import Checksummer, checksums_of
 from paxos.state_machine._typed.versions import version_of
 
 

@@ -23,9 +23,9 @@ from paxos.runtime._try_deploy.trial_verdict import Evidence, Pair, judge
 from paxos.state_machine import CommandError, Replica, command
 from paxos.state_machine._calls.composite import OBJECTS
 from paxos.state_machine._disk import stored
-from paxos.state_machine._fingerprints.checksums import Key
 from paxos.state_machine._fingerprints.command_code import ANY_COMMAND
 from paxos.state_machine._fingerprints.interface import Aspect, MemberKind, Part
+from paxos.state_machine._inspection.checksums import Key
 from paxos.state_machine._replica.tracing import RunningCall
 from paxos.state_machine._typed.versions import OBJECTS_MARK
 

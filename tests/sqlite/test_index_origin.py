@@ -12,7 +12,7 @@ from paxos.runtime._recovery.repair import repair
 from paxos.sqlite import _index_origin, export_backup, import_database
 from paxos.sqlite._files import current_in
 from paxos.state_machine import MachineError
-from paxos.state_machine._fingerprints.checksums import checksums_of
+from paxos.state_machine._inspection.checksums import checksums_of
 from runtime.event_loop import in_real_time
 from sqlite.node import Node, replica_at
 from sqlite.shop import open_shop

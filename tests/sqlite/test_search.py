@@ -14,7 +14,7 @@ from paxos.sqlite import export_backup, import_database
 from paxos.state_machine import CommandError, MachineError, Replica
 from paxos.state_machine._disk.machine import receipts_of
 from paxos.state_machine._disk.migrations import scripted_storage_of, try_migrations
-from paxos.state_machine._fingerprints.checksums import checksums_of
+from paxos.state_machine._inspection.checksums import checksums_of
 from paxos.testing import LocalCluster
 from sqlite.solo import App, Solo, app
 from state_machine.replicas import run

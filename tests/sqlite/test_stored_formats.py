@@ -10,7 +10,7 @@ from paxos.objects import join, with_objects
 from paxos.runtime import restore
 from paxos.runtime._recovery.earlier_database import files_to_keep, keep_database
 from paxos.runtime._try_deploy.trial import try_deploy
-from paxos.state_machine._fingerprints.checksums import Key, checksums_of
+from paxos.state_machine._inspection.checksums import Key, checksums_of
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import log_loopback
 from sqlite.released_log import effects

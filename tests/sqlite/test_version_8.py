@@ -10,7 +10,7 @@ from paxos.runtime import restore
 from paxos.runtime._try_deploy.trial import try_deploy
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import command, query
-from paxos.state_machine._fingerprints.checksums import DATABASE, Key, checksums_of
+from paxos.state_machine._inspection.checksums import DATABASE, Key, checksums_of
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import log_loopback
 from sqlite.test_stored_formats import FIXTURES, unpack_node

@@ -14,7 +14,7 @@ from paxos.runtime._data_dir.inspect import LogInspection
 from paxos.state_machine._calls.sessions import ClientRequest, RecordPart, Request, decode_requests
 from paxos.state_machine._evaluation.schema import SCHEMA
 from paxos.state_machine._fenced_calls import without_fences
-from paxos.state_machine._fingerprints.logged_calls import typed_name_of
+from paxos.state_machine._inspection.logged_calls import typed_name_of
 from paxos.state_machine._once.records import RecordStep, decode_record
 from paxos.state_machine._typed.versions import OBJECTS_MARK
 

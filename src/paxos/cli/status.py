@@ -46,7 +46,7 @@ from paxos.runtime._decision import client
 from paxos.runtime._errors import OtherNodeError
 from paxos.runtime._message_network.settings import on_network
 from paxos.runtime._sockets.dial import CONNECT_TIMEOUT
-from paxos.state_machine._fingerprints.checksums import differing_names
+from paxos.state_machine._inspection.checksums import differing_names
 from paxos.state_machine._typed.versions import parts_of
 
 T = TypeVar("T")

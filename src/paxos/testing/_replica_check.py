@@ -24,14 +24,14 @@ from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.journals import incidents_of
 from paxos.state_machine._calls.sessions import Outcome
 from paxos.state_machine._classes.application import StateMachine
-from paxos.state_machine._fingerprints.checksums import (
+from paxos.state_machine._incidents import describe_drop
+from paxos.state_machine._inspection.checksums import (
     Checksummer,
     Checksums,
     checksums_of,
     differing_names,
 )
-from paxos.state_machine._fingerprints.logged_calls import calls_in, name_of_call
-from paxos.state_machine._incidents import describe_drop
+from paxos.state_machine._inspection.logged_calls import calls_in, name_of_call
 from paxos.state_machine._replica.executor import ReplicaObserver
 from paxos.state_machine._replica.replica import (
     Replica,

@@ -21,7 +21,7 @@ from itertools import pairwise
 from unittest.mock import patch
 
 from paxos._engine.divergence.observer import Observer
-from paxos.state_machine._fingerprints.logged_calls import calls_in
+from paxos.state_machine._inspection.logged_calls import calls_in
 
 RESULT_SECONDS = 0.3
 """A node has recorded a result this long after the call."""

@@ -109,7 +109,7 @@ THRESHOLDS = {
         "state_machine._tree.chunks.CHUNK_BYTES": 700,
     },
     "small_steps": {
-        "state_machine._fingerprints.checksums.STEP_BYTES": 50,
+        "state_machine._inspection.checksums.STEP_BYTES": 50,
         "sqlite._guard.BRIEF_STEPS": 50,
     },
     "small_headroom": {

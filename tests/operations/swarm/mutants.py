@@ -35,7 +35,7 @@ from paxos.sqlite import _files, _guard, _lint, _rows, _storage
 from paxos.sqlite._guard import Guard
 from paxos.state_machine._disk.receipts import Receipts
 from paxos.state_machine._evaluation.evaluator import Evaluator
-from paxos.state_machine._fingerprints import checksums as _checksums
+from paxos.state_machine._inspection import checksums as _checksums
 from paxos.state_machine._tree.tree import Tree
 from paxos.state_machine._typed.item_index import ItemIndex
 from paxos.state_machine._typed.undo import Journal

@@ -27,7 +27,7 @@ from paxos.state_machine import (
 from paxos.state_machine._calls.activation import note_needed_version
 from paxos.state_machine._classes.calls import decode_call, encode_result, named
 from paxos.state_machine._classes.methods import traits_of
-from paxos.state_machine._fingerprints.logged_calls import name_of_call
+from paxos.state_machine._inspection.logged_calls import name_of_call
 
 
 class Loose(Struct):

@@ -14,7 +14,7 @@ from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import CommandError, StateMachine, TypedStateMachine, command, query
 from paxos.state_machine._calls.composite import OWN
 from paxos.state_machine._calls.sessions import ClientRequest, OpenSession, encode_request
-from paxos.state_machine._fingerprints.checksums import Checksummer
+from paxos.state_machine._inspection.checksums import Checksummer
 from paxos.state_machine._replica.replica import Replica
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import log_loopback

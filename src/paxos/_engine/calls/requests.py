@@ -209,6 +209,11 @@ class PendingRequests(WaitingClients):
             return min(self.class_queries.due, self.polls.due)
         return self.polls.due if self.polls.is_in_use else NEVER
 
+    @property
+    def is_leading(self) -> bool:
+        """Only then does the node answer commands."""
+        return self.terms.is_leading
+
     def _awaits_confirmation(self) -> bool:
         _, entry = self._unapplied[0]
         return awaits_confirmation(self.replica.machine, entry)

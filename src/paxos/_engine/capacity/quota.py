@@ -17,7 +17,7 @@ from paxos._wire.rpc import Submit
 from paxos.messages import Proposal
 from paxos.state_machine._calls.composite import Composite, Usage
 from paxos.state_machine._calls.sessions import ClientRequest, decode_requests
-from paxos.state_machine._fingerprints.logged_calls import is_marked, marked_commands
+from paxos.state_machine._inspection.logged_calls import is_marked, marked_commands
 
 if TYPE_CHECKING:  # clients import this module, and must not load the replica
     from paxos._engine.calls.requests import PendingRequests

@@ -30,7 +30,7 @@ from paxos.codec._decoders import msgpack_decoder
 from paxos.messages import MAX_NUMBER, Name, Number
 from paxos.quorum import Quorums
 from paxos.state_machine._calls.composite import OBJECTS, OWN
-from paxos.state_machine._fingerprints.checksums import Checksums
+from paxos.state_machine._inspection.checksums import Checksums
 
 DIGEST_BYTES: Final = 8
 MAX_HISTORY: Final = 1 << 16

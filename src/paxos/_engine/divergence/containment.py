@@ -18,7 +18,7 @@ from paxos._engine.events import ReplaceState, ServiceInput, StepDown
 from paxos._engine.log_service import LogService
 from paxos.messages import MAX_NUMBER
 from paxos.quorum import Quorums
-from paxos.state_machine._fingerprints.checksums import part_names
+from paxos.state_machine._inspection.checksums import part_names
 from paxos.state_machine._trust import Doubt
 
 

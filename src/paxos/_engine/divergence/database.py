@@ -24,7 +24,7 @@ from paxos.quorum import Quorums
 from paxos.state_machine._calls.composite import OBJECTS, OWN
 from paxos.state_machine._disk.stored import is_ahead
 from paxos.state_machine._errors import MachineError
-from paxos.state_machine._fingerprints.checksums import DATABASE
+from paxos.state_machine._inspection.checksums import DATABASE
 from paxos.state_machine._replica.replica import is_at_rest
 
 SETTLING_TIME: Final = 2.0

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from paxos._engine.capacity.quota import mebibytes
 from paxos.messages import Number
-from paxos.state_machine._fingerprints.checksums import Checksums
+from paxos.state_machine._inspection.checksums import Checksums
 
 MAX_NAMES: Final = 5
 """How many commands are recorded."""

@@ -21,7 +21,7 @@ from paxos._engine.log_service import LogService
 from paxos.heartbeat import NEVER
 from paxos.state_machine._disk.stored import is_ahead
 from paxos.state_machine._errors import MachineError
-from paxos.state_machine._fingerprints.checksums import Checksummer
+from paxos.state_machine._inspection.checksums import Checksummer
 from paxos.state_machine._replica.replica import Replica, read_state, reads_beside_snapshots
 from paxos.state_machine._replica.snapshots import SnapshotStream
 

@@ -39,8 +39,8 @@ from paxos.heartbeat import NEVER
 from paxos.log.entries import Entry
 from paxos.quorum import Quorums
 from paxos.state_machine._disk.stored import durable_receipts
-from paxos.state_machine._fingerprints.checksums import part_names
-from paxos.state_machine._fingerprints.logged_calls import names_in
+from paxos.state_machine._inspection.checksums import part_names
+from paxos.state_machine._inspection.logged_calls import names_in
 from paxos.state_machine._replica.replica import is_at_rest
 from paxos.state_machine._replica.snapshots import MAX_COMPARED
 from paxos.state_machine._trust import Doubt

@@ -12,7 +12,7 @@ from paxos.log.entries import Commands, Entry
 from paxos.state_machine._calls.markers import ACKNOWLEDGMENT, COMPARISON
 from paxos.state_machine._calls.sessions import Outcome
 from paxos.state_machine._disk.stored import durable_receipts, has_run_commands
-from paxos.state_machine._fingerprints.checksums import Checksummer
+from paxos.state_machine._inspection.checksums import Checksummer
 from paxos.state_machine._replica.executor import ReplicaObserver
 from paxos.state_machine._replica.replica import (
     Replica,

@@ -19,9 +19,9 @@ from paxos._engine.divergence.findings import Difference
 from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder
 from paxos.state_machine._calls.sessions import SUCCESSES, Outcome, Verdict
-from paxos.state_machine._fingerprints.checksums import Checksums
 from paxos.state_machine._fingerprints.command_code import Fingerprints
 from paxos.state_machine._fingerprints.interface import Interface
+from paxos.state_machine._inspection.checksums import Checksums
 
 VERSION: Final = 1
 

@@ -17,7 +17,9 @@ from paxos.state_machine._calls.sessions import Migrate, Outcome, Verdict, decod
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk.stored import durable_receipts, has_run_commands, is_ahead
 from paxos.state_machine._errors import MachineError
-from paxos.state_machine._fingerprints.checksums import (
+from paxos.state_machine._fingerprints.command_code import checksum_of, fingerprints_of
+from paxos.state_machine._fingerprints.interface import interface_of
+from paxos.state_machine._inspection.checksums import (
     DATABASE,
     Checksums,
     checksums_of,
@@ -26,9 +28,7 @@ from paxos.state_machine._fingerprints.checksums import (
     meanings_of,
     part_names,
 )
-from paxos.state_machine._fingerprints.command_code import checksum_of, fingerprints_of
-from paxos.state_machine._fingerprints.interface import interface_of
-from paxos.state_machine._fingerprints.logged_calls import (
+from paxos.state_machine._inspection.logged_calls import (
     calls_in,
     may_decode,
     name_of_call,

@@ -10,7 +10,7 @@ from paxos.state_machine._calls.composite import components_of
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk.stored import disk_machine_in, is_ahead
 from paxos.state_machine._errors import MachineError
-from paxos.state_machine._fingerprints.checksums import Checksummer
+from paxos.state_machine._inspection.checksums import Checksummer
 from paxos.state_machine._replica.executor import SLOW
 from paxos.state_machine._replica.replica import Replica, is_at_rest
 

@@ -7,7 +7,7 @@ from paxos._engine.divergence.record import Sample
 from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._disk.stored import durable_receipts, is_ahead
-from paxos.state_machine._fingerprints.checksums import Checksummer
+from paxos.state_machine._inspection.checksums import Checksummer
 from paxos.state_machine._replica.replica import Replica
 
 MIN_STRIDE: Final = 1 << 14

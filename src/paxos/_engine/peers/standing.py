@@ -107,6 +107,7 @@ SERVING_RULES: Final[Mapping[Condition | Doubt, ServingRule]] = {
     Doubt.UNCHECKED: ServingRule(SERVE, SERVE, REDIRECT, REDIRECT, REDIRECT),
     # The quorum serves instead. The operator may still pick this side, and needs its snapshot then.
     Doubt.DIVERGED: ServingRule(REDIRECT, REDIRECT, REDIRECT, SERVE, SERVE),
+    Doubt.DAMAGED: ServingRule(REDIRECT, REDIRECT, REDIRECT, SERVE, SERVE),
     # Its state is right, but gets old. A backup may be the only way to save it.
     Doubt.NO_DIRECTORY: ServingRule(REDIRECT, REDIRECT, SERVE, REDIRECT, SERVE),
 }

@@ -14,7 +14,7 @@ from paxos.cli.status import ask_each, read_findings
 from paxos.errors import FaultError
 from paxos.runtime import Cluster, LogClient
 from paxos.runtime._errors import AccessDeniedError, RefusedError
-from paxos.state_machine._fingerprints.checksums import (
+from paxos.state_machine._inspection.checksums import (
     Checksums,
     differing_names,
     incomparable_names,

@@ -31,7 +31,7 @@ from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._disk.machine import DiskStateMachine
 from paxos.state_machine._errors import UnknownCommandError
 from paxos.state_machine._fenced_calls import split_fences
-from paxos.state_machine._fingerprints.logged_calls import may_decode, name_of_call
+from paxos.state_machine._inspection.logged_calls import may_decode, name_of_call
 from paxos.state_machine._typed.effects import effect_attributes, effects_of
 from paxos.state_machine._typed.undo import Changes
 from paxos.state_machine._typed.versions import (

@@ -37,7 +37,7 @@ from paxos.runtime._recovery.own_copy import forget_own_copy, is_own_copy, recor
 from paxos.state_machine._calls.composite import OWN, own_machine
 from paxos.state_machine._disk.stored import disk_machine_in, durable_receipts
 from paxos.state_machine._errors import MachineError
-from paxos.state_machine._fingerprints.checksums import Checksummer
+from paxos.state_machine._inspection.checksums import Checksummer
 from paxos.state_machine._replica.replica import Replica
 from paxos.state_machine._replica.snapshots import MAX_COMPARED, Description
 from paxos.store._disk_tasks import DiskTask, FinishSnapshot, InstallFetched

@@ -18,7 +18,7 @@ from paxos.state_machine._classes.mode import Mode
 from paxos.state_machine._errors import is_from_signal, words
 from paxos.state_machine._fenced_calls import is_for_objects
 from paxos.state_machine._fingerprints.command_code import ANY_COMMAND
-from paxos.state_machine._fingerprints.logged_calls import names_in
+from paxos.state_machine._inspection.logged_calls import names_in
 from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._once.switch import UPGRADE_ADVICE, SwitchError, is_own_active
 from paxos.state_machine._replica.executor import SWITCHES

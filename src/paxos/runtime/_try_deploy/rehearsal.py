@@ -19,8 +19,8 @@ from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk.stored import is_ahead
 from paxos.state_machine._errors import CommandError, words
 from paxos.state_machine._fenced_calls import is_for_objects
-from paxos.state_machine._fingerprints.checksums import Checksums, checksums_of
-from paxos.state_machine._fingerprints.logged_calls import commands_of, typed_name_of
+from paxos.state_machine._inspection.checksums import Checksums, checksums_of
+from paxos.state_machine._inspection.logged_calls import commands_of, typed_name_of
 from paxos.state_machine._replica.executor import is_crash
 from paxos.state_machine._replica.replica import Replica, executor_of
 from paxos.state_machine._replica.tracing import RunningCall, Tracer

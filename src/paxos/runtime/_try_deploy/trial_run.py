@@ -38,11 +38,11 @@ from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.migrations import try_migrations
 from paxos.state_machine._errors import MachineError
-from paxos.state_machine._fingerprints.checksums import Checksums, checksums_of, dropped_names
 from paxos.state_machine._fingerprints.command_code import Fingerprints, fingerprints_of
 from paxos.state_machine._fingerprints.interface import Interface, interface_of
-from paxos.state_machine._fingerprints.logged_calls import calls_in, commands_of
-from paxos.state_machine._fingerprints.type_checksums import signature_of
+from paxos.state_machine._inspection.checksums import Checksums, checksums_of, dropped_names
+from paxos.state_machine._inspection.logged_calls import calls_in, commands_of
+from paxos.state_machine._inspection.type_checksums import signature_of
 from paxos.state_machine._once.recorded import Recorded, recorded_of
 from paxos.state_machine._replica.replica import Make, Replica
 from paxos.state_machine._replica.tracing import Tracer

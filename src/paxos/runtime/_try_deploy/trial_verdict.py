@@ -9,7 +9,6 @@ from paxos._engine.divergence.record import RunRecord
 from paxos.runtime._try_deploy.rehearsal import UNTYPED, Ending, Rehearsal, Run
 from paxos.runtime._try_deploy.trial_run import JobReport, Stages
 from paxos.state_machine._calls.composite import OWN
-from paxos.state_machine._fingerprints.checksums import Checksums, differing_names
 from paxos.state_machine._fingerprints.command_code import (
     ANY_COMMAND,
     Fingerprints,
@@ -22,6 +21,7 @@ from paxos.state_machine._fingerprints.interface import (
     Part,
     edits_between,
 )
+from paxos.state_machine._inspection.checksums import Checksums, differing_names
 from paxos.state_machine._replica.tracing import RunningCall
 
 

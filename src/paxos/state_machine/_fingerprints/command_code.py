@@ -17,7 +17,7 @@ from paxos.state_machine._calls.composite import Composite, own_machine
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._classes.mode import why_not_classic
 from paxos.state_machine._fingerprints.definitions import Definitions
-from paxos.state_machine._fingerprints.logged_calls import commands_of
+from paxos.state_machine._inspection.logged_calls import commands_of
 from paxos.state_machine._source.user_code import UserCode
 
 Fingerprints: TypeAlias = dict[str, int]

@@ -25,9 +25,9 @@ from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._classes.mode import why_not_classic
 from paxos.state_machine._disk.machine import DiskStateMachine
-from paxos.state_machine._fingerprints.checksums import attributes_in
-from paxos.state_machine._fingerprints.logged_calls import commands_of
-from paxos.state_machine._fingerprints.type_checksums import meanings_in
+from paxos.state_machine._inspection.checksums import attributes_in
+from paxos.state_machine._inspection.logged_calls import commands_of
+from paxos.state_machine._inspection.type_checksums import meanings_in
 from paxos.state_machine._typed.effects import effect_attributes
 from paxos.state_machine._typed.versions import since_in
 

@@ -66,9 +66,9 @@ from paxos.state_machine._errors import (
     words,
 )
 from paxos.state_machine._fenced_calls import is_for_objects
-from paxos.state_machine._fingerprints.checksums import Checksummer
-from paxos.state_machine._fingerprints.logged_calls import name_of_call, why_slow
 from paxos.state_machine._incidents import FailedTimer, Incidents
+from paxos.state_machine._inspection.checksums import Checksummer
+from paxos.state_machine._inspection.logged_calls import name_of_call, why_slow
 from paxos.state_machine._once.applier import Applier, RecordListener
 from paxos.state_machine._once.recorded import CallAmongRecordsError, recorded_of
 from paxos.state_machine._once.switch import Switch, SwitchError, is_own_active

@@ -38,7 +38,7 @@ from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.storage import LOCAL_HEAD, Place
 from paxos.state_machine._errors import MachineError, is_from_signal, words
-from paxos.state_machine._fingerprints.checksums import (
+from paxos.state_machine._inspection.checksums import (
     Checksummer,
     finish_snapshot,
     has_own_snapshot,

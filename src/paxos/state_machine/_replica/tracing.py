@@ -5,7 +5,7 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from paxos.state_machine._fingerprints.logged_calls import typed_name_of
+from paxos.state_machine._inspection.logged_calls import typed_name_of
 
 
 class RunningCall(Struct, frozen=True, array_like=True, gc=False):

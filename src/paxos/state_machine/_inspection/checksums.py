@@ -30,7 +30,7 @@ from paxos.state_machine._disk.machine import DiskStateMachine
 from paxos.state_machine._disk.receipts import PARTIAL_HEAD
 from paxos.state_machine._disk.storage import LOCAL_HEAD
 from paxos.state_machine._errors import MachineError, is_from_signal, words
-from paxos.state_machine._fingerprints.type_checksums import meanings_in, schema_of
+from paxos.state_machine._inspection.type_checksums import meanings_in, schema_of
 from paxos.state_machine._typed.shapes import Shape
 from paxos.state_machine._typed.versions import OBJECTS_MARK
 

@@ -1,0 +1,1 @@
+"""Looks at states, types and logged calls, without running any command."""
