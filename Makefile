@@ -183,6 +183,10 @@ bench: $(DEV) ## run the benchmarks, and write docs/reference/performance.md (20
 	$(BIN)/python benchmarks/report.py .benchmarks/latest.json $(if $(ONLY),,docs/reference/performance.md) || status=$$?; \
 	exit $$status # report the results even if a benchmark fails
 
+.PHONY: tag
+tag: ## tag each release whose commit the changelog names
+	@$(PYTHON) tools/tag_releases.py
+
 ##@ Set up
 
 .PHONY: $(VENV)
