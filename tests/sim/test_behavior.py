@@ -6,6 +6,7 @@ from paxos._history.scenario_behavior import BEHAVIORS, CURRENT_BEHAVIOR, OVERRI
 from paxos.errors import MisuseError
 from paxos.objects._machine.machine import Objects
 from paxos.proof.scenario.header import parse_opening
+from paxos.proof.sim.player import play
 
 
 def features(options):
@@ -14,6 +15,21 @@ def features(options):
 
 def test_a_plain_first_line_has_none_of_the_later_features():
     assert not any(getattr(features(""), name) for name in OVERRIDES)
+
+
+def test_a_new_scenario_needs_no_option_for_the_features_of_a_real_server():
+    assert all(parse_opening("cluster multi-paxos A B C").features)
+
+
+def test_a_new_scenario_is_saved_with_its_row():
+    saved = str(parse_opening("cluster multi-paxos A B C window=2"))
+    assert saved == "cluster log A B C window=2 behavior=5"
+
+
+def test_a_new_scenario_answers_a_write():
+    played = play("cluster multi-paxos A B C\ntimeout A\nrun 1\nask A put tea hot\nrun 1\n")
+    assert "A answers put tea" in played.text
+    assert played.broken == []
 
 
 def test_the_current_row_has_every_feature():

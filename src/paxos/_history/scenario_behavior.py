@@ -54,5 +54,8 @@ BEHAVIORS[5] = BEHAVIORS[4]._replace(objects=9)
 CURRENT_BEHAVIOR = max(BEHAVIORS)
 """The row that has no stand-ins."""
 
+MULTI_PAXOS_BEHAVIOR = 5
+"""The default row of `cluster multi-paxos`. Saved scenarios omit it, so it must never change."""
+
 OVERRIDES = ("adaptive", "handshakes", "serial_changes", "fresh_pre_votes")
 """The features that also have an option of their own, because saved scenarios use it."""

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import fields
 from typing import Any, TypeAlias
 
-from paxos._history.scenario_behavior import OVERRIDES
+from paxos._history.scenario_behavior import MULTI_PAXOS_BEHAVIOR, OVERRIDES
 from paxos.errors import MisuseError
 from paxos.heartbeat import Timing
 from paxos.proof.scenario.cluster import ClusterModel, Kind
@@ -35,7 +35,9 @@ def parse_opening(line: str) -> ClusterModel | LogCluster:
         raise MisuseError(f"unknown kind of cluster {kind!r}: use one of {', '.join(_OPTIONS)}")
     given = _parse_options([word for word in words if "=" in word], _OPTIONS[kind])
     node_ids = tuple(map(parse_node_id, members))
-    if kind == "log":
+    if kind == "multi-paxos":
+        given.setdefault("behavior", MULTI_PAXOS_BEHAVIOR)
+    if kind in {"multi-paxos", "log"}:
         return LogCluster(node_ids, **given)
     timing = Timing(**{name: given.pop(name) for name in _OF_TIMING if name in given})
     is_abstract = given.pop("time", False)
@@ -90,5 +92,10 @@ _OF_A_LOG: Parsers = {
     **_numbers_of(LogCluster),
     **dict.fromkeys(OVERRIDES, parse_count),
 }
-_OPTIONS = {"node": _OF_ONE_DECISION, "heartbeat": _OF_ONE_DECISION, "log": _OF_A_LOG}
+_OPTIONS = {
+    "node": _OF_ONE_DECISION,
+    "heartbeat": _OF_ONE_DECISION,
+    "log": _OF_A_LOG,
+    "multi-paxos": _OF_A_LOG,
+}
 """The options of each kind of cluster."""
