@@ -16,10 +16,10 @@ def lazy_exports(package: str, *modules: str) -> Callable[[str], object]:
     def find(name: str) -> object:
         if name in namespace["__all__"]:
             for module in modules:
-                members = vars(import_module(f"{package}.{module}"))
-                if name in members:
+                submodule = import_module(f"{package}.{module}")
+                if name in vars(submodule):
                     # Cache it in the package, so that later lookups bypass `__getattr__`.
-                    return namespace.setdefault(name, members[name])
+                    return namespace.setdefault(name, getattr(submodule, name))
         may_be_submodule = name.isidentifier() and not name.startswith("__")
         if may_be_submodule and find_spec(f"{package}.{name}"):
             return import_module(f"{package}.{name}")

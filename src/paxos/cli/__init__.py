@@ -14,6 +14,8 @@ Exit codes: 0 on success; 1 on failure, with the reason on standard error; 2 for
 from __future__ import annotations
 
 import argparse
+import atexit
+import gc
 import io
 import logging
 import os
@@ -35,11 +37,10 @@ from paxos.cli.output import (
     Answer,
     InconclusiveError,
     Output,
-    discard_output,
     encode_json,
     write_line,
 )
-from paxos.cli.terminal import PrintableFormatter, with_indented_lines
+from paxos.cli.terminal import PrintableFormatter, discard_output, with_indented_lines
 from paxos.errors import PaxosError
 
 if TYPE_CHECKING:
@@ -59,6 +60,9 @@ _TEACHING = {
     "simulate",
 }
 """The modules whose commands print paragraphs. Others print lines that quote a cluster's data."""
+
+_OBJECTS_PER_COLLECTION = 100_000
+"""More objects than the imports of a command create."""
 
 
 def main(arguments: Sequence[str] | None = None, *, network: MessageNetwork | None = None) -> int:
@@ -80,7 +84,24 @@ def main(arguments: Sequence[str] | None = None, *, network: MessageNetwork | No
         parser.exit(MISUSED)
     if options.command == "node":
         return _run_node(options)
+    if arguments is None and network is None:
+        _start_quickly(options)
     return _run(options, Output(stderr=True))
+
+
+def _start_quickly(options: argparse.Namespace) -> None:
+    """Tune a process that exists only for this command, and so spends its time on imports."""
+    # The garbage collector would scan the modules, both during their import and at the exit.
+    gc.set_threshold(_OBJECTS_PER_COLLECTION)
+    atexit.register(gc.freeze)
+    # Not for a command that forks, or that runs a user's code, which may rely on eager imports.
+    if options.command == "objects":
+        sys.set_lazy_imports_filter(_is_own_module)
+        sys.set_lazy_imports("all")
+
+
+def _is_own_module(importer: str | None, _name: str, _from_list: object) -> bool:
+    return importer is not None and importer.startswith("paxos.")
 
 
 def _run_node(options: argparse.Namespace) -> int:

@@ -15,7 +15,7 @@ import msgspec
 from msgspec import ValidationError, msgpack
 
 from paxos.cli._machine_class import load_class
-from paxos.cli.client import read_log_cluster, run_request
+from paxos.cli._requests import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
 from paxos.cli.values import parse_json, utf8
 from paxos.codec._decoders import json_decoder

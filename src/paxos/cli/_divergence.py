@@ -10,8 +10,8 @@ from msgspec import to_builtins
 from paxos._engine.divergence.findings import EARLIER_STATE
 from paxos._wire import rpc
 from paxos.cli._release import run_in_process
+from paxos.cli._requests import read_log_cluster, run_request
 from paxos.cli._temporary import temporary_files
-from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, UNKNOWN, Answer, Output
 from paxos.cli.status import (
     Details,

@@ -8,8 +8,6 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
-from rich.console import Console
-
 from paxos._printable import printable
 from paxos.cli.output import Output
 from paxos.errors import MisuseError
@@ -22,7 +20,7 @@ _KIND: Final = re.compile(r"(?:#.*\n|\s)*+(<svg [^>]*class=\S+|\w+ *=?)")
 """How a file begins, apart from comments. The sign tells a cluster file from a scenario."""
 
 
-def write_text(path: Path | IO[bytes], text: str, out: Console) -> None:
+def write_text(path: Path | IO[bytes], text: str, out: Output) -> None:
     """Write a file and print its name. Raises `MisuseError` on failure."""
     if not isinstance(path, Path):
         if path.isatty():
@@ -63,7 +61,7 @@ def _looks_like(path: Path, text: str) -> bool:
 
 def write_diagrams(
     options: argparse.Namespace,
-    out: Console,
+    out: Output,
     cluster: AnyCluster,
     happenings: Iterable[TraceEvent],
     title: str,

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec import msgpack
 
-from paxos.cli.client import read_log_cluster, run_request
+from paxos.cli._requests import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output
 from paxos.cli.values import utf8
 from paxos.errors import MisuseError

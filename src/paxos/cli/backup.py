@@ -9,9 +9,10 @@ from typing import Any
 
 from paxos.cli._downtime import describe_overdue
 from paxos.cli._machine_class import load_for_node
+from paxos.cli._requests import cluster_of
 from paxos.cli._temporary import temporary_files
 from paxos.cli.output import OK, Answer, Output, name_of_file
-from paxos.cli.status import cluster_of, with_node_ids
+from paxos.cli.status import with_node_ids
 from paxos.errors import MisuseError
 from paxos.runtime._backup.create import create_backup, machine_in, rescue
 from paxos.runtime._backup.format import (

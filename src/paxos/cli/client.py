@@ -3,7 +3,7 @@
 import argparse
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -17,6 +17,7 @@ from paxos._engine.peers.rules import Pair, Relation, relation_of
 from paxos._engine.peers.succession import PeerStatus
 from paxos._engine.reports.advice import NEEDS_QUORUM, TWO_MEMBERS
 from paxos._wire.rpc import LogStatus
+from paxos.cli._requests import cluster_of, read_log_cluster, run_request
 from paxos.cli.key_values import all_keys
 from paxos.cli.output import (
     FAILED,
@@ -31,7 +32,6 @@ from paxos.cli.output import (
 from paxos.cli.status import (
     NoStatus,
     ask_each,
-    cluster_of,
     find_newest,
     statuses_of,
     unreachable,
@@ -71,18 +71,6 @@ MIN_ATTEMPT_SECONDS = 0.5
 """The minimum timeout of an attempt, so that a busy leader's refusal still arrives."""
 
 OBJECTS_HINT = "`paxos get` shows only what `paxos put` has stored: see also `paxos objects`"
-
-
-def run_request(request: Coroutine[object, None, R]) -> R:
-    """Run a request to completion. Raises `InconclusiveError` if its outcome is unknown."""
-    try:
-        return asyncio.run(request)
-    except KeyboardInterrupt:
-        raise InconclusiveError("interrupted: the request may still take effect") from None
-    except ChangePendingError as fault:
-        raise InconclusiveError(str(fault)) from fault
-    except UnknownOutcomeError as fault:
-        raise InconclusiveError(f"the outcome is unknown: {fault}") from fault
 
 
 # One decision.
@@ -218,16 +206,6 @@ def _ask_log(options: argparse.Namespace, ask: Callable[[LogClient], Awaitable[R
             "this cluster does not run the key-value state machine of `paxos node`, which `paxos "
             f"{options.command}` needs: use `paxos objects`, or `connect` of paxos.objects"
         ) from error
-
-
-def read_log_cluster(options: argparse.Namespace) -> Cluster:
-    """Like `cluster_of`, but raise `MisuseError` unless the cluster runs a log."""
-    cluster = cluster_of(options)
-    if not cluster.is_log:
-        raise MisuseError(
-            f"{cluster.source} describes a single-decision cluster, not a log: use `paxos decide`"
-        )
-    return cluster
 
 
 # Membership.

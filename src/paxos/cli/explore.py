@@ -84,7 +84,7 @@ def explore(options: argparse.Namespace, out: Output) -> Answer:
     has_default_limit = len(searches) > 1 and options.max_states is None
     if has_default_limit:
         options.max_states = MAX_STATES_PER_SEARCH
-    with ProgressLine(out) as progress_line:
+    with ProgressLine(out.console) as progress_line:
         only_invariant = _invariant_to_break(options, rule) if rule else None
         watch = watch_search(options, progress_line)
         plan = SearchPlan(only_invariant, symmetry=not options.no_symmetry, watch=watch)
@@ -377,7 +377,7 @@ def _count(options: argparse.Namespace, out: Output, rule: Rule | None) -> Answe
     With a rule, count again without it: a different count shows that the behavior differs.
     """
     bounds = specification_bounds(options)
-    with ProgressLine(out) as progress_line:
+    with ProgressLine(out.console) as progress_line:
         watch = watch_search(options, progress_line)
         reference = specification(bounds, watch)
         # `distinct` counts states of the specification, and `states` those of our classes.

@@ -13,7 +13,7 @@ from typing import NoReturn
 
 from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT
 from paxos._engine.pacing.timeouts import stretched
-from paxos.cli.client import read_log_cluster, run_request
+from paxos.cli._requests import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
 from paxos.cli.periods import AlreadyClaimedError, Period
 from paxos.cli.supervisor import Supervisor, caller_environment, fatal_signals

@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from types import TracebackType
 from typing import Any
 
+import paxos.cli._console  # noqa: F401  # pyright: ignore[reportUnusedImport] - see `node_output`
 from paxos._printable import EscapedMessage
 from paxos.cli.output import Output
 from paxos.cli.terminal import PrintableFormatter
@@ -48,7 +49,10 @@ class LoggedOutput(Output):
 
 @contextmanager
 def node_output(form: str) -> Generator[Output]:
-    """Keep the reader of the output from blocking the node. Yield where its last error goes."""
+    """Keep the reader of the output from blocking the node. Yield where its last error goes.
+
+    The console is already imported, because that error may be a lack of memory or descriptors.
+    """
     write_output_in_background(_formatter(form))
     try:
         yield LoggedOutput(logging.ERROR) if form == "json" else Output(stderr=True)

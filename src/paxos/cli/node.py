@@ -189,7 +189,7 @@ def _print(out: Output, text: str) -> None:
     try:
         out.print(text)
     except OSError:
-        out.on_broken_pipe()
+        out.console.on_broken_pipe()
 
 
 # Inspecting.

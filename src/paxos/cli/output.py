@@ -2,26 +2,26 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["paxos.cli._console", "rich.live", "rich.text"]  # Rich is slow to import
+
 import json
 import os
 import signal
 import sys
 import textwrap
 from collections.abc import Iterable
+from functools import cached_property
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, TypeAlias
+from typing import IO, Any, TypeAlias
 
 import msgspec
-from rich.console import Console, ConsoleOptions, RenderableType
 from rich.live import Live
-from rich.segment import Segment
 from rich.text import Text
 
 from paxos._printable import CONTROL, one_line, printable
+from paxos.cli._console import PlainConsole
+from paxos.cli.terminal import discard_output
 from paxos.errors import FaultError, MisuseError
-
-if TYPE_CHECKING:
-    pass
 
 OK = 0
 FAILED = 1
@@ -35,51 +35,39 @@ Answer: TypeAlias = tuple[int, dict[str, Any] | list[Any] | None]
 """
 
 
-WIDTH_IN_A_PIPE = 80
-"""The line width of tables and prose when the output is not a terminal."""
-
-
 class InconclusiveError(FaultError):
     """The command's outcome is unknown. It exits with `UNKNOWN`."""
 
 
-class Output(Console):
-    """A console without markup, emoji codes or highlighting. It escapes control characters."""
+class Output:
+    """Prints a command's text. Many commands print none, so the console is created on first use."""
 
     def __init__(
         self, *, stderr: bool = False, quiet: bool = False, keeps_newlines: bool = True
     ) -> None:
         """Without `keeps_newlines`, each string is printed on one line, whatever it quotes."""
+        self.quiet = quiet
+        self._stderr = stderr
         self._keeps_newlines = keeps_newlines
-        super().__init__(
-            stderr=stderr, quiet=quiet, soft_wrap=True, highlight=False, markup=False, emoji=False
-        )
-        if not self.is_terminal:
-            self.width = WIDTH_IN_A_PIPE
+
+    @cached_property
+    def console(self) -> PlainConsole:
+        """The console that prints."""
+        return PlainConsole(stderr=self._stderr, quiet=self.quiet)
 
     def print(self, *objects: Any, **options: Any) -> None:
         """Print these objects."""
+        if self.quiet:
+            return
         if not self._keeps_newlines:
             objects = tuple(one_line(each) if isinstance(each, str) else each for each in objects)
-        super().print(*objects, **options)
-
-    def render(
-        self, renderable: RenderableType, options: ConsoleOptions | None = None
-    ) -> Iterable[Segment]:
-        """Escape control characters. All printed output passes through here."""
-        for segment in super().render(renderable, options):
-            yield segment if segment.control else Segment(printable(segment.text), segment.style)
-
-    def on_broken_pipe(self) -> None:
-        """Discard further output: a closed pipe must not stop a node."""
-        discard_output()
-        self.quiet = True
+        self.console.print(*objects, **options)
 
     def print_wrapped(self, text: str, label: str = "", style: str = "") -> None:
         """Print text wrapped to the screen's width, after a label in the given style."""
         wrapped = textwrap.fill(
             text,
-            max(self.width, len(label) + 20),
+            max(self.console.width, len(label) + 20),
             initial_indent=label,
             subsequent_indent=" " * len(label),
             break_long_words=False,
@@ -111,15 +99,6 @@ def stop_if_killed(live: Live) -> None:
         number = getattr(signal, name, None)
         if number is not None and signal.getsignal(number) is signal.SIG_DFL:  # not under nohup
             signal.signal(number, on_signal)
-
-
-def discard_output() -> None:
-    """Redirect standard output to the null device."""
-    if getattr(sys, "stdout", None) is None:  # it was closed
-        return
-    devnull = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(devnull, sys.stdout.fileno())
-    os.close(devnull)
 
 
 def write_line(text: str, keep: str = "") -> bool:
@@ -182,7 +161,7 @@ def name_of_file(file: Path | IO[bytes]) -> str:
     return str(file) if isinstance(file, Path) else "-"
 
 
-def print_transcript(text: str, out: Console) -> None:
+def print_transcript(text: str, out: Output) -> None:
     """Print a scenario transcript, or a diff of one, in color."""
     colors = {"#": "dim", "-": "red", "+": "green", "@": "cyan"}
     for line in text.splitlines():

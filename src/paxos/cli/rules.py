@@ -45,7 +45,7 @@ def _ask(lesson: dict[str, Any], out: Output) -> None:
     out.print()
     right = f"{lesson['right'] + 1}"
     verdict = f"Answer: {right}. "
-    if not out.quiet and out.file.isatty() and sys.stdin.isatty():
+    if not out.quiet and out.console.file.isatty() and sys.stdin.isatty():
         given = _read_answer(len(lesson["answers"]), out)
         if given:
             verdict = "Right. " if given == right else f"No, the answer is {right}. "
@@ -57,7 +57,7 @@ def _read_answer(count: int, out: Output) -> str:
     choices = [str(number) for number in range(1, count + 1)]
     while True:
         try:
-            given = out.input(f"Your answer (1 to {count}, or Enter to see it): ").strip()
+            given = out.console.input(f"Your answer (1 to {count}, or Enter to see it): ").strip()
         except EOFError:
             out.print()
             return ""

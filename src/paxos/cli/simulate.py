@@ -137,7 +137,7 @@ def _run_many(options: argparse.Namespace, config: SimOptions, out: Output) -> A
         failures = plural(len(summary.failures), "failure")
         line.update(lambda: f"{runs}, {rate:,.0f} effects per second, {failures}")
 
-    with workers as (executor, worker_count), ProgressLine(out) as line:
+    with workers as (executor, worker_count), ProgressLine(out.console) as line:
         summary = run_campaign(
             config,
             seeds,

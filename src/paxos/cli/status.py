@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from itertools import combinations
 from typing import TypeAlias, TypeVar
 
@@ -29,22 +28,18 @@ from paxos.cli._status.trust import authority_problems, read_trust
 from paxos.cli.output import json_value
 from paxos.codec._decision import UNREADABLE, MalformedError
 from paxos.codec._decoders import msgpack_decoder
-from paxos.errors import FaultError, MisuseError, PaxosError
+from paxos.errors import FaultError, PaxosError
 from paxos.runtime import (
     Address,
     Cluster,
     LogClient,
     RefusedError,
-    TLSFiles,
     UnreachableError,
-    find_cluster,
     log_status,
 )
 from paxos.runtime._client.inquiries import ask_metrics, inquire
-from paxos.runtime._config.cluster_url import find_settings
 from paxos.runtime._decision import client
 from paxos.runtime._errors import OtherNodeError
-from paxos.runtime._message_network.settings import on_network
 from paxos.runtime._sockets.dial import CONNECT_TIMEOUT
 from paxos.state_machine._inspection.checksums import differing_names
 from paxos.state_machine._typed.versions import parts_of
@@ -87,28 +82,6 @@ class Details:
     def load(self) -> Load | None:
         """What the metrics say about the node's load."""
         return None if self.metrics is None else self.metrics.load
-
-
-def cluster_of(options: argparse.Namespace) -> Cluster:
-    """Return the settings with which a command reaches its cluster."""
-    return on_network(_settings_of(options), options.message_network)
-
-
-def _settings_of(options: argparse.Namespace) -> Cluster:
-    """Read the cluster's URL or file. Certificates on the command line take precedence."""
-    given = {"authority": options.cacert, "certificate": options.cert, "key": options.private_key}
-    if not any(given.values()):
-        return find_cluster(options.cluster)
-    cluster = find_settings(options.cluster)
-    files = {} if cluster.tls is None else asdict(cluster.tls)
-    for name, path in given.items():
-        if path is not None:
-            files[name] = path
-    if len(files) < len(given):
-        raise MisuseError(
-            "without [tls] in the cluster file, give all of --cacert, --cert and --private-key"
-        )
-    return replace(cluster, tls=TLSFiles(**files))
 
 
 def with_node_ids(cluster: Cluster) -> Cluster:

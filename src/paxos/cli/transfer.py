@@ -3,7 +3,7 @@
 import argparse
 import asyncio
 
-from paxos.cli.client import read_log_cluster, run_request
+from paxos.cli._requests import read_log_cluster, run_request
 from paxos.cli.output import OK, Answer, InconclusiveError, Output
 from paxos.runtime import Cluster, LogClient
 

@@ -13,6 +13,7 @@ from paxos._engine.decision_service import Status
 from paxos._engine.divergence.findings import Findings
 from paxos._wire.reports import ClassReport, NodeMetrics
 from paxos._wire.rpc import LogStatus
+from paxos.cli._requests import cluster_of
 from paxos.cli._status.comparison import (
     Members,
     StalledError,
@@ -35,7 +36,6 @@ from paxos.cli.status import (
     Details,
     NoStatus,
     access_in,
-    cluster_of,
     details_of,
     differing_copies,
     differing_states,
@@ -146,10 +146,10 @@ def _compare(before: _Report, out: Output) -> Answer:
 
 
 def _compare_with_progress(report: _Report, out: Output) -> Members:
-    with ProgressLine(out) as line:
+    with ProgressLine(out.console) as line:
 
         def show(progress: str) -> None:
-            if out.is_terminal:
+            if out.console.is_terminal:
                 line.update(lambda: f"comparing: {progress}")
 
         return asyncio.run(compare(report.cluster, report.leader, report.findings, show))
@@ -197,7 +197,7 @@ def _print_nodes(
 ) -> None:
     """Print a line for each node. On a terminal, the nodes of a log that answer get a table."""
     in_table: dict[str, LogStatus] = {}
-    if out.file.isatty():  # not `is_terminal`, which $FORCE_COLOR also sets for a script's pipe
+    if out.console.file.isatty():  # $FORCE_COLOR sets `is_terminal` for a script's pipe too
         in_table = {name: each for name, each in statuses.items() if isinstance(each, LogStatus)}
     if in_table:
         limit_width(out)

@@ -19,8 +19,8 @@ COLUMNS: Final = ("node", "role", "promised", *NUMERIC_COLUMNS)
 
 def limit_width(out: Output) -> None:
     """Wrap all further output, so that no line is wider than the table may be."""
-    out.width = min(out.width, MAX_WIDTH)
-    out.soft_wrap = False
+    out.console.width = min(out.console.width, MAX_WIDTH)
+    out.console.soft_wrap = False
 
 
 def print_table(logs: Mapping[str, LogStatus], details: Mapping[str, Details], out: Output) -> None:

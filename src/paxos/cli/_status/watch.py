@@ -107,8 +107,8 @@ def watch(cluster: Cluster, options: argparse.Namespace, out: Output) -> Answer:
     last: Sample | None = None
     code = OK
     screen = None
-    if out.is_terminal and not out.quiet:
-        screen = Live(console=out, auto_refresh=False)
+    if out.console.is_terminal and not out.quiet:
+        screen = Live(console=out.console, auto_refresh=False)
         stop_if_killed(screen)
     try:
         with screen or nullcontext():
