@@ -14,7 +14,9 @@ import pytest
 
 from cli.test_objects import Point, cluster, node, paxos
 from paxos import MisuseError
-from paxos.cli import dump, main
+from paxos.cli import _export, dump, main
+from paxos.cli._dump_format import Line, encode_lines, read_lines
+from paxos.objects._machine.machine import Objects
 
 __all__ = ["cluster", "node", "paxos"]
 
@@ -138,8 +140,8 @@ def test_the_dump_of_an_empty_cluster_loads(cluster, paxos, tmp_path, monkeypatc
 
 
 def dump_of(names):
-    lines = [dump.Line(name, "queue[int]", value=number) for number, name in enumerate(names)]
-    return list(dump._encode_lines(lines))
+    lines = [Line(name, "queue[int]", value=number) for number, name in enumerate(names)]
+    return b"".join(encode_lines(lines)).splitlines(keepends=True)
 
 
 @pytest.mark.parametrize("names", ["", "a", "abc", "aab", "abbbcc"])
@@ -156,7 +158,7 @@ def test_a_dump_that_is_cut_at_any_byte_is_refused(names):
     for length in range(1, len(whole)):
         for part in (whole[:length], whole + b"\n" + whole[:length]):
             with pytest.raises(MisuseError, match="Nothing was loaded"):
-                dump._read_lines(io.BytesIO(part), "dump")
+                read_lines(io.BytesIO(part), "dump")
 
 
 @pytest.mark.parametrize("names", ["abc", "aabc", "abbc", "abcc", "aabbcc"])
@@ -165,7 +167,7 @@ def test_any_objects_can_be_removed_from_a_dump_as_advised(names):
         texts = [text for text in dump_of(names) if json.loads(text)["name"] in kept]
         if "c" not in kept:
             texts = [text.replace(b"\t", b"") for text in texts]
-        assert len(dump._read_lines(texts, "dump")) == len(texts)
+        assert len(read_lines(io.BytesIO(b"".join(texts)), "dump")) == len(texts)
 
 
 def test_nothing_is_loaded_from_the_first_lines_of_a_dump(cluster, paxos, tmp_path):
@@ -319,13 +321,13 @@ def test_a_dump_is_one_point_in_the_log(cluster, paxos, tmp_path, monkeypatch):
     for account in accounts:
         account.add(50)
 
-    async def then_transfer(shared, read=dump._lines_of):
-        lines = await read(shared)
+    def then_transfer(*page, convert=_export._lines_of_small):
         accounts[0].add(-1)
         accounts[1].add(1)
-        return lines
+        return convert(*page)
 
-    monkeypatch.setattr(dump, "_lines_of", then_transfer)
+    monkeypatch.setattr(Objects, "page_items", 1)
+    monkeypatch.setattr(_export, "_lines_of_small", then_transfer)
     paxos("dump", str(tmp_path / "dump"))
     lines = (tmp_path / "dump").read_text().splitlines()
     assert sum(json.loads(line)["value"] for line in lines) == 100

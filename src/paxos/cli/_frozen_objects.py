@@ -37,7 +37,8 @@ class FrozenObjects(ObjectClient):
 
     def kinds(self) -> dict[str, str]:
         """Return the type of each object, sorted by name."""
-        return {name: stored.kind for name, stored in sorted(self._objects.objects.items())}
+        objects = self._objects.objects
+        return {name: objects[name].kind for name in sorted(objects)}
 
     async def read(self, call: Call[R], *, stale: bool = False) -> R:
         """Run a query on the snapshot."""

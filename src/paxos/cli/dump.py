@@ -6,33 +6,35 @@ import argparse
 import os
 import shutil
 import stat
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable
 from contextlib import nullcontext, suppress
 from pathlib import Path
-from typing import IO, Annotated, Any, Final, NamedTuple
+from typing import IO, Any, Final, NamedTuple
 
 import msgspec
-from msgspec import UNSET, Meta, Struct, UnsetType, json, msgpack
+from msgspec import UNSET, UnsetType, msgpack
 
+from paxos.cli._dump_format import (
+    REMOVE_MARKS,
+    Line,
+    encode_lines,
+    for_terminal,
+    invalid_line,
+    read_lines,
+)
+from paxos.cli._export import read_all
 from paxos.cli._files import keep_aside
-from paxos.cli._frozen_objects import FrozenObjects
-from paxos.cli.client import read_log_cluster, run_request
+from paxos.cli._requests import read_log_cluster, run_request
 from paxos.cli.objects import Untyped
 from paxos.cli.output import OK, Answer, Output, name_of_file
 from paxos.codec._decision import UNREADABLE
-from paxos.codec._decoders import json_decoder, msgpack_decoder
+from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError, PaxosError
-from paxos.objects import AccessDeniedError, CommandError, ObjectCluster, connect
-from paxos.objects._client.client import ObjectClient
+from paxos.objects import ObjectCluster, connect
 from paxos.objects._containers.base import first_that_fit
-from paxos.objects._machine.keys import THERE, TRANSIENT
+from paxos.objects._machine.keys import THERE
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.state import LARGEST, ONLY
-from paxos.objects._queues.job_list import read_jobs
-from paxos.runtime import Cluster
 from paxos.runtime._backup.format import sync_directory
-from paxos.runtime._client.inquiries import ask_applied_below
 from paxos.runtime._process.private_files import for_owner_only
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._typed.durations import milliseconds
@@ -48,41 +50,6 @@ FIELDS: Final = {
 }
 """The required and the optional fields of an entry, for each sort of object."""
 
-ATTEMPTS: Final = 10
-"""How often a client that may take no snapshot tries to read between two entries of the log."""
-
-
-class Line(Struct, omit_defaults=True, forbid_unknown_fields=True):
-    """One entry of an object, or an empty object.
-
-    A key or value that JSON cannot express exactly is in the field for MessagePack instead.
-    """
-
-    name: str
-    type: str
-    key: Any = UNSET
-    key_msgpack: bytes | UnsetType = UNSET
-    value: Any = UNSET
-    value_msgpack: bytes | UnsetType = UNSET
-    ttl: float | None = None
-    delay: float | None = None
-    attempts: Annotated[int, Meta(ge=0, lt=LARGEST)] = 0
-
-
-START_MARK: Final = b"\t \t}"
-END_MARK: Final = b"\t\t\t}"
-"""How the first and the last line of a dump end, so that `load` can tell if it was cut short.
-
-The marks are whitespace, because scripts expect an entry in each line. They precede the brace,
-so that a line that is cut before its mark is invalid.
-"""
-
-REMOVE_MARKS: Final = r"filter the dump through `tr -d '\t'`"
-"""The advice for an edited dump. Without its last object, it is the same as a truncated one."""
-
-UTF16_STARTS: Final = (BOM_UTF16_LE, BOM_UTF16_BE, "{".encode("utf-16-le"), "{".encode("utf-16-be"))
-"""How a dump begins in UTF-16, with or without a byte order mark."""
-
 
 class Write(NamedTuple):
     """The command that loads a line, and the plain write whose size counts against the limit."""
@@ -94,14 +61,15 @@ class Write(NamedTuple):
 def dump(options: argparse.Namespace, out: Output) -> Answer:
     """Write the contents of all objects to a file."""
     settings = read_log_cluster(options)
-    lines = run_request(_read(settings, options.timeout))  # first: an outage must leave no file
-    encoded_lines = _encode_lines(lines)
+    # Read first, because an outage must leave no file.
+    lines = run_request(read_all(settings, options.timeout))
+    encoded_lines = encode_lines(lines)
     if _is_replaceable(options.file):
         path = options.file.resolve()
         _replace_file(path, encoded_lines, keeps_old=_must_keep(path, lines))
     else:
         with _opened(options.file, "wb") as file:
-            file.writelines(encoded_lines)
+            file.writelines(map(for_terminal, encoded_lines) if file.isatty() else encoded_lines)
             file.flush()
     count = len({line.name for line in lines})
     out.print(f"Wrote {count} objects to {name_of_file(options.file)}")
@@ -111,7 +79,7 @@ def dump(options: argparse.Namespace, out: Output) -> Answer:
 def load(options: argparse.Namespace, out: Output) -> Answer:
     """Create the objects of a dump. Nothing is written if it is invalid, or if one exists."""
     with _opened(options.file, "rb") as file:
-        lines = _read_lines(file, name_of_file(options.file))
+        lines = read_lines(file, name_of_file(options.file))
         if not lines and not _is_regular(file):
             raise MisuseError(
                 f"{name_of_file(options.file)} is empty, so the command that wrote it may have "
@@ -124,8 +92,8 @@ def load(options: argparse.Namespace, out: Output) -> Answer:
             for info in await cluster.list_objects():
                 if info.name in names:
                     raise MisuseError(
-                        f"the object {info.name!r} exists, so nothing was loaded: delete it with "
-                        "`paxos objects delete --all`, or remove its lines from the dump and "
+                        f"the object {info.name!r:.200} exists, so nothing was loaded: delete it "
+                        "with `paxos objects delete --all`, or remove its lines from the dump and "
                         f"{REMOVE_MARKS}"
                     )
             try:
@@ -148,48 +116,13 @@ def _opened(file: Path | IO[bytes], mode: str) -> IO[bytes] | nullcontext[IO[byt
 # Dumping.
 
 
-async def _read(settings: Cluster, timeout: float) -> list[Line]:
-    """Return the lines of all objects, at one point of the log."""
-    async with connect(settings, timeout=timeout) as cluster:
-        for _ in range(ATTEMPTS):
-            lines = await _read_unchanged(cluster, timeout)
-            if lines is not None:
-                return lines
-            frozen = FrozenObjects(settings, cluster.client)
-            with suppress(AccessDeniedError):
-                await frozen.fetch(await ask_applied_below(cluster.client, timeout=timeout))
-                return await _lines_of_all(frozen, frozen.kinds())
-    raise AccessDeniedError(
-        "the log kept growing during the dump, so it needs a snapshot, which only an admin may "
-        "take: use such a token"
-    )
-
-
-async def _read_unchanged(cluster: ObjectCluster, timeout: float) -> list[Line] | None:
-    """Read the objects one after another. Return None if the log has grown meanwhile."""
-    before = await ask_applied_below(cluster.client, timeout=timeout)
-    kinds = {info.name: info.type for info in await cluster.list_objects()}
-    with suppress(CommandError):  # an object may have been replaced by another type
-        lines = await _lines_of_all(cluster, kinds)
-        if await ask_applied_below(cluster.client, timeout=timeout) == before:
-            return lines
-    return None
-
-
-async def _lines_of_all(client: ObjectClient, kinds: Mapping[str, str]) -> list[Line]:
-    lines: list[Line] = []
-    for name, kind in kinds.items():
-        lines += await _lines_of(Untyped(client, name, kind))
-    return lines
-
-
 def _must_keep(path: Path, lines: list[Line]) -> bool:
     """Whether this file holds anything but a dump, or most objects with entries have lost them."""
     if not path.exists() or not path.stat().st_size:
         return False
     try:
         with path.open("rb") as file:
-            old_lines = _read_lines(file, str(path)).values()
+            old_lines = read_lines(file, str(path)).values()
     except MisuseError, OSError:
         return True
     old_names = _names_with_entries(old_lines)
@@ -198,14 +131,10 @@ def _must_keep(path: Path, lines: list[Line]) -> bool:
 
 
 def _names_with_entries(lines: Iterable[Line]) -> set[str]:
-    return {line.name for line in lines if line != Line(line.name, line.type)}
-
-
-def _encode_lines(lines: list[Line]) -> Iterator[bytes]:
-    endings = {0: START_MARK, len(lines) - 1: END_MARK} if len(lines) > 1 else {}
-    for index, line in enumerate(lines):
-        unclosed = json.encode(line).removesuffix(b"}")
-        yield unclosed + endings.get(index, b"}") + b"\n"
+    entries = (
+        line for line in lines if line.key is not UNSET or line != Line(line.name, line.type)
+    )
+    return {line.name for line in entries}
 
 
 def _is_replaceable(file: Path | IO[bytes]) -> bool:
@@ -234,56 +163,6 @@ def _replace_file(path: Path, texts: Iterable[bytes], *, keeps_old: bool = False
         unfinished.unlink(missing_ok=True)
 
 
-async def _lines_of(shared: Untyped) -> list[Line]:
-    if shared.sort == "queue":
-        lines = await _queue_lines(shared)
-    else:
-        lines = await _entry_lines(shared)
-    if not lines and shared.sort != "counter":  # a counter without an entry has just expired
-        return [Line(shared.name, shared.kind)]
-    return lines
-
-
-async def _queue_lines(shared: Untyped) -> list[Line]:
-    """Return a line for each job. One in progress becomes ready, and its attempt is refunded."""
-    lines: list[Line] = []
-    for job in await read_jobs(shared._cluster, shared.name, shared.kind):
-        attempts = job.attempts
-        if job.state == "in_progress" and attempts > 0:
-            attempts -= 1
-        value = _as_field("value", job.item)
-        lines.append(Line(shared.name, shared.kind, delay=job.ready_in, attempts=attempts, **value))
-    return lines
-
-
-async def _entry_lines(shared: Untyped) -> list[Line]:
-    entries = await shared._read()
-    lifetimes = await shared._ask_about(Objects.lifetimes.call, list(entries))
-    lines: list[Line] = []
-    for (key, value), ttl_ms in zip(entries.items(), lifetimes, strict=True):
-        if ttl_ms == TRANSIENT:  # the key is ephemeral, or no longer exists
-            continue
-        fields: dict[str, Any] = {}
-        if key != ONLY:  # a counter has only this placeholder key
-            fields |= _as_field("key", key)
-        if value != THERE:  # a set item has only this placeholder value
-            fields |= _as_field("value", value)
-        if ttl_ms is not None:
-            fields["ttl"] = max(ttl_ms, 1) / 1000  # in seconds, and never 0
-        lines.append(Line(shared.name, shared.kind, **fields))
-    return lines
-
-
-def _as_field(name: str, data: bytes) -> dict[str, Any]:
-    """Return a key or value as JSON if that gives the same bytes again, or else as MessagePack."""
-    with suppress(TypeError, *UNREADABLE):
-        text = json.encode(msgpack.decode(data))
-        plain = json.decode(text)
-        if msgpack.encode(plain) == data:
-            return {name: plain}
-    return {f"{name}_msgpack": data}
-
-
 # Loading.
 
 
@@ -293,40 +172,6 @@ def _is_regular(file: IO[bytes]) -> bool:
         return stat.S_ISREG(os.fstat(file.fileno()).st_mode)
     except OSError:  # a stream without a descriptor
         return False
-
-
-def _read_lines(texts: Iterable[bytes], file: str) -> dict[int, Line]:
-    """Return the entries by line number. Raises `MisuseError` unless the dump is complete.
-
-    A handwritten file needs no marks, and dumps may be concatenated or sorted.
-    """
-    decoder = json_decoder(Line)
-    lines: dict[int, Line] = {}
-    unfinished_dumps = 0
-    for line_number, raw_text in enumerate(texts, 1):
-        if raw_text.startswith(UTF16_STARTS):
-            raise MisuseError(
-                f"{file} is in UTF-16, so nothing was loaded. Do not convert it: if PowerShell's > "
-                "wrote it, its text may be garbled. Write a new dump with `paxos objects dump FILE`"
-            )
-        text = raw_text.removeprefix(BOM_UTF8)  # in any line, because dumps may be concatenated
-        unfinished_dumps += text.count(START_MARK) - text.count(END_MARK)
-        try:
-            if text.strip():
-                lines[line_number] = decoder.decode(text)
-        except (OverflowError, *UNREADABLE) as error:
-            raise _invalid_line(file, line_number, error) from error
-    if unfinished_dumps > 0:
-        raise MisuseError(
-            f"{file} is incomplete: its last line is missing. Nothing was loaded. Run "
-            "`paxos objects dump` again, and check its exit code. If you removed or rewrote that "
-            f"line on purpose, {REMOVE_MARKS}"
-        )
-    return lines
-
-
-def _invalid_line(file: str, line_number: int, error: Exception) -> MisuseError:
-    return MisuseError(f"{file}, line {line_number}: {error}. Nothing was loaded")
 
 
 def _parse(
@@ -344,7 +189,7 @@ def _parse(
             cluster.check_size(write.sized_as)
             writes.append(write)
         except (MisuseError, OverflowError, *UNREADABLE) as error:
-            raise _invalid_line(file, line_number, error) from error
+            raise invalid_line(file, line_number, error) from error
     return set(objects), writes
 
 

@@ -15,6 +15,8 @@ from contextlib import suppress
 from dataclasses import asdict
 from datetime import date, datetime
 from decimal import Decimal
+from functools import lru_cache
+from itertools import batched, repeat
 from math import isfinite
 from typing import Any, Final, cast
 from uuid import UUID
@@ -22,9 +24,10 @@ from uuid import UUID
 import msgspec
 
 from paxos._printable import one_line
-from paxos.cli.client import read_log_cluster, run_request
+from paxos.cli._requests import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, plural, write_line
 from paxos.cli.values import parse_json, value_of
+from paxos.codec._decision import UNREADABLE
 from paxos.errors import MisuseError
 from paxos.objects import CommandError, Dict, ObjectCluster, connect
 from paxos.objects._client.client import ObjectClient
@@ -39,8 +42,13 @@ _CLASSES = *_SCALARS, *_CONTAINERS, UUID, Decimal, date, datetime
 TYPES: dict[str, Any] = {cls.__name__.lower(): cls for cls in _CLASSES} | {"Any": Any}
 """The names in a declared type that the shell can construct values for."""
 
+MAX_COLUMN_WIDTH: Final = 80
+"""A longer name or type extends only its own row."""
 
-def objects(options: argparse.Namespace, out: Output) -> Answer:
+LINES_PER_WRITE: Final = 1000
+
+
+def objects(options: argparse.Namespace, _out: Output) -> Answer:
     """List all objects, or run an action on one."""
     if options.action == "set":
         options.value = value_of(options)  # before the event loop runs: reading may block
@@ -52,7 +60,7 @@ def objects(options: argparse.Namespace, out: Output) -> Answer:
     async def run() -> Answer:
         async with connect(read_log_cluster(options), timeout=options.timeout) as cluster:
             if options.action in {None, "list"}:
-                return await _list(cluster, out)
+                return await _list(cluster, options)
             kind = options.type or await _declared_type(cluster, options.name)
             shared = Untyped(cluster, options.name, kind)
             action = ACTIONS[options.action]
@@ -61,15 +69,19 @@ def objects(options: argparse.Namespace, out: Output) -> Answer:
     return run_request(run())
 
 
-async def _list(cluster: ObjectCluster, out: Output) -> Answer:
+async def _list(cluster: ObjectCluster, options: argparse.Namespace) -> Answer:
     infos = await cluster.list_objects()
+    if options.json:
+        return OK, {"objects": [msgspec.structs.asdict(info) for info in infos]}
     rows = [("NAME", "TYPE", "SIZE")]
     rows += [(one_line(info.name), one_line(info.type), str(info.size)) for info in infos]
-    name_width = max(len(name) for name, _, _ in rows)
-    type_width = max(len(kind) for _, kind, _ in rows)
-    for name, kind, size in rows:
-        out.print(f"{name:{name_width}}  {kind:{type_width}}  {size}")
-    return OK, {"objects": [msgspec.structs.asdict(info) for info in infos]}
+    name_width = max(len(name) for name, _, _ in rows if len(name) <= MAX_COLUMN_WIDTH)
+    type_width = max(len(kind) for _, kind, _ in rows if len(kind) <= MAX_COLUMN_WIDTH)
+    lines = (f"{name:{name_width}}  {kind:{type_width}}  {size}" for name, kind, size in rows)
+    for batch in batched(lines, LINES_PER_WRITE, strict=False):
+        if not write_line("\n".join(batch), keep="\n\t"):
+            break
+    return OK, {}
 
 
 async def _declared_type(cluster: ObjectClient, name: str) -> str:
@@ -96,23 +108,13 @@ class Untyped(SharedObject):
         self.sort = kind.partition("[")[0]
         """The type without its parameters, such as "dict"."""
 
-        self._coder_at: dict[int, StoredCoder[Any]] = {}
-
     def coder(self, position: int) -> StoredCoder[Any]:
         """Return the coder of a type parameter. Raises `MisuseError` if it involves a class."""
-        if position not in self._coder_at:
-            self._coder_at[position] = self._new_coder(position)
-        return self._coder_at[position]
-
-    def _new_coder(self, position: int) -> StoredCoder[Any]:
-        try:
-            declaration = cast("ast.Subscript", ast.parse(self.kind, mode="eval").body)
-            in_brackets = declaration.slice
-            parameters = in_brackets.elts if isinstance(in_brackets, ast.Tuple) else [in_brackets]
-            return StoredCoder(_type_of(parameters[position]))
-        except AttributeError, LookupError, SyntaxError, TypeError, ValueError:
+        coder = _coder_of(self.kind, position)
+        if coder is None:
             limit = f"the shell builds values only from {', '.join(TYPES)}: use Python"
-            raise MisuseError(f"{self.name!r} is a {self.kind}, but {limit}") from None
+            raise MisuseError(f"{self.name!r} is a {self.kind}, but {limit}")
+        return coder
 
     async def key(self, text: str) -> bytes:
         """Return the stored form of a dict's key or a set's item."""
@@ -122,6 +124,25 @@ class Untyped(SharedObject):
         self._coders = (key_coder,)
         key = _parse(key_coder, text, "KEY")
         return await self._stored_key(key)
+
+
+@lru_cache(maxsize=256)
+def _coder_of(kind: str, position: int) -> StoredCoder[Any] | None:
+    try:
+        declaration = cast("ast.Subscript", ast.parse(kind, mode="eval").body)
+        in_brackets = declaration.slice
+        parameters = in_brackets.elts if isinstance(in_brackets, ast.Tuple) else [in_brackets]
+        return StoredCoder(_type_of(parameters[position]))
+    except (
+        AttributeError,
+        LookupError,
+        SyntaxError,
+        TypeError,
+        ValueError,
+        RecursionError,
+        MemoryError,
+    ):
+        return None
 
 
 def _type_of(node: ast.expr) -> Any:
@@ -145,26 +166,42 @@ def _parse(coder: StoredCoder[Any], text: str, name: str) -> Any:
 def _plain(data: bytes) -> Any:
     """Decode a value into what JSON can express."""
     try:
-        return _with_text_keys(msgspec.msgpack.decode(data))
-    except (msgspec.MsgspecError, TypeError) as error:  # for example, a dict with classes as keys
+        return _for_json(msgspec.msgpack.decode(data))
+    except (TypeError, *UNREADABLE) as error:  # for example, a dict with classes as keys
         raise MisuseError(f"a value cannot be read without its type: {error}; use Python") from None
 
 
-def _with_text_keys(value: object) -> Any:
-    if isinstance(value, dict):
-        entries = cast("dict[object, object]", value)
-        return {_as_text(key): _with_text_keys(item) for key, item in entries.items()}
-    if isinstance(value, list | tuple):
-        items = cast("Iterable[object]", value)
-        return [_with_text_keys(item) for item in items]
-    if isinstance(value, float) and not isfinite(value):
-        return str(value)  # JSON has no infinity or NaN, and `null` would look like a removed key
-    return msgspec.to_builtins(value)
+def _for_json(value: object) -> Any:
+    """Convert a value without recursion, because it may be nested deeply."""
+    if isinstance(value, str | int | None):
+        return value
+    root = [value]
+    places: list[tuple[Any, Any]] = [(root, 0)]
+    while places:
+        parent, place = places.pop()
+        part = parent[place]
+        if isinstance(part, dict):
+            entries = cast("dict[object, object]", part).items()
+            part = _as_object([(_for_json(key), item) for key, item in entries])
+        elif isinstance(part, list | tuple):
+            part = list(cast("Iterable[object]", part))
+        elif isinstance(part, float) and not isfinite(part):
+            part = str(
+                part
+            )  # JSON has no infinity or NaN, and `null` would look like a removed key
+        else:
+            part = msgspec.to_builtins(part)
+        parent[place] = part
+        if isinstance(part, dict | list):
+            inner: Any = part
+            places += zip(repeat(inner), inner if isinstance(part, dict) else range(len(inner)))
+    return root[0]
 
 
-def _as_text(key: object) -> str:
-    plain = _with_text_keys(key)
-    return plain if isinstance(plain, str) else encode_json(plain)
+def _as_object(entries: list[tuple[Any, Any]]) -> dict[str, Any] | list[tuple[Any, Any]]:
+    """Return a JSON object, or these pairs if keys such as 7 and "7" would become one."""
+    by_text = {key if isinstance(key, str) else encode_json(key): item for key, item in entries}
+    return by_text if len(by_text) == len(entries) else entries
 
 
 async def _get(shared: Untyped, options: argparse.Namespace) -> Answer:
@@ -181,7 +218,7 @@ async def _contents(shared: Untyped) -> object:
     """Read a whole object, in the form that JSON can express."""
     entries = await shared._read()
     if shared.sort == "dict":
-        return {_as_text(_plain(key)): _plain(data) for key, data in entries.items()}
+        return _as_object([(_plain(key), _plain(data)) for key, data in entries.items()])
     if shared.sort == "set":
         return [_plain(key) for key in entries]
     items = [_plain(entries[key]) for key in sorted(entries)]

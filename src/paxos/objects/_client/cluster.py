@@ -8,7 +8,10 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from datetime import timedelta
 from functools import partial
+from heapq import merge
 from inspect import isawaitable
+from itertools import groupby
+from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Never, Protocol, TypeVar, Unpack, cast
 
@@ -22,7 +25,7 @@ from paxos.objects._client.contexts import block
 from paxos.objects._client.first_start import ending_on_stop_signal
 from paxos.objects._client.names import lock_name
 from paxos.objects._client.signals import cancel_on_sigterm
-from paxos.objects._containers.base import SharedObject
+from paxos.objects._containers.base import SharedObject, paced
 from paxos.objects._containers.counters import Counter
 from paxos.objects._containers.dicts import Dict
 from paxos.objects._containers.sets import Set
@@ -359,12 +362,15 @@ class ObjectCluster(ObjectClient):
     async def _list(
         self, page_of: Callable[[int | None], Call[tuple[int, list[Info]]]]
     ) -> list[Info]:
-        end, found = await self.read(page_of(None))
+        name_of = attrgetter("name")
+        end, page = await self.read(page_of(None))
+        pages = [sorted(page, key=name_of)]
         while end:
             end, page = await self.read(page_of(end))
-            found += page
-        by_name = {info.name: info for info in found}  # pages may overlap
-        return [by_name[name] for name in sorted(by_name)]
+            pages.append(sorted(page, key=name_of))
+        # Pages may overlap. One sort of all would block the event loop, which a node may share.
+        by_name = groupby(merge(*pages, key=name_of), name_of)
+        return [info async for info in paced(next(equal) for _, equal in by_name)]
 
     async def list_locks(self) -> list[LockInfo]:
         """Return all locks that are held, sorted by name, with their holders and waiters.

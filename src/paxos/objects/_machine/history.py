@@ -1,15 +1,16 @@
 """The change history for watchers, and the reading of whole objects in pages."""
 
 from collections.abc import Iterable
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Final, cast
 
 from paxos._history.change_limits import TRIMS_IN_BATCHES, history_limits
 from paxos.objects._machine.change_index import ChangeIndex
-from paxos.objects._machine.records import ObjectInfo, Page, RawChange, Watched
+from paxos.objects._machine.records import Page, RawChange, Watched
 from paxos.objects._machine.searches import is_remembered, topic_of
 from paxos.objects._machine.sorted_keys import HEADER_BYTES
 from paxos.objects._machine.state import (
+    ITEM_BYTES,
     ObjectState,
     size_of,
     size_of_all,
@@ -49,20 +50,7 @@ class HistoryStore(ObjectState):
         """Return the number of the latest change of any object."""
         return self.last
 
-    @query
-    def catalog(self, end: int | None) -> tuple[int, list[ObjectInfo]]:
-        """Return the cursor for the next call, and one page of objects, backward as in `page`."""
-        end, names = self._names_before(end, self.objects)
-        sized: list[tuple[int, ObjectInfo]] = []
-        overdue = self._overdue_by_object()
-        for name in names:
-            stored = self.objects[name]
-            info = ObjectInfo(name, stored.kind, len(stored.entries) - overdue[name])
-            size = size_of(name + stored.kind, None, None)
-            sized.append((size, info))
-        page = self._page(sized)
-        return end - len(page), page
-
+    @validates_first()
     @query
     def view(
         self, name: str, kind: str, number: int, start: int, prefix: bytes = b""
@@ -254,7 +242,11 @@ class HistoryStore(ObjectState):
 
     def _scan(self, entries: Iterable[Entry], prefix: bytes) -> tuple[int, list[Entry]]:
         """Scan one page. Return the number of entries scanned, and those that match the prefix."""
-        scanned = islice(entries, self.page_items)
+        scanned = list(islice(entries, self.page_items))
+        if not prefix:  # most pages fit, which takes no call for each entry to find out
+            size = ITEM_BYTES * len(scanned) + sum(map(len, chain.from_iterable(scanned)))
+            if size <= self.page_bytes:
+                return len(scanned), scanned
         page = self._page(_sized_if_matching(entry, prefix) for entry in scanned)
         return len(page), [entry for entry in page if entry is not None]
 

@@ -238,17 +238,19 @@ class KeyStore(ObjectState):
         """Return a key's remaining TTL, or None if the key is permanent or missing."""
         return None if self.get(name, kind, key) is None else self._time_left((KEY, name, key))
 
+    @validates_first()
     @query
     def lifetimes(self, name: str, kind: str, keys: list[bytes]) -> list[int | None]:
         """Return `time_left` or `TRANSIENT` for one page of these keys."""
         stored = self._lookup(name, kind) or Stored(kind)
-        lifetimes: list[int | None] = []
-        for key in keys[: self.page_items]:
-            is_transient = key in stored.leased or self.get(name, kind, key) is None
-            lifetimes.append(TRANSIENT if is_transient else self._time_left((KEY, name, key)))
-        return lifetimes
+        return [self._lifetime(stored, name, key) for key in keys[: self.page_items]]
 
     # Helpers.
+
+    def _lifetime(self, stored: Stored, name: str, key: bytes) -> int | None:
+        if key in stored.leased or key not in stored.entries or self._is_overdue(name, key):
+            return TRANSIENT
+        return self._time_left((KEY, name, key))
 
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
         """Set or remove a key, clear its TTL and lease, and record the change for watchers."""

@@ -14,8 +14,8 @@ from paxos._history.objects import OldVersions
 from paxos.objects._machine.failed_calls import FailedCallStore
 from paxos.objects._machine.integrations import IntegrationStore
 from paxos.objects._machine.lifecycle import Lifecycle
+from paxos.objects._machine.listing import Listing
 from paxos.objects._machine.many_keys import ManyKeys
-from paxos.objects._machine.queue_admin import QueueAdminStore
 from paxos.objects._machine.records import Taken
 from paxos.objects._machine.state import SAFE_DEFAULTS
 from paxos.objects._machine.transactions import TransactionStore
@@ -25,7 +25,7 @@ class Objects(
     OldVersions,
     Lifecycle,
     FailedCallStore,
-    QueueAdminStore,
+    Listing,
     IntegrationStore,
     TransactionStore,
     ManyKeys,

@@ -70,6 +70,16 @@ class Page(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     entries: list[tuple[bytes, bytes]]
 
 
+class Exported(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """An entry or a job, with what a dump keeps of it. Times are in milliseconds."""
+
+    key: bytes
+    value: bytes
+    ttl: int | None = None
+    delay: int | None = None
+    attempts: int = 0
+
+
 class Retry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """What happens to a queue item if an attempt fails. The consumer chooses this."""
 
@@ -94,7 +104,7 @@ class QueueStats(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tru
     in_progress: int
 
 
-class ObjectInfo(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class ObjectInfo(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """An object, as `ObjectCluster.list_objects` returns it.
 
     Attributes:

@@ -3,6 +3,7 @@
 Views are local to a node, and are not replicated. A client whose view is gone starts over.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
@@ -10,6 +11,8 @@ MAX_ENTRIES: Final = 4_000_000
 """The total entries of all views, at 16 bytes each. Only a single larger view exceeds this."""
 
 MAX_VIEWS: Final = 1024
+
+MAX_NAME_LISTS: Final = 8
 
 Source: TypeAlias = str | tuple[str, bytes]
 """The name of an object, with a prefix if the view has only the keys that match it."""
@@ -34,6 +37,11 @@ class Views:
     def __init__(self) -> None:
         self._views: dict[tuple[Source, int], ObjectView] = {}
         """Least recently used first."""
+
+        self.names: dict[int, list[str]] = {}
+        """Copies of the names of all objects, for clients that are listing them. Oldest first."""
+
+        self._idle_names: set[int] = set()
 
     def __len__(self) -> int:
         return len(self._views)
@@ -60,6 +68,15 @@ class Views:
             dropped = self._views.pop(least_recently_used)
             total -= len(dropped.keys)
 
+    def copy_names(self, label: int, names: Iterable[str]) -> list[str]:
+        """Keep a copy of these names under a label, and return it."""
+        self.names.pop(label, None)
+        self._idle_names.discard(label)
+        if len(self.names) >= MAX_NAME_LISTS:
+            del self.names[next(iter(self.names))]
+        self.names[label] = list(names)
+        return self.names[label]
+
     def leave(self, name: Source, number: int) -> None:
         """Record that a client has read the last page."""
         view = self._views[name, number]
@@ -72,3 +89,6 @@ class Views:
         self._views = {key: view for key, view in self._views.items() if not view.is_idle}
         for view in self._views.values():
             view.is_idle = True
+        for label in self._idle_names:  # a reader that is still there gets a new copy
+            self.names.pop(label, None)
+        self._idle_names = set(self.names)

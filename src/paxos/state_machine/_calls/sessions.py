@@ -13,6 +13,7 @@ every node evicts the same session at the same slot.
 
 from __future__ import annotations
 
+import re
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -315,7 +316,26 @@ class Outcome(Struct, frozen=True, array_like=True, gc=False):
             return self.answer
         error = _ERRORS.get(self.verdict, RequestError)
         reason = self.answer.decode(errors="ignore")
+        if self.verdict is Verdict.TOO_LARGE:
+            reason = _with_real_limit(reason)
         raise error(reason or self.verdict.name.lower().replace("_", " "))
+
+
+def _with_real_limit(reason: str) -> str:
+    """Explain a result that was too large. Digests cover its text, so that can never change."""
+    found = re.fullmatch(r"done, but the answer has (\d{1,18}) bytes, of (\d+) allowed", reason)
+    if found is None:
+        return reason
+    size, cached = found.groups()
+    if int(size) > MAX_VALUE_BYTES:
+        return (
+            f"done, but the answer has {size} bytes, of {MAX_VALUE_BYTES} allowed: return less, "
+            "or read the data in pages"
+        )
+    return (
+        f"done, but the reply was lost, and the answer has {size} bytes, of {cached} that are kept "
+        "for a retry: read the data with a query"
+    )
 
 
 NO_REQUEST: Final = Outcome(None, 0, Verdict.MALFORMED, b"this is no request")
