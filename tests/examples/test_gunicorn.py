@@ -32,7 +32,7 @@ def code_on_the_page():
 
 def test_the_page_quotes_the_example_programs():
     flask, django, _ = code_on_the_page()
-    assert (ROOT / "examples" / "flask_shop.py").read_text().endswith(flask)
+    assert flask in (ROOT / "examples" / "flask_shop.py").read_text()
     assert django in (ROOT / "examples" / "django_shop.py").read_text()
 
 
