@@ -38,7 +38,7 @@ class Job(CodeJob):
 class Runner:
     """A `CodeThread`, which is closed after the block."""
 
-    def __init__(self, patience=0.0):
+    def __init__(self, wait=0.0):
         self.done = asyncio.Queue()
         self.thread = CodeThread("code", Pacing(wait), lambda *end: self.done.put_nowait(end))
 
@@ -112,7 +112,7 @@ ENDLESS = [
 
 def test_a_quick_job_ends_before_start_returns(run):
     async def test():
-        with Runner(patience=TIMEOUT) as runner:
+        with Runner(wait=TIMEOUT) as runner:
             job = runner.start(int)
             assert runner.done.get_nowait() == (job, None)
 
@@ -154,7 +154,7 @@ def test_an_abandoned_job_ends_and_the_next_one_runs(run, code):
 @pytest.mark.parametrize("code", [int, *ENDLESS])
 def test_no_thread_outlives_its_node(run, code):
     async def test():
-        with Runner(patience=0.01) as runner:
+        with Runner(wait=0.01) as runner:
             return runner.start(code)
 
     assert run(test).has_thread_ended()
@@ -208,7 +208,7 @@ def test_a_node_stops_before_blocked_threads_pile_up(run, monkeypatch):
             pass
 
     async def test():
-        with Runner(patience=0.1) as runner, lock:
+        with Runner(wait=0.1) as runner, lock:
             runner.thread.abandon(runner.start(block))
             with pytest.raises(MachineError, match="give their I/O a timeout"):
                 runner.thread.abandon(runner.start(block))
