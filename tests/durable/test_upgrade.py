@@ -184,3 +184,14 @@ def test_each_change_of_a_log_begins_with_a_durable_upgrade(
         change(log)
     assert [str(call) for call in record.calls[:6]] == [f"write_at {STATE}", f"sync {STATE}"] * 3
     assert versions(disk.state.power_cut(old)) == {2}
+
+
+def test_a_log_has_an_earlier_format_until_its_upgrade() -> None:
+    disk = SimulatedDisk()
+    write_ahead_log.init(
+        DIRECTORY, OWNER, secret=SECRET, segment_bytes=4096, manifest_bytes=4096, disk=disk
+    )
+    with write_ahead_log.open(DIRECTORY, disk=SimulatedDisk(in_format_1(disk.state))) as log:
+        assert log.has_earlier_format
+        log.upgrade_format()
+        assert not log.has_earlier_format
