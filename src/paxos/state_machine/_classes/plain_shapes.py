@@ -85,9 +85,7 @@ def _attribute(cls: type, name: str, annotation: Any) -> Shape:
     else:
         raise MisuseError(f"{where}: give it an initial value, as in `{name}: int = 0`")
     if isinstance(value, dataclasses.Field):
-        raise MisuseError(
-            f"{where}: write the value itself, not `field`. It is copied"
-        )
+        raise MisuseError(f"{where}: write the value itself, not `field`. It is copied")
     codec = _CopyingCodec(annotation)
     try:
         codec.checked(value)

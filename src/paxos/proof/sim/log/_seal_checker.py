@@ -60,7 +60,5 @@ class SealChecker:
             quorums = configuration.quorums
             if quorums.has_phase1(self._saved) and quorums.has_phase2(self._saved):
                 return
-        sentence = (
-            f"{leader} proposes a seal, but only {sorted(self._saved)} have saved"
-        )
+        sentence = f"{leader} proposes a seal, but only {sorted(self._saved)} have saved"
         self._verdicts.report("seals-are-earned", sentence)
