@@ -21,7 +21,7 @@ from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.campaign import Summary, answer, make_options
 from paxos.proof.sim.claims import OF_A_LOG, SITUATIONS
 from paxos.proof.sim.failure_report import find, replay_line
-from paxos.proof.sim.faults import LOG_FAULTS
+from paxos.proof.sim.faults import LOG_FAULTS, Fault
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
 from paxos.proof.sim.outcome import simulate
 from paxos.proof.sim.player import play
@@ -33,13 +33,32 @@ Capture = pytest.CaptureFixture[str]
 
 SEEDS = range(100)
 
+OUTSIDE_THE_MIX = {
+    "results-stay-true": LogSimOptions(plan="once"),
+    "queries-see-chosen": LogSimOptions(plan="once"),
+    "records-are-whole": LogSimOptions(plan="once"),
+    "seals-are-earned": LogSimOptions(plan="once"),
+    "decay-is-found": LogSimOptions(plan="long", faults=(Fault.ROT, Fault.KILL)),
+}
+"""The options for each invariant that the default mix reaches never, or once in a hundred seeds."""
 
-def test_a_hundred_seeds_pass_and_exercise_all_invariants() -> None:
+
+@pytest.mark.parametrize("invariant", OUTSIDE_THE_MIX)
+def test_other_options_exercise_an_invariant_outside_the_mix(invariant: str) -> None:
+    for seed in SEEDS:
+        outcome = simulate(seed, OUTSIDE_THE_MIX[invariant])
+        assert outcome.broken is None, f"seed {seed}"
+        if invariant in outcome.reached:
+            return
+    pytest.fail("no seed has reached it")
+
+
+def test_a_hundred_seeds_pass_and_exercise_all_other_invariants() -> None:
     outcomes = [simulate(seed, LogSimOptions()) for seed in SEEDS]
     reached = Counter(id for o in outcomes for id in o.reached)
     happened = Counter(fault for o in outcomes for fault in o.happened.elements())
     assert {o.plan.seed: o.broken for o in outcomes if o.broken is not None} == {}
-    assert [claim.id for claim in OF_A_LOG if not reached[claim.id]] == []
+    assert {claim.id for claim in OF_A_LOG if not reached[claim.id]} <= OUTSIDE_THE_MIX.keys()
     assert [fault.label for fault in LOG_FAULTS if not happened[fault]] == []
     assert {name for outcome in outcomes for name in outcome.situations} == SITUATIONS.keys()
 
