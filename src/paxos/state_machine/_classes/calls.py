@@ -32,21 +32,20 @@ def decode_call(
         method, encoded = _split(cls, kind, operations, payload)
     else:
         encoded = payload[len(head) :]
-    name = method.name
     if method.since > active_version:
-        raise UnknownCommandError(_not_active(name, method.since))
+        raise UnknownCommandError(_not_active(method.name, method.since))
     parameters = parameters_of(method)
     try:
         arguments = parameters.decode(encoded)
     except INVALID as error:
         raise MalformedCommandError(
-            f"the arguments of {name} do not fit ({error!s:.300}): the node that ran this call "
-            f"has {method}. Correct the call, or finish deploying"
+            f"the arguments of {method.name} do not fit ({error!s:.300}): the node that ran this "
+            f"call has {method}. Correct the call, or finish deploying"
         ) from error
     if parameters.newest > active_version:
         needed = parameters.version_needed_by(arguments)
         if needed > active_version:
-            raise MalformedCommandError(_not_active(name, needed))
+            raise MalformedCommandError(_not_active(method.name, needed))
     return method, asdict(arguments)
 
 

@@ -464,7 +464,7 @@ def prepare(method: AnyMethod, cls: type) -> None:
 
 def parameters_of(method: AnyMethod) -> Parameters:
     """Return what encodes the calls of a method by name. Its class must be able to run once."""
-    return traits_of(method).parameters
+    return method._traits.parameters  # pyright: ignore[reportPrivateUsage] - same module
 
 
 def validates_first(*, since: int = 1) -> Callable[[M], M]:
