@@ -1,6 +1,7 @@
 """A leader's records that are not applied yet, each of which builds on the one before."""
 
 from collections import deque
+from operator import attrgetter
 from typing import Final
 
 from msgspec import Struct
@@ -21,6 +22,8 @@ MAX_PROPOSED_BYTES: Final = 4 * PART_BYTES
 
 MAX_FORK_BYTES: Final = 16 << 20
 """A chain ends after this many bytes of changes, because its fork holds a second copy of them."""
+
+_changes_of: Final = attrgetter("changes")
 
 
 class Proposed(Struct, frozen=True):
@@ -78,8 +81,7 @@ class Chain:
         self._unsent += encode_record(proposed.first, record, self._part_bytes)
         self._last = proposed.last
         self.records.append(proposed)
-        for step in proposed.steps:
-            self._fork_bytes += len(step.changes)
+        self._fork_bytes += sum(map(len, map(_changes_of, proposed.steps)))
         if self._fork_bytes >= MAX_FORK_BYTES:
             self.is_closed = True
 

@@ -51,7 +51,7 @@ class Invocation:
             _, arguments = decode_call(*self._request)
         result = self.method.function(machine, **arguments)
         if type(result) in SCALARS:
-            return encode_result(self.method, result)
+            return self.traits.parameters.encode_result(result)
         if call.layout.has_ordered_dicts:
             return encode_result(self.method, in_order(call.plain(result)))
         if not call.views:
