@@ -6,6 +6,7 @@ import pytest
 
 from engine.once.test_pipeline import Raffle, open_session, submit
 from engine.service_cluster import Cluster
+from paxos._engine.capacity.headroom import DISK, SMALL_STATE, Headroom
 from paxos._engine.events import Abandon
 from paxos._engine.once.evaluate import MAX_JOB_BYTES, Evaluate
 from paxos._wire.rpc import ClusterFull, Submit
@@ -47,6 +48,10 @@ class Kitchen(TypedStateMachine):
     @command
     def note(self, text: str) -> None:
         self.notes.append(text)
+
+    @command
+    def scribble(self, length: int) -> None:
+        self.note("x" * length)
 
     @command
     def cook(self) -> tuple[int, bytes]:
@@ -112,6 +117,22 @@ def test_a_full_cluster_refuses_growth_but_not_that_of_a_timer():
     assert isinstance(cluster.call("A", submit(Kitchen.note.call("salt"))), ClusterFull)
     elapse(cluster)
     assert cluster["A"].replica.machine.own.notes == ["rang"]
+
+
+def test_a_burst_stops_growing_the_state_at_the_headroom():
+    cluster = kitchen(object_bytes=1 << 30)
+    quota = cluster["A"].quota
+    data = quota.usage().data
+    quota.headroom.record_own("A", Headroom(data, SMALL_STATE, {DISK: 2500}), cluster.now)
+    quota.headroom.record("B", Headroom(data, SMALL_STATE, {DISK: 0}), cluster.now)
+    cluster.holds_code = True
+    cluster.send("A", submit(Kitchen.wind_up.call(1)))  # the others wait behind it
+    for sequence in range(10):
+        cluster.send("A", submit(Kitchen.scribble.call(1000), None, sequence))
+    cluster.holds_code = False
+    cluster.run_held_job()
+    cluster.run(0.1)
+    assert len(cluster["A"].replica.machine.own.notes) == 3
 
 
 def test_the_next_leader_runs_a_timer_whose_node_has_failed():

@@ -143,6 +143,7 @@ class HeadroomTable:
 
         self._own_admitted = 0
         self._received: dict[str, _Received] = {}
+        self._limits: list[int] = []
         self._lowest_limit = NEVER
 
     def record(self, node_id: str, headroom: Headroom, now: float) -> None:
@@ -151,12 +152,12 @@ class HeadroomTable:
             sender: report for sender, report in self._received.items() if now < report.expires_at
         }
         self._received[node_id] = _Received(headroom, self.admitted, now + REPORT_LIFETIME)
-        limits = [
+        self._limits = [
             report.limit(resource)
             for report in self._received.values()
             for resource in report.headroom.room
         ]
-        self._lowest_limit = min(limits, default=NEVER)
+        self._lowest_limit = min(self._limits, default=NEVER)
 
     def record_own(self, node_id: str, headroom: Headroom, now: float) -> None:
         """Replace this node's report."""
@@ -174,6 +175,13 @@ class HeadroomTable:
     def all_have_room(self, objects: int) -> bool:
         """Whether `shortages` is certain to be empty. This is much faster."""
         return objects + self.admitted < self._lowest_limit
+
+    def room_to_next_limit(self, objects: int) -> float:
+        """Return the growth after which a member lacks a resource that suffices now."""
+        used = objects + self.admitted
+        if used < self._lowest_limit:
+            return self._lowest_limit - used
+        return min((limit - used for limit in self._limits if used < limit), default=NEVER)
 
     def shortages(self, members: Iterable[str], objects: int, now: float) -> dict[str, list[str]]:
         """Return the members that lack room for this much data, and what each of them lacks."""

@@ -140,6 +140,10 @@ class Quota:
         excess = self._excess()
         return self._kind_of_denial(excess) if excess >= 0 or self._is_short() else None
 
+    def room_for_growth(self) -> float:
+        """Return for how many more bytes of the user's class `denial_of_growth` stays valid."""
+        return self.headroom.room_to_next_limit(self._data_with_pending())
+
     def _has_room_for_any_call(self) -> bool:
         requests = self._requests
         pending = requests.command_cost

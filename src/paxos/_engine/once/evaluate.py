@@ -66,6 +66,9 @@ class Conditions(NamedTuple):
 
     surroundings: Surroundings
     is_full: bool
+    room: float
+    """The job ends once the state has grown by this many bytes, so that the quota decides again."""
+
     slot: int
     """The first one that the leader has not applied."""
 
@@ -112,7 +115,7 @@ class Evaluate(CodeJob):
                     return
             else:
                 self._fork.apply(run.step.changes)
-            if self._bytes >= MAX_JOB_BYTES or must_stop():
+            if self._bytes >= MAX_JOB_BYTES or self.growth >= conditions.room or must_stop():
                 return
 
     def _evaluate(self, task: Task, context: Context) -> Evaluation:

@@ -260,6 +260,7 @@ class Pipeline:
             recorded.host.time_for_commands(self._outlets.preface.unix_time),
             recorded.host.surroundings(),
             is_full=self._denial is not None,
+            room=self._quota.room_for_growth() if len(tasks) > 1 else NEVER,
             slot=replica.applied_below,
             tracer=executor_of(replica).tracer,
         )
