@@ -2,7 +2,7 @@
 
 import re
 
-from docs.pages import ROOT
+from docs.pages import ROOT, SELF_EXPLANATORY
 
 EXPECTED = {
     "history": ["bootstrapping a new cluster"],
@@ -23,12 +23,12 @@ ON_A_BUSY_HOST = ["the host is overloaded", "its disk took", "blocked by a slow 
 
 
 def check_warnings(logs, procedure):
-    """Check that each warning fits the procedure, and that the manual explains it."""
+    """Check that each warning fits the procedure, and that it or the manual explains it."""
     expected = [*EXPECTED.get(procedure, ()), *WHILE_A_NODE_IS_DOWN, *ON_A_BUSY_HOST]
     if "this node stalled" in logs:
         expected.append("cannot keep a leader")
     pages = "docs/operate/troubleshoot.md", "docs/reference/messages.md"
-    manual = "".join((ROOT / page).read_text() for page in pages)
+    manual = "".join((ROOT / page).read_text() for page in pages) + SELF_EXPLANATORY.read_text()
     explained = [text for text in expected if text in manual]
     warnings = re.findall(r"(?m)^\S+ \S+ (?:WARNING|ERROR|CRITICAL) (.*)", logs)
     unexplained = [line for line in warnings if not any(text in line for text in explained)]

@@ -8,6 +8,9 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "benchmarks/README.md"])
 
+SELF_EXPLANATORY = Path(__file__).with_name("self-explanatory-messages.txt")
+"""Each line quotes a message that states its cause and remedy, and so has no row in the manual."""
+
 
 def tables(page: str) -> dict[str, list[list[str]]]:
     """The cells of all table rows of a page, headers left out, by the heading above them."""

@@ -1,8 +1,9 @@
-"""The runbook explains each warning and error that a node can log.
+"""Each warning and error that a node can log states its own remedy, or the runbook explains it.
 
-For a new message, add a row to docs/reference/messages.md, or to docs/operate/troubleshoot.md if
-the node exits or does not start. Its first column quotes a part of the message that never changes,
-between backticks, with … for what does.
+Quote a part of a new message that never changes, with … for what does. If the message states its
+cause and remedy, add the quote to self-explanatory-messages.txt. Otherwise, put it between
+backticks into the first column of a row in docs/reference/messages.md, or in
+docs/operate/troubleshoot.md if the node exits or does not start.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import re
 from collections.abc import Iterator
 from functools import cache
 
-from docs.pages import ROOT, code_in, tables
+from docs.pages import ROOT, SELF_EXPLANATORY, code_in, tables
 from paxos.durable import errors as storage
 from paxos.durable.errors import StorageError
 
@@ -156,8 +157,9 @@ def quotes(quoted: str, text: str) -> bool:
 
 
 def test_each_message_has_a_row_and_each_row_a_message() -> None:
-    said, rows = said_by_nodes(), explained()
+    said = said_by_nodes()
+    rows = explained() + SELF_EXPLANATORY.read_text().splitlines()
     missing = [text for text in said if not any(quotes(quoted, text) for quoted in rows)]
-    assert not missing, "explain these in docs/reference/messages.md"
+    assert not missing, "see the docstring of this file"
     outdated = [quoted for quoted in rows if not any(quotes(quoted, text) for text in said)]
     assert not outdated, "no node says this any longer"
