@@ -312,7 +312,7 @@ FEATURES = """\
 | locks, watches and transactions of the objects | | | yes | | | yes |
 | job delivery | | | yes | | yes | yes |
 | the asyncio client of those features | | | stand-in | | jobs only | yes |
-| commands that run once, edits between restarts, and the boundary | | | yes | | | |
+| commands that run once, edits between restarts, and the boundary | | | yes | | yes | |
 | commands and queries that hang | | | stand-in | | | |
 | timers and outboxes | | | yes | | yes | |
 | SQLite and its migrations | | | | | yes | |
@@ -323,38 +323,23 @@ FEATURES = """\
 | a full disk, or no file descriptors | | | stand-in | | stand-in | |
 | a blocked process | | | stand-in | | stand-in | |
 | low memory, slow DNS, slow queries and a read-only root | | | | | stand-in | |
-| **No checker:** TLS, TCP, disk threads and forks | | | | | | |
-| **No checker:** commands that crash their process | | | | | | |
-| **No checker:** `paxos node`, its output, and HTTP | | | | | | |
-| **No checker:** upgrades from other releases | | | | | | |
-| **No checker:** `blocking`, `contrib` and `paxos-etcd` | | | | | | |
 
 "Yes" means that the checker runs the library's code for that feature, with simulated time, networks
-and syncs. A *stand-in* imitates that code or a host failure. Features without a checker have only
-ordinary tests. "Load" is `tests/load`."""
+and syncs. A *stand-in* imitates that code or a host failure. "Load" is `tests/load`.
+
+**These have no checker,** only ordinary tests: TLS, TCP, disk threads and forks; commands that
+crash their process; `paxos node`, its output, and HTTP; upgrades from other releases; `blocking`,
+`contrib` and `paxos-etcd`."""
 
 INTRODUCTION = f"""\
 # Evidence
 
-Each section names the commit that it ran on. If that is an earlier release, the code under test has
-since changed at most in form, except for pre-votes after a removal.
-`make verify` regenerates the page.
+Each section names the release and the commit that it ran on. **A section of an earlier release says
+nothing about code that has changed since.** `make verify` regenerates the page.
 [Model checking](model-checking.md) explains how to read the results. The seconds are only a guide,
 because the host may have been busy.
 
-{FEATURES}
-
-| Method | What it covers |
-| --- | --- |
-| [Proofs](#proofs-the-roles) | one decision, with up to five members and any number of ballots |
-| [TLA+](#lamports-specification) | that separate roles reach exactly Lamport's states |
-| [Model checking](#model-checking-a-single-decision) | every order of events in small decisions |
-| [Model checking](#model-checking-the-log) | small logs, membership, and reads without crashes |
-| [Mutants](#mutants-a-single-decision) | that a check fails if a rule is removed |
-| [Simulation](#simulation-the-log) | random faults, with timeouts, snapshots, leases and locks |
-| [Operator sequences](#operator-sequences) | random procedures on real servers |
-| [The swarm test](#the-swarm-test) | random features and mistakes, with SQLite and deploys |
-| [Deploys](#deploys) | edited classes, in each order of restarts and calls |"""
+{FEATURES}"""
 
 
 def _table(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
@@ -414,7 +399,9 @@ def _table_of_explorations(results: Results) -> str:
         elif result["exhausted"]:
             verdict = "exhausted"
         else:
-            verdict = f"not exhausted: {result['stopped']}"
+            verdict = "not exhausted"
+            if "seconds" not in result["stopped"]:  # the command shows its limit of time
+                verdict += f": {result['stopped']}"
         counts = result["states"], result["transitions"], result["depth"]
         rows.append((_arguments(command), *counts, float(result["seconds"]), verdict))
     return _table(("`paxos explore`", "states", "transitions", "depth", "seconds", "verdict"), rows)
@@ -428,43 +415,43 @@ the search got. The large searches ran with `{MEMORY}`.
 {_table_of_explorations(results)}"""
 
 
+def _by_invariant(caught: Iterable[tuple[str, str]], header: str) -> str:
+    """Return a table of mutants, from the violated invariant and the text of each."""
+    mutants: dict[str, list[str]] = {}
+    for invariant, text in caught:
+        mutants.setdefault(invariant, []).append(text)
+    rows = [(invariant, ", ".join(texts)) for invariant, texts in mutants.items()]
+    return _table(("violated", header), rows)
+
+
 def _rules(results: Results) -> str:
-    rows = [(rule.id, *_catch(rule, results[run])) for run, rule in RULES_BY_COMMAND.items()]
+    caught = [_catch(rule, results[run]) for run, rule in RULES_BY_COMMAND.items()]
     unmutated = {command: results[command] for command in UNMUTATED}
     return f"""\
-A mutant is the real code with one [rule](../learn/rules.md) removed.
-One of these commands catches it:
+A mutant is the real code with one [rule](../learn/rules.md) removed. `paxos rules RULE` names the
+tool that catches it. A plain number counts the states that the explorer needed.
 
-| tool | command | "steps" counts the events of |
-| --- | --- | --- |
-| explore | `paxos explore --break RULE` | a shortest path to the violation |
-| sim | `paxos sim --break RULE --seeds 2000 --until-failure` | the shrunk run |
-| replay | `paxos replay break-RULE` | the rule's scenario |
-
-{_table(("rule", "tool", "violated", "steps", "states or seeds", "seconds"), rows)}
+{_by_invariant(caught, "mutants")}
 
 The unmutated code, within the bounds in which the mutants are found:
 
 {_table_of_explorations(unmutated)}"""
 
 
-def _catch(rule: Rule, result: Result) -> Sequence[object]:
-    """Return the cells that say how a single-decree mutant was caught."""
+def _catch(rule: Rule, result: Result) -> tuple[str, str]:
+    """Return what a single-decree mutant violated, and its name with the cost of finding that."""
     if not result["ok"]:
-        return "", "**not caught**", "", "", ""
+        return "**nothing**", rule.id
     match rule.found_by:
         case FoundBy.EXPLORER:
-            cost = result["states"], float(result["seconds"])
-            return "explore", result["violated"], result["steps"], *cost
+            return result["violated"], f"{rule.id} ({result['states']:,})"
         case FoundBy.EXACT_COUNT:
-            return "explore", result["sentence"], "", result["distinct"], ""
+            return result["sentence"], rule.id
         case FoundBy.SIMULATOR:
-            cost = result["runs"], float(result["seconds"])
-            failure = result["failures"][0]
-            return "sim", failure["invariant"], failure["steps"], *cost
+            return result["failures"][0]["invariant"], f"{rule.id} ({result['runs']:,} seeds)"
         case _:
             violations = sorted({entry["invariant"] for entry in result["broken"]})
-            return "replay", ", ".join(violations) or rule.breaks, result["steps"], "", ""
+            return ", ".join(violations) or rule.breaks, f"{rule.id} (scenario)"
 
 
 def _simulations(results: Results) -> str:
@@ -502,22 +489,19 @@ def _simulations_of_records(slices: Results) -> str:
 
 
 def _rules_of_logs(results: Results) -> str:
-    rows: list[Sequence[object]] = []
+    caught: list[tuple[str, str]] = []
     for rule_id, result in results.items():
-        way = rule_of(rule_id).way
-        steps = "" if way is None else len(way.steps)
         if result["ok"]:
-            per_mille = 1000 * result["failed"] // result["runs"]  # rounded down
-            share = f"{per_mille / 10:g}% of {result['runs']}"
-            rows.append((rule_id, result["invariant"], share, steps))
+            share = f"{result['failed']}/{result['runs']}"
+            caught.append((result["invariant"], f"{rule_id} ({share})"))
         else:
-            rows.append((rule_id, "**nothing**", "", steps))
+            caught.append(("**nothing**", rule_id))
     return f"""\
 `paxos sim --kind log --break RULE --seeds 200 --until-failure` finds a failing run.
-Each share counts consecutive seeds up to the tenth failure, or 200 at most. The last column has
-the length of the explorer's shortest path to a violation, which `paxos rules RULE` prints.
+Each share counts consecutive seeds up to the tenth failure, or 200 at most. A mutant is listed
+under the invariant that it usually violates.
 
-{_table(("rule", "usually violated", "failing seeds", "explorer: steps"), rows)}"""
+{_by_invariant(caught, "mutants (failing/all seeds)")}"""
 
 
 def _rules_by_test(results: Results) -> str:
