@@ -56,9 +56,7 @@ class Adapters:
         kind = type(value)
         if len(self._in_use) < MAX_TYPES:
             self._in_use[kind] = None
-        if kind in _FIXED and _registered(kind) is None:
-            return _FIXED[kind].convert(value)
-        return value
+        return fixed_form(value)
 
     def describe(self) -> dict[str, str]:
         """Return what becomes of each type that was bound, by its name."""
@@ -75,6 +73,14 @@ class _Named(dict[str, Any]):
 
     def __getitem__(self, name: str) -> object:
         return self._convert(self._given[name])
+
+
+def fixed_form(value: object) -> object:
+    """Apply the fixed table, unless the application has an adapter for the type."""
+    kind = type(value)
+    if kind in _FIXED and _registered(kind) is None:
+        return _FIXED[kind].convert(value)
+    return value
 
 
 def _registered(kind: type) -> Callable[[Any], object] | None:

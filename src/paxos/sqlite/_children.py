@@ -58,13 +58,15 @@ class _Children:
 class ChildRows:
     """Follows one script that runs with foreign keys on."""
 
-    def __init__(self, guard: Guard) -> None:
+    def __init__(self, guard: Guard, run_everywhere: Callable[[str], object] | None = None) -> None:
+        """`run_everywhere` runs a statement that a replay needs too."""
         self._guard = guard
+        self._run_everywhere = run_everywhere or self._execute
         self._saved: list[_Children] = []
 
     def drop(self, table: str, run: Callable[[], object]) -> None:
         """Run the statement that drops this table, and remember the rows that it affects."""
-        execute = self._execute
+        execute = self._run_everywhere
         keys = _keys_below(table, self._guard.inspect(_keys_in))
         actions = [key for key in keys if key.on_delete not in {"NO ACTION", "RESTRICT"}]
         saved = [self._save(key, table) for key in actions if key.child != table]

@@ -46,6 +46,17 @@ def record_violation(
     setattr(error, _ATTRIBUTE, text[:MAX_LENGTH])
 
 
+def deferred_violation(tables: Iterable[str], schema: Schema) -> sqlite3.IntegrityError:
+    """Return the error with which the commit of a command that wrote these tables would fail."""
+    error = sqlite3.IntegrityError(_FOREIGN_KEY)
+    error.sqlite_errorcode = sqlite3.SQLITE_CONSTRAINT_FOREIGNKEY
+    error.sqlite_errorname = "SQLITE_CONSTRAINT_FOREIGNKEY"
+    names = sorted(name for name in tables if name in schema.tables and name not in schema.shadows)
+    text = f"{_FOREIGN_KEY} in a write to {' or '.join(names) or 'a table'}"
+    setattr(error, _ATTRIBUTE, text[:MAX_LENGTH])
+    return error
+
+
 def violation_in(error: BaseException) -> str:
     """Return the constraint that has caused this error, or ""."""
     return getattr(error, _ATTRIBUTE, "") if type(error) is sqlite3.IntegrityError else ""

@@ -3,214 +3,87 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Iterator
-from functools import partial
-from itertools import islice
-from typing import Any, Final, NoReturn, Self
-from weakref import ref
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any, Final, Self
 
+from paxos.sqlite._call import Call
+from paxos.sqlite._classic import ClassicCalls
+from paxos.sqlite._context import Context
+from paxos.sqlite._functions import Form, Routine
 from paxos.sqlite._guard import READER, Guard, Parameters, RowFactory
-from paxos.sqlite._rowids import MAX_ROWID, MAX_ROWID_REFUSED
-from paxos.sqlite._rules import ATOMIC_SAVEPOINT
-from paxos.sqlite._sql import special_verb, statements_in, uncached_if_blank
+from paxos.sqlite._schema import Schema
 
 _BLOCK: Final = '"with self.db"'
 """The savepoint of a block."""
-
-_NEEDS_REVISED_RULES: Final = "is not available under `serve_log` without `with_objects`"
-
-
-class _Cursor(sqlite3.Cursor):
-    """A cursor that passes each step through the guard, because any step can fail."""
-
-    __slots__ = ("_guard", "_rest", "_sql")
-
-    def __init__(self, guard: Guard, connection: sqlite3.Connection) -> None:
-        super().__init__(connection)
-        self.row_factory = guard.row_factory
-        self._guard = guard
-        self._sql = ""
-        self._rest: Iterator[Any] | None = None
-        """The remaining rows, if they were read ahead."""
-
-        guard.cursors.add(ref(self, guard.cursors.discard))
-
-    @property
-    def connection(self) -> NoReturn:
-        self._guard.refuse("a cursor's connection is refused, because it is unchecked: use self.db")
-
-    def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        guard = self._guard
-        verb = self._begin(sql)
-        if guard.is_revised:
-            parameters = guard.context.adapters.convert(parameters)
-        if guard.role is READER and guard.schema.may_search(sql):
-            guard.begin_search()
-        if guard.role is READER and guard.schema.has_dates(sql):
-            self._query_dates(sql, parameters)
-            return self
-        guard.run_statement(super().execute, sql, parameters, verb)
-        # Check now, because one more insert with AUTOINCREMENT would look like a full disk.
-        if self.lastrowid == MAX_ROWID and guard.role is not READER:
-            guard.refuse(MAX_ROWID_REFUSED)
-        return self
-
-    def executemany(self, sql: str, rows: Iterable[Any], /) -> Self:
-        guard = self._guard
-        verb = self._begin(sql)
-        if guard.is_revised:
-            rows = map(guard.context.adapters.convert, rows)
-        guard.run_statement(super().executemany, sql, rows, verb)
-        return self
-
-    def executescript(self, script: str, /) -> Self:
-        for statement in statements_in(script):  # the original would commit first
-            for _ in self.execute(statement):
-                pass
-        return self
-
-    def fetchone(self) -> Any:
-        if self._rest is not None:
-            return next(self, None)
-        return self._guard.call(super().fetchone)
-
-    def fetchmany(self, size: int | None = None) -> list[Any]:
-        size = self.arraysize if size is None else size
-        if self._rest is not None:
-            return list(islice(self, size if size > 0 else None))
-        return self._guard.call(super().fetchmany, size)
-
-    def fetchall(self) -> list[Any]:
-        if self._rest is not None:
-            return list(self)
-        return self._guard.call(super().fetchall)
-
-    def __next__(self) -> Any:
-        if self._rest is None:
-            return self._guard.call(super().__next__)
-        row = next(self._rest)
-        if isinstance(row, sqlite3.Error):
-            raise row
-        return row if self.row_factory is None else self.row_factory(self, row)
-
-    def close(self) -> None:
-        self._rest = None
-        super().close()
-
-    def _begin(self, sql: str) -> str:
-        """Prepare for a statement, and return its `special_verb`."""
-        guard = self._guard
-        verb = special_verb(sql.lower())
-        if verb and guard.role is not READER and (guard.is_revised or ATOMIC_SAVEPOINT in sql):
-            for reference in list(guard.cursors):
-                cursor = reference()
-                if isinstance(cursor, _Cursor):
-                    cursor._make_way(verb)
-        self._rest = None
-        self._sql = sql
-        return verb
-
-    def _make_way(self, verb: str) -> None:
-        """Read the remaining rows, if they are in the way of a statement with this `special_verb`.
-
-        SQLite refuses a savepoint while a write has rows left. Whether a rollback or a change of
-        the schema aborts a read depends on when this node last committed.
-        """
-        if self._rest is not None or not self.description:
-            return
-        if verb in {"savepoint", "release"} and "returning" not in self._sql.lower():
-            return
-        rows: list[Any] = []
-        try:
-            self._read_ahead(rows)
-        except sqlite3.Error as error:  # it belongs to whoever reads that far
-            rows.append(error)
-
-    def _read_ahead(self, rows: list[Any]) -> None:
-        row_factory = self.row_factory
-        self.row_factory = None
-        self._rest = iter(rows)
-        try:
-            self._guard.call(rows.extend, iter(super().fetchone, None))
-        finally:
-            self.row_factory = row_factory
-
-    def _query_dates(self, sql: str, parameters: Any) -> None:
-        """Run a query with SQLite's own date functions, unless it is not worth a commit."""
-        guard = self._guard
-        start = partial(guard.run_statement, super().execute, sql, parameters, "")
-
-        def run_to_end() -> None:
-            start()
-            self._read_ahead([])
-
-        if guard.connection.in_transaction and guard.run_briefly(run_to_end):
-            return
-        super().execute(uncached_if_blank(""))  # ends its statement
-        self._rest = None
-        row_factory = self.row_factory
-        arraysize = self.arraysize
-        connection = guard.fastest_connection()
-        connection.cursor()  # see `Database.cursor`
-        super().__init__(connection)
-        self.row_factory = row_factory
-        self.arraysize = arraysize
-        start()
 
 
 class Database:
     """The methods of `sqlite3.Connection` that a command or query may use.
 
-    Their cursors are closed when the command or query ends. Refused SQL raises `MisuseError`.
+    It and its cursors are valid until the command or query ends. Refused SQL raises `MisuseError`.
     """
 
-    __slots__ = ("_guard", "_new_cursor")
+    __slots__ = ("__weakref__", "_call")
 
-    def __init__(self, guard: Guard, /) -> None:
+    def __init__(self, user: Call | Guard, /) -> None:
         """Use `SQLiteStateMachine.db` instead of calling this directly."""
-        self._guard = guard
-        self._new_cursor = partial(_Cursor, guard)
+        self._call = ClassicCalls(user) if isinstance(user, Guard) else user
+
+    @property
+    def owner(self) -> Context:
+        """Identifies the machine, for the library."""
+        return self._call.guard.context
+
+    @property
+    def _is_read_only(self) -> bool:
+        """Whether this is the database of a query."""
+        return self._call.role is READER
+
+    @property
+    def _savepoints(self) -> Sequence[str]:
+        """The `folded` names of the command's open savepoints, oldest first."""
+        return self._call.savepoints if isinstance(self._call, Call) else ()
+
+    @property
+    def _schema(self) -> Schema:
+        """The present definitions. This is a new object whenever they may have changed."""
+        with self._call if isinstance(self._call, Call) else nullcontext():
+            return self._call.guard.schema
 
     def cursor(self) -> sqlite3.Cursor:
         """Return a new cursor."""
-        guard = self._guard
-        if guard.failure is not None:
-            raise guard.failure
-        # Only this method makes a connection drop its references to earlier cursors.
-        return guard.connection.cursor(self._new_cursor)
+        return self._call.cursor()
 
     @property
     def row_factory(self) -> RowFactory:
         """The row factory of new cursors, such as `sqlite3.Row`. Each call starts without one."""
-        self._require_revised_rules(AttributeError, "row_factory")
-        return self._guard.row_factory
+        return self._call.row_factory
 
     @row_factory.setter
     def row_factory(self, factory: RowFactory) -> None:
-        self._require_revised_rules(AttributeError, "row_factory")
-        self._guard.row_factory = factory
+        self._call.row_factory = factory
 
     def __enter__(self) -> Self:
         """Begin a block whose SQL is undone if it raises. Unlike in `sqlite3`, nothing commits."""
-        self._require_revised_rules(TypeError, "`with self.db:`")
-        if self._guard.role is not READER:
+        if isinstance(self._call, ClassicCalls):
+            self._call.require_revised_rules(TypeError, "`with self.db:`")
+        if not self._is_read_only:
             self.execute(f"savepoint {_BLOCK}")
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Keep or undo the SQL of the block."""
-        guard = self._guard
         # The garbage collector may close a generator at any time, even during another command.
-        if guard.role is READER or kind is GeneratorExit:
+        if self._is_read_only or kind is GeneratorExit:
             return
         if kind is not None:
             self.execute(f"rollback to {_BLOCK}")
         self.execute(f"release {_BLOCK}")
 
-    def _require_revised_rules(self, error: type[Exception], feature: str) -> None:
-        """Fail as a command did before this feature existed."""
-        if not self._guard.is_revised:
-            raise error(f"{feature} {_NEEDS_REVISED_RULES}")
+    def savepoint(self) -> AbstractContextManager[None]:
+        """Like `with self.db:` in a command, but an exception also closes the block's cursors."""
+        return self._call.savepoint()
 
     def execute(self, sql: str, parameters: Parameters = (), /) -> sqlite3.Cursor:
         """Run one statement, and return its cursor."""
@@ -223,3 +96,25 @@ class Database:
     def executescript(self, script: str, /) -> sqlite3.Cursor:
         """Run several statements as part of the command. Unlike in `sqlite3`, nothing commits."""
         return self.cursor().executescript(script)
+
+    def create_function(
+        self,
+        name: str,
+        narg: int,
+        func: Callable[..., Any] | None,
+        /,
+        *,
+        deterministic: bool = False,
+    ) -> None:
+        """Define an SQL function until this call ends. The log records its results in a write."""
+        self._call.define(Routine(Form.FUNCTION, name, narg), func, is_pure=deterministic)
+
+    def create_aggregate(
+        self, name: str, n_arg: int, aggregate_class: Callable[[], Any] | None, /
+    ) -> None:
+        """Define an aggregate until this call ends, for statements that only read."""
+        self._call.define(Routine(Form.AGGREGATE, name, n_arg), aggregate_class, is_pure=False)
+
+    def create_collation(self, name: str, compare: Callable[[str, str], int] | None, /) -> None:
+        """Define a collation until this call ends, for statements that only read."""
+        self._call.define(Routine(Form.COLLATION, name, 2), compare, is_pure=False)

@@ -6,6 +6,7 @@ keeps them apart, and remembers each error that they must not hide by catching i
 
 from __future__ import annotations
 
+import _thread
 import ctypes
 import os
 import re
@@ -16,11 +17,12 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import closing, suppress
+from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
 from itertools import chain, repeat
 from pathlib import Path
-from typing import Any, Final, NoReturn, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias, TypeVar
 from weakref import ref
 
 from paxos._forks import delaying_forks
@@ -33,15 +35,20 @@ from paxos.sqlite._clock import (
     why_no_clock_yet,
     with_explicit_time,
 )
+from paxos.sqlite._connection_state import DeferredKeys
 from paxos.sqlite._constraints import record_violation
 from paxos.sqlite._context import Context
 from paxos.sqlite._files import connect
+from paxos.sqlite._functions import Functions, Routines
+from paxos.sqlite._inputs import Inputs
+from paxos.sqlite._parameters import adapts_plain_types, shielded
 from paxos.sqlite._rowids import EXHAUSTED, MAX_ROWID_REFUSED, REPORT_LARGE_ID, Rowids
 from paxos.sqlite._rules import (
     CHECKED_FUNCTIONS,
     DATE_FUNCTIONS,
     REFUSED_FUNCTIONS,
     is_newly_allowed,
+    reads_host,
     why_refuse_action,
     why_refuse_call,
     why_refuse_virtual,
@@ -60,6 +67,9 @@ from paxos.sqlite._timer import NativeTimer
 from paxos.state_machine._disk.storage import REMEDY
 from paxos.state_machine._errors import CommandError, MachineError, words
 
+if TYPE_CHECKING:
+    from paxos.sqlite._call import Call
+
 R = TypeVar("R")
 
 Parameters: TypeAlias = Sequence[Any] | Mapping[str, Any]
@@ -68,6 +78,9 @@ RowFactory: TypeAlias = Callable[[sqlite3.Cursor, Any], object] | None
 
 MAX_STATEMENTS: Final = 1024
 """For how many statements a guard remembers, between two commands, which tables they write."""
+
+CLOSE_SECONDS: Final = 2.0
+"""How long `close` waits for a statement that it has interrupted."""
 
 AMPLE_SPACE: Final = 16 << 20
 """With this many free bytes right after a statement, it has not failed on a full disk."""
@@ -80,6 +93,9 @@ BRIEF_STEPS: Final = 1000
 
 CLOCK_STEPS: Final = 2000
 """How many steps of SQLite's virtual machine a query takes between checks of its deadline."""
+
+REVOKE_STEPS: Final = 1_000_000
+"""The same for a command, in case `Call.revoke` has interrupted it between two steps."""
 
 _SAME_EVERYWHERE: Final = {
     sqlite3.SQLITE_CONSTRAINT,
@@ -105,6 +121,16 @@ _DAMAGED: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 
 _READ_ERRORS: Final = {sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_SHORT_READ}
 
+_DISK_ERRORS: Final = {
+    sqlite3.SQLITE_BUSY,
+    sqlite3.SQLITE_CANTOPEN,
+    sqlite3.SQLITE_IOERR,
+    sqlite3.SQLITE_NOLFS,
+    sqlite3.SQLITE_PERM,
+    sqlite3.SQLITE_PROTOCOL,
+    sqlite3.SQLITE_READONLY,
+}
+
 _WRITES: Final = {sqlite3.SQLITE_DELETE, sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE}
 
 
@@ -119,6 +145,7 @@ class Role(StrEnum):
     COMMAND = " "
     MIGRATION = "\n"
     READER = "\t"
+    REPLAY = "\f"
 
 
 # A global takes one lookup less than an enum member.
@@ -126,6 +153,34 @@ LIBRARY: Final = Role.LIBRARY
 COMMAND: Final = Role.COMMAND
 MIGRATION: Final = Role.MIGRATION
 READER: Final = Role.READER
+REPLAY: Final = Role.REPLAY
+
+
+@dataclass(slots=True)
+class PausedCall:
+    """What a guard knows about a call, while something else uses the connection."""
+
+    call: Call | None
+    role: Role
+    refusal: BaseException | None
+    reason: str
+    written: set[str]
+    has_changed_schema: bool
+    routines: Routines
+    inputs: Inputs | None
+
+
+def timeout_error(seconds: float) -> CommandError:
+    """Return the error of a query that has run out of time."""
+    return CommandError(
+        f"the query took more than {seconds} seconds: add an index, or use a reader"
+    )
+
+
+def is_deterministic(error: BaseException) -> bool:
+    """Whether an error depends only on the statement and the rows."""
+    is_from_sqlite = isinstance(error, sqlite3.Error)
+    return is_from_sqlite and code_of(error) in _SAME_EVERYWHERE and not _is_denial(error)
 
 
 def local_error(path: Path, error: BaseException, special_case: str = "") -> MachineError:
@@ -145,21 +200,21 @@ def local_error(path: Path, error: BaseException, special_case: str = "") -> Mac
 
 def is_damage(error: BaseException) -> bool:
     """Whether SQLite has found the file to be corrupt."""
-    return _code_of(error) in _DAMAGED
+    return code_of(error) in _DAMAGED
 
 
 def is_busy(error: BaseException) -> bool:
     """Whether another connection holds the lock."""
-    return _code_of(error) == sqlite3.SQLITE_BUSY
+    return code_of(error) == sqlite3.SQLITE_BUSY
 
 
 def _is_denial(error: BaseException) -> bool:
     """Whether the authorizer denied a function, as it also does if a signal interrupts it."""
-    is_generic = _code_of(error) == sqlite3.SQLITE_ERROR
+    is_generic = code_of(error) == sqlite3.SQLITE_ERROR
     return is_generic and str(error).startswith("not authorized to use function")
 
 
-def _code_of(error: BaseException) -> int:
+def code_of(error: BaseException) -> int:
     """Return SQLite's primary result code. An error of Python's module counts as `SQLITE_ERROR`."""
     code: int = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)
     return code & 0xFF
@@ -202,6 +257,16 @@ class Guard:
     _is_probing = False
     """Whether the authorizer sees only the user's SQL, and none that FTS5 runs for it."""
 
+    _schema_version = 0
+    _may_have_triggers = False
+    _has_timer_fired = False
+    _has_seen_large_id = False
+    _is_indexing = False
+    checkpoints_on_close = True
+    _has_triggers = False
+    _other_changes = 0
+    _seconds = 0.0
+
     _had_transaction: bool
     """As of the latest `call`. Calls can nest, and a search in a row factory commits."""
 
@@ -212,11 +277,24 @@ class Guard:
         context: Context,
         *,
         assumes_version_8: bool = False,
+        is_read_only: bool = False,
     ) -> None:
         """A trial may assume version 8, which the leader activates before a migration."""
         self.connection = connection
         self.context = context
         self.role = READER
+        self.lock = _thread.RLock()
+        """Held during each use of the connection by a `Call`."""
+
+        self.active: Call | None = None
+        """The call that uses the connection, unless that is a classic one."""
+
+        self.functions = Functions(connection, self._call_original)
+        self.has_ever_changed_schema = is_read_only
+        """Whether the schema can change unnoticed: by a rollback, or by another connection."""
+
+        self._is_read_only = is_read_only
+        self._last_targets = set[str]()
         self.failure: MachineError | None = None
         """An error that may be specific to this node. The connection stays unusable."""
 
@@ -237,34 +315,27 @@ class Guard:
         self.cursors: set[ref[sqlite3.Cursor]] = set()
         """The cursors that are still in use. A `WeakSet` is several times slower."""
 
-        self.checkpoints_on_close = True
         self._own_cursor = connection.cursor()
         self._path = path
         self._assumes_version_8 = assumes_version_8
         self._process = os.getpid()
         self._deadline: float | None = None
-        self._seconds = 0.0
         self._timer: NativeTimer | None = None
-        self._has_timer_fired = False
         self._schema: Schema | None = None
         self._rowids: Rowids | None = None
-        self._has_triggers = False
         self.has_search = False
         """Whether the schema had an FTS5 table when it was last read."""
 
         self._has_searched = False
         """Whether the running command or query has used an FTS5 table."""
 
-        self._has_changed_schema = False
-        self._other_changes = 0
+        self.has_changed_schema = False
         self._changes_at_savepoints: list[int] = []
         self._targets_of: dict[str, set[str]] = {}
         """The tables that each statement can write. SQLite tells them only when it compiles it."""
 
         self._targets = set[str]()
-        self._has_seen_large_id = False
-        self._is_indexing = False
-        """These three describe the running statement."""
+        """Those of the running statement."""
 
         self._reader: sqlite3.Connection | None = None
         """A connection for queries, whose date functions are SQLite's own, and far faster."""
@@ -279,20 +350,143 @@ class Guard:
         connection.set_authorizer(self._authorize)
         connection.create_function(REPORT_LARGE_ID, 0, self._see_large_id)
         connection.create_function(CHECK_SEARCH, 1, self._check_search, deterministic=True)
-        for name, is_deterministic in CHECKED_FUNCTIONS.items():
+        if self._is_read_only:  # SQLite's own date functions are far faster
+            return
+        self.deferred_keys = DeferredKeys(connection)
+        connection.set_progress_handler(self.must_stop, REVOKE_STEPS)
+        for name, is_pure in CHECKED_FUNCTIONS.items():
             function = partial(self._call_function, name)
             # SQLite prefers an exact argument count to -1 (any), so override those variants too.
             arities = (-1, 0, 1, 2) if name in REFUSED_FUNCTIONS else (-1,)
             for arity in arities:
-                connection.create_function(name, arity, function, deterministic=is_deterministic)
+                connection.create_function(name, arity, function, deterministic=is_pure)
 
     @property
     def schema(self) -> Schema:
         """The present definitions."""
+        return self._schema or self.load_schema()
+
+    def load_schema(self) -> Schema:
+        """Return the present definitions, and update `has_search`."""
         if self._schema is None:
-            self._schema = self.inspect(Schema)
+            self._schema = self.inspect(self._read_schema)
             self.has_search = bool(self._schema.searches)
         return self._schema
+
+    def _read_schema(self, connection: sqlite3.Connection) -> Schema:
+        ((self._schema_version,),) = connection.execute("pragma schema_version").fetchall()
+        return Schema(connection)
+
+    # Calls that run on the leader only.
+
+    def settle(self) -> None:
+        """Take the connection back from a call that was revoked."""
+        if self.active is not None and self.active.is_revoked:
+            with self.lock:
+                if self.active is not None:
+                    self.active.settle()
+
+    def prepare(self) -> None:
+        """Get ready for a call or a replay, whatever has been rolled back since the last one."""
+        self.settle()
+        if self.failure is not None:
+            raise self.failure
+        self.refusal = None
+        self.reason = ""
+        if self.cursors:
+            self.close_cursors()
+        is_uncertain = self.has_ever_changed_schema and self._schema is not None
+        if is_uncertain and self.execute("pragma schema_version") != [(self._schema_version,)]:
+            self.forget_schema()
+        self.load_schema()
+        if self._may_have_triggers:
+            self.use(lambda _: self.rowids.drop_triggers())
+            self._has_triggers = False
+
+    def begin_call(self, call: Call) -> None:
+        """Apply the rules for this call until `end_call`."""
+        self.prepare()
+        self.active = call
+        self.role = call.role
+        self.has_clock = True
+        self.written = set()
+
+    def end_call(self) -> None:
+        """Forget the call, except for why it was refused."""
+        self.active = None
+        self.role = READER
+        self.functions.routines = {}
+        self.functions.inputs = self.functions.error = None
+        if self.has_changed_schema or len(self._targets_of) > MAX_STATEMENTS:
+            self.has_changed_schema = False
+            self.forget_schema()
+
+    def pause_call(self) -> PausedCall:
+        """Like `end_call`, but return what `resume_call` needs."""
+        functions = self.functions
+        state = PausedCall(
+            self.active,
+            self.role,
+            self.refusal,
+            self.reason,
+            self.written,
+            self.has_changed_schema,
+            functions.routines,
+            functions.inputs,
+        )
+        self.end_call()
+        self.refusal = None
+        return state
+
+    def resume_call(self, state: PausedCall) -> None:
+        """Go on with a call."""
+        self.active = state.call
+        self.role = state.role
+        self.refusal = state.refusal
+        self.reason = state.reason
+        self.written = state.written
+        self.has_changed_schema = state.has_changed_schema
+        self.functions.routines = state.routines
+        self.functions.inputs = state.inputs
+
+    def must_stop(self) -> bool:
+        """Whether SQLite must interrupt the running statement."""
+        call = self.active
+        return call is not None and call.must_stop()
+
+    def use(self, function: Callable[[sqlite3.Connection], R]) -> R:
+        """Like `execute`, for a function."""
+        if self.failure is not None:
+            raise self.failure
+        role = self.role
+        self.role = LIBRARY
+        try:
+            return function(self.connection)
+        except (sqlite3.Error, MemoryError) as error:
+            self.fail(error)
+        finally:
+            self.role = role
+
+    def compiles(self, text: str) -> bool:
+        """Whether SQLite can compile a statement of the running call."""
+        try:
+            self.connection(text)
+        except sqlite3.Error:
+            return False
+        return True
+
+    def check_rowids(self) -> None:
+        """Refuse the last write if it has used `MAX_ROWID`, which a later one could delete."""
+        if self._last_targets and self._has_maximum(self._last_targets):
+            self.refuse(MAX_ROWID_REFUSED)
+
+    def check_written(self) -> None:
+        """Leave no change of an index in memory, and refuse any use of `MAX_ROWID`."""
+        tables = self.schema.tables if self.has_changed_schema else self.written
+        if tables and self.has_search:
+            tables = self._flush_searches(tables)
+        if tables and self._has_maximum(tables):
+            self.refuse(MAX_ROWID_REFUSED)
 
     @property
     def rowids(self) -> Rowids:
@@ -326,6 +520,8 @@ class Guard:
         """Like `execute`, for statements without rows. They share a cursor, which is faster."""
         if self.failure is not None:
             raise self.failure
+        if self.active is not None:
+            self.settle()
         role = self.role
         self.role = LIBRARY
         try:
@@ -342,6 +538,8 @@ class Guard:
         """Run a statement of the library, and return its rows. Any error stops the node."""
         if self.failure is not None:
             raise self.failure
+        if self.active is not None:
+            self.settle()
         role = self.role
         self.role = LIBRARY
         try:
@@ -352,7 +550,12 @@ class Guard:
             self.role = role
 
     def fail(self, error: BaseException) -> NoReturn:
-        """Make the connection unusable."""
+        """Make the connection unusable, unless the running call was interrupted."""
+        if self.active is not None and code_of(error) == sqlite3.SQLITE_INTERRUPT:
+            if self.active.is_revoked:
+                self.active.raise_ended()
+            self.refusal = self.refusal or error
+            raise self.refusal
         self.failure = self.failure or local_error(self._path, error)
         raise self.failure
 
@@ -382,34 +585,32 @@ class Guard:
             if self.cursors:
                 self.close_cursors()
             self.raise_hidden()
-            tables = self.schema.tables if self._has_changed_schema else self.written
-            if tables and self.has_search:
-                tables = self._flush_searches(tables)
-            if tables and self._has_maximum(tables):
-                self.refuse(MAX_ROWID_REFUSED)
+            self.check_written()
         finally:
-            if self._has_changed_schema or len(self._targets_of) > MAX_STATEMENTS:
-                self._has_changed_schema = False
+            if self.has_changed_schema or len(self._targets_of) > MAX_STATEMENTS:
+                self.has_changed_schema = False
                 self.forget_schema()  # the command may yet be undone
 
     def _flush_searches(self, tables: Iterable[str]) -> set[str]:
         """Leave no change in memory. Return these tables, and the shadows that have their rows."""
         written = set(tables)
         searches = [table for table in self.schema.searches.values() if table.name in written]
-        if searches or self._has_changed_schema:
+        if searches or self.has_changed_schema:
             self.inspect(_flush)
         return written.union(*(table.documents for table in searches))
 
     def _has_maximum(self, tables: Iterable[str]) -> bool:
+        role = self.role
         self.role = LIBRARY
         try:
             return self.call(self.rowids.has_maximum, tables)
         finally:
-            self.role = READER
+            self.role = role
 
     def watch_counters(self) -> None:
         """Make sure that the tables with AUTOINCREMENT have their triggers: see `_rowids`."""
         if not self._has_triggers:
+            self._may_have_triggers = True
             self.inspect(lambda _: self.rowids.update_triggers())
             self._has_triggers = True
 
@@ -431,7 +632,7 @@ class Guard:
             return self.run(role, method)
         finally:
             self._deadline = None
-            self.connection.set_progress_handler(None, 0)
+            self.connection.set_progress_handler(self.must_stop, REVOKE_STEPS)
             self._stop_timer()
 
     def _start_timer(self) -> None:
@@ -478,31 +679,47 @@ class Guard:
         self, execute: Callable[[str, Any], object], sql: str, values: Any, verb: str
     ) -> None:
         """Call `execute` or `executemany` of a cursor for the user. See `special_verb`."""
+        text = self.rewritten(sql, verb)
+        # SQLite can count a whole table in one step, without calling the progress handler.
+        if self.role is READER and may_count_table(sql):
+            self._start_timer()
+        self.run_text(execute, text, values, verb)
+
+    def rewritten(self, sql: str, verb: str) -> str:
+        """Return the text that runs in place of the user's statement."""
+        may_defer = self.active is not None
         try:
-            text = confined(self.role + sql, is_revised=self.is_revised)
+            text = confined(self.role + sql, is_revised=self.is_revised, may_defer=may_defer)
         except MisuseError as error:
             self.refuse(str(error))
         if self.schema.searches:
             text = self._with_safe_searches(sql, text)
         text = uncached_if_blank(text)
+        if self.role is READER or verb in SCHEMA_VERBS:
+            return text
+        if self.is_revised and self.schema.indexed_calls and "'now'" in text.lower():
+            return with_explicit_time(text, self.schema.indexed_calls)
+        return text
+
+    def run_text(
+        self, execute: Callable[[str, Any], object], text: str, values: Any, verb: str
+    ) -> None:
+        """Run a statement that is `rewritten`."""
         if self.role is READER:
-            # SQLite can count a whole table in one step, without calling the progress handler.
-            if may_count_table(sql):
-                self._start_timer()
             self.call(_execute_unmasked, execute, text, values)
         elif verb in SCHEMA_VERBS:
             self._change_schema(execute, text, values)
         else:
-            if self.is_revised and self.schema.indexed_calls and "'now'" in text.lower():
-                text = with_explicit_time(text, self.schema.indexed_calls)
             self._write(execute, text, values)
-            if verb:
+            if verb and self.active is None:
                 self._follow_savepoint(verb)
+            if verb == "rollback" and self.has_changed_schema:
+                self.forget_schema()
 
     def _with_safe_searches(self, sql: str, text: str) -> str:
         """Rewrite the `text` that the user's `sql` has become so far."""
         schema = self.schema
-        if schema.may_read_rank(sql):
+        if self.active is None and schema.may_read_rank(sql):
             self._has_searched = True
             ranks = schema.names_of_rank(sql)
             reason = _search.why_refuse_sort(sql, ranks)
@@ -522,8 +739,6 @@ class Guard:
             self._changes_at_savepoints.pop()
         else:
             self._other_changes += self.changes - self._changes_at_savepoints[-1]
-            if self._has_changed_schema:
-                self.forget_schema()
 
     @property
     def changes(self) -> int:
@@ -545,6 +760,7 @@ class Guard:
             raise
         finally:
             self.written |= self._targets
+            self._last_targets = self._targets
             self._targets = outer_targets
 
     def _check_searches(self, text: str) -> None:
@@ -576,7 +792,7 @@ class Guard:
         # The first migration has no gate, so it must accept whatever it once did.
         if self.is_revised and self.has_clock and refers_to_own_table(text):
             self.refuse("a foreign key to a table of the library is refused")
-        self._has_changed_schema = True
+        self.has_changed_schema = self.has_ever_changed_schema = True
         before = set(self.execute(_SELECT_DEFINITIONS))
         _ = self.schema  # a function cannot read it in the middle of the statement
         self._is_indexing = not {"alter", "index"}.isdisjoint(names_in(text)[:3])
@@ -586,9 +802,9 @@ class Guard:
         finally:
             self._is_indexing = False
             self.forget_schema()
-        if reason := self.schema.why_refuse_searches():
+        if reason := self.schema.why_refuse_searches(may_sort=self.active is not None):
             self.refuse(reason)
-        if self.is_revised:
+        if self.is_revised and self.active is None:
             self.watch_counters()
 
     def _check_copies(self, changed: set[tuple[str, str]]) -> None:
@@ -610,14 +826,53 @@ class Guard:
         try:
             return method(*arguments)
         except (sqlite3.Error, MemoryError) as error:
+            if self.active is not None:
+                self._judge_in_call(self.active, error)
+                raise
             if self._had_transaction and not self.connection.in_transaction:
                 self.fail(error)
             self._judge(error)
             raise
 
+    def _judge_in_call(self, call: Call, error: sqlite3.Error | MemoryError) -> None:
+        """Raise what an error stands for. Only a fault of the disk stops the node."""
+        code = sqlite3.SQLITE_NOMEM if isinstance(error, MemoryError) else code_of(error)
+        is_unreadable = is_damage(error) or getattr(error, "sqlite_errorcode", 0) in _READ_ERRORS
+        if is_unreadable:
+            self.context.check_file()
+        # A stale index, which all nodes have, looks like damage. `check_file` tells them apart.
+        if code == sqlite3.SQLITE_CORRUPT and self.has_search:
+            if self.connection.in_transaction and not self._is_read_only:
+                self.use(sqlite3.Connection.rollback)  # SQLite would refuse to commit it
+            self.refuse(_search.INCONSISTENT)
+        is_disk_error = code in _DISK_ERRORS or (code == sqlite3.SQLITE_FULL and self._is_full())
+        if is_unreadable or (is_disk_error and not self._is_read_only):
+            self.fail(error)
+        if call.is_revoked:
+            call.raise_ended()
+        if self.functions.error is not None:
+            self.refusal = self.functions.error
+            self.functions.error = None
+        if self.refusal is not None:
+            raise self.refusal from None
+        if self._is_read_only or (is_deterministic(error) and self.connection.in_transaction):
+            self._mention_migrations(error)
+            return
+        if code == sqlite3.SQLITE_FULL and self.use(
+            lambda _: self.rowids.counts_any(self._targets)
+        ):
+            self.refuse(EXHAUSTED)
+        self.refusal = error
+
+    def _is_full(self) -> bool:
+        try:
+            return shutil.disk_usage(self._path.parent).free < AMPLE_SPACE
+        except OSError:
+            return True
+
     def _judge(self, error: sqlite3.Error | MemoryError) -> None:
         """Raise what an error stands for. Return if the user's code may handle it."""
-        code = sqlite3.SQLITE_NOMEM if isinstance(error, MemoryError) else _code_of(error)
+        code = sqlite3.SQLITE_NOMEM if isinstance(error, MemoryError) else code_of(error)
         if self._has_timer_fired and code == sqlite3.SQLITE_INTERRUPT:
             self._time_out()
         if self.refusal is not None:
@@ -684,7 +939,7 @@ class Guard:
         except sqlite3.OperationalError:
             return False
         finally:
-            handler = None if self._deadline is None else self._check_deadline
+            handler = self.must_stop if self._deadline is None else self._check_deadline
             self.connection.set_progress_handler(handler, CLOCK_STEPS)
         return True
 
@@ -735,6 +990,16 @@ class Guard:
         self.failure = self.failure or MachineError(
             f"the database {self._path} is closed: its node has stopped, or installed a snapshot"
         )
+        if (call := self.active) is not None:
+            call.revoke()
+        if not self.lock.acquire(timeout=CLOSE_SECONDS):
+            return  # one of the application's functions hangs in a statement
+        try:
+            self._close()
+        finally:
+            self.lock.release()
+
+    def _close(self) -> None:
         if self._reader is not None:
             self._reader.close()
         if not self.checkpoints_on_close:
@@ -756,14 +1021,12 @@ class Guard:
         return True
 
     def _time_out(self) -> None:
-        self.refusal = CommandError(
-            f"the query took more than {self._seconds} seconds: add an index, or use a reader"
-        )
+        self.refusal = timeout_error(self._seconds)
 
     def _authorize(
         self, action: int, first: str | None, second: str | None, schema: str | None, _: str | None
     ) -> int:
-        if self.role is LIBRARY:
+        if self.role is LIBRARY or self.role is REPLAY:
             return sqlite3.SQLITE_OK
         may_write = self.role is not READER
         if may_write and action in _WRITES:
@@ -800,6 +1063,8 @@ class Guard:
     @property
     def _knows_search(self) -> bool:
         """Whether all nodes support FTS5. The first migration needs no gate: all must run it."""
+        if self.active is not None:
+            return True
         is_first_migration = self.role is MIGRATION and not self.has_clock
         return self.context.has_version_8 or self._assumes_version_8 or is_first_migration
 
@@ -830,6 +1095,8 @@ class Guard:
         # FTS5 replaces these functions wherever they have a meaning.
         if self.has_search and name in _search.SEARCH_FUNCTIONS:
             self.refuse(f"{name}() cannot be used here: call it in the SELECT of an FTS5 table")
+        if (inputs := self.functions.inputs) is not None:
+            return self._call_with_inputs(inputs, name, arguments)
         is_replicated = self.role in {COMMAND, MIGRATION}
         if is_replicated and self.has_clock and self.is_revised and reads_clock(name, arguments):
             if self._may_be_indexing(name):
@@ -840,9 +1107,38 @@ class Guard:
         reason = why_refuse_call(name, arguments, is_replicated=is_replicated)
         if reason:
             self.refuse(reason)
+        return self._call_original(name, *arguments)
+
+    def _call_with_inputs(self, inputs: Inputs, name: str, arguments: Sequence[object]) -> Any:
+        """Call a function such that a replay gets the same result."""
+        if name in REFUSED_FUNCTIONS:
+            self.refuse(why_refuse_call(name, arguments, is_replicated=False))
+        if name == "random" and not arguments:
+            return inputs.random()
+        if name == "randomblob" and len(arguments) == 1:
+            (size,) = arguments
+            if not isinstance(size, int):
+                size = len(self._call_original("zeroblob", size))
+            return inputs.random_bytes(size)
+        if reads_clock(name, arguments):
+            if self._may_be_indexing(name):
+                self.refuse(why_ambiguous(name))
+            name, arguments = at_time(name, arguments, inputs.now())
+        if not reads_host(name, arguments):
+            return self._call_original(name, *arguments)
+        if self._may_be_indexing(name):
+            self.refuse(
+                f"{name}() with 'localtime' or 'utc' is refused here, because an index or a "
+                f"generated column of the table calls {name}(): convert the time in a SELECT"
+            )
+        return inputs.result(name, arguments, partial(self._call_original, name, *arguments))
+
+    def _call_original(self, name: str, *arguments: object) -> Any:
         if self._builtins is None:
             self._builtins = sqlite3.Connection(":memory:", check_same_thread=False)
         marks = ", ".join("?" * len(arguments))
+        if self.functions.inputs is not None and adapts_plain_types():
+            arguments = shielded(arguments)
         (result,) = self._builtins.execute(f'select "{name}"({marks})', arguments).fetchone()
         return result
 

@@ -53,6 +53,10 @@ class Rowids:
             return True
         return any(self._largest(table) >= _LARGE for table in tables & self._counted())
 
+    def counts_any(self, tables: set[str]) -> bool:
+        """Whether one of these tables has AUTOINCREMENT."""
+        return not tables.isdisjoint(self._counted())
+
     def _largest(self, table: str) -> int:
         if table not in self._selects:
             if table not in self._tables:
@@ -78,6 +82,11 @@ class Rowids:
         for table in sorted(missing):
             for statement in self._triggers_of(table):
                 execute(statement)
+
+    def drop_triggers(self) -> None:
+        """Undo `update_triggers`. They change what a failed statement leaves behind."""
+        for name, _ in self._connection.execute(_SELECT_TRIGGERS).fetchall():
+            self._connection.execute(f"drop trigger temp.{quoted(name)}")
 
     def _triggers_of(self, table: str) -> Iterator[str]:
         rowid = rowid_of(self._connection, table)

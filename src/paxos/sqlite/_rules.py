@@ -64,8 +64,8 @@ NOW: Final = "_paxos_now"
 """A function like CURRENT_TIMESTAMP, but with milliseconds."""
 
 CLOCKS: Final = ("current_date", "current_time", "current_timestamp", NOW)
-_RANDOM: Final = ("random", "randomblob")
-_BUILD: Final = (
+RANDOM: Final = ("random", "randomblob")
+BUILD: Final = (
     "sqlite_compileoption_get",
     "sqlite_compileoption_used",
     "sqlite_source_id",
@@ -120,7 +120,7 @@ _USE_THE_LOG: Final = (
 )
 
 CHECKED_FUNCTIONS: Final = {
-    **dict.fromkeys((*CLOCKS, *_RANDOM, *_BUILD, *REFUSED_FUNCTIONS), False),
+    **dict.fromkeys((*CLOCKS, *RANDOM, *BUILD, *REFUSED_FUNCTIONS), False),
     **dict.fromkeys(DATE_FUNCTIONS, True),
 }
 """The functions for `why_refuse_call`, and whether an index or a generated column may use them."""
@@ -180,11 +180,11 @@ def why_refuse_virtual(
 
 def why_refuse_call(name: str, arguments: Sequence[object], *, is_replicated: bool) -> str:
     """Return why a call of one of the `CHECKED_FUNCTIONS` is refused, or ""."""
-    if name in REFUSED_FUNCTIONS or (is_replicated and name in _BUILD):
+    if name in REFUSED_FUNCTIONS or (is_replicated and name in BUILD):
         return f"{name}() is refused, because it differs between nodes"
     if not is_replicated:
         return ""
-    if name in _RANDOM:
+    if name in RANDOM:
         return f"{name}() is refused, because it differs between nodes: pass a random argument"
     if name in CLOCKS:
         return f"{name.upper()} is refused, because it differs between nodes: {_USE_THE_LOG}"
@@ -197,6 +197,13 @@ def why_refuse_call(name: str, arguments: Sequence[object], *, is_replicated: bo
             remedy = _USE_THE_LOG if word == b"now" else "store UTC, and convert it in a query"
             return f"{call} is refused, because it differs between nodes: {remedy}"
     return ""
+
+
+def reads_host(name: str, arguments: Sequence[object]) -> bool:
+    """Whether the result of a call depends on the host's time zone, or on its build of SQLite."""
+    if name not in DATE_FUNCTIONS:
+        return name in BUILD
+    return any(word_in(it) in {b"localtime", b"utc"} for it in arguments[DATE_FUNCTIONS[name] :])
 
 
 def word_in(argument: object) -> bytes:

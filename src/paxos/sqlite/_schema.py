@@ -16,7 +16,17 @@ from paxos.sqlite._search import (
     why_refuse_sort,
 )
 from paxos.sqlite._search_depth import why_refuse_stored_search
-from paxos.sqlite._sql import all_names_in, calls_in, folded, quoted, unquoted, words_in
+from paxos.sqlite._sql import (
+    all_names_in,
+    calls_in,
+    folded,
+    names_in,
+    quoted,
+    reads_history,
+    routines_in,
+    unquoted,
+    words_in,
+)
 
 _SELECT: Final = "select type, name, tbl_name, sql from sqlite_master where sql not null"
 
@@ -49,14 +59,53 @@ class Schema:
 
         self.triggers = {name: sql for kind, name, _, sql in self.definitions if kind == "trigger"}
 
-    def why_refuse_searches(self) -> str:
+    @cached_property
+    def has_deferred_keys(self) -> bool:
+        """Whether a foreign key may be checked only at a commit."""
+        return any("deferred" in sql.lower() for sql in self.tables.values())
+
+    @cached_property
+    def reads_history(self) -> bool:
+        """Whether a default, trigger or view may depend on the connection's previous statement."""
+        return any(reads_history(sql) for *_, sql in self.definitions)
+
+    def why_refuse_routines(self, statement: str, mentions: set[str]) -> str:
+        """Return why a write may reach one of these `routines_in` through the schema, or ""."""
+        if self._routines.isdisjoint(mentions) or names_in(statement)[:1] == ["drop"]:
+            return ""
+        for kind, name, table, sql in self.definitions:
+            used = mentions.intersection(routines_in(sql))
+            if used and not self._names_that_reach(table).isdisjoint(all_names_in(statement)):
+                return (
+                    f"the {kind} {name} is refused, because it uses the application's "
+                    f"`{min(used)}`, which other nodes lack: replace it in a migration"
+                )
+        return ""
+
+    @cached_property
+    def _routines(self) -> frozenset[str]:
+        return frozenset[str]().union(*(routines_in(sql) for *_, sql in self.definitions))
+
+    def _names_that_reach(self, table: str) -> set[str]:
+        """Return the tables and views whose use may run a part of this one's definition."""
+        names = [folded(table)]
+        for name in names:  # it grows meanwhile
+            for _, _, owner, sql in self.definitions:
+                words = [*map(unquoted, words_in(sql))]
+                found = {folded(owner)} if name in words else set[str]()
+                if folded(owner) == name:  # the actions of its foreign keys write it
+                    found.update(it for word, it in pairwise(words) if word == "references")
+                names += sorted(found.difference(names))
+        return set(names)
+
+    def why_refuse_searches(self, *, may_sort: bool) -> str:
         """Return why an FTS5 table, or a trigger that writes one, is refused, or ""."""
         reasons = [table.why_refuse_options() for table in self.searches.values()]
         if self.searches:
             why_refuse = partial(why_refuse_commands, tables=self.searches, is_migration=False)
             reasons += map(why_refuse, self.triggers.values())
             for name, sql in [*self._views.items(), *self.triggers.items()]:
-                reasons.append(self._why_refuse_sort(name, sql))
+                reasons.append("" if may_sort else self._why_refuse_sort(name, sql))
                 reasons.append(why_refuse_stored_search(name, sql, self.search_names))
         return next(filter(None, reasons), "")
 

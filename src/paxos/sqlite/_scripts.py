@@ -5,8 +5,9 @@ runs entirely without them. In any other, they are deferred, and their actions r
 """
 
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
+from hashlib import blake2b
 from itertools import pairwise, takewhile
 from typing import Final
 
@@ -59,6 +60,11 @@ class ScriptError(Exception):
             f"migration {version} would fail: {text}. Correct the rows, or correct the "
             "script and deploy again"
         )
+
+
+def checksum_of(script: str) -> bytes:
+    """Return what `_paxos_migrations` stores of a script."""
+    return blake2b(script.encode(), digest_size=16).digest()
 
 
 def batch_size(scripts: Sequence[str]) -> int:
@@ -122,16 +128,47 @@ def _has_actions(sql: str) -> bool:
 class Batch:
     """Migrations that run in one transaction. Their connection must be closed after its commit."""
 
-    def __init__(self, guard: Guard, first: int, scripts: Sequence[str]) -> None:
-        """Call this before the transaction begins. `first` is the version of the first script."""
+    def __init__(
+        self,
+        guard: Guard,
+        first: int,
+        scripts: Sequence[str],
+        database: Database | None = None,
+        run_own: Callable[[str], object] | None = None,
+    ) -> None:
+        """Call this before the transaction begins. `first` is the version of the first script.
+
+        A recording passes its `database`, and a way to run and record the library's statements.
+        """
         self._guard = guard
+        self._database = database or Database(guard)
+        self._run_own = run_own
         self._scripts = dict(enumerate(scripts, start=first))
         # Without actions, the check at the end is equivalent, and can be far faster. But the first
         # migration has no gate, and the setting affects which rowids a copied table gets.
         needs_keys = first == 1 or any(map(_has_actions, [*guard.schema.tables.values(), *scripts]))
-        self._has_keys = needs_keys and not turns_keys_off(scripts[0])
+        self.has_keys = needs_keys and not turns_keys_off(scripts[0])
         self._changed = set[str]()
-        guard.execute(f"pragma foreign_keys = {int(self._has_keys)}")
+        guard.execute(f"pragma foreign_keys = {int(self.has_keys)}")
+
+    def record(self, *, may_lose_rows: bool, may_leave_orphans: bool) -> None:
+        """Run the scripts for a recording, or raise `ScriptError`, after which it rolls back."""
+        guard = self._guard
+        run_own = self._run_own or guard.execute
+        run_own("pragma defer_foreign_keys = on")
+        version = 0
+        try:
+            for version, script in self._scripts.items():  # noqa: B007 - for the error
+                has_children = self.has_keys and not may_lose_rows
+                self._run_script(script, ChildRows(guard, run_own) if has_children else None)
+                guard.check_written()
+            if not may_leave_orphans:
+                changed = None if may_lose_rows else self._changed
+                guard.inspect(partial(check_parents, changed=changed))
+        except (sqlite3.Error, MisuseError, ValueError) as error:
+            raise ScriptError(version, error) from error
+        # This resets SQLite's count of violations, which a rebuild leaves too high.
+        run_own("pragma defer_foreign_keys = off")
 
     def run(self, *, may_lose_rows: bool = False, may_leave_orphans: bool = False) -> None:
         """Run the scripts, or undo them and raise `ScriptError`."""
@@ -141,7 +178,7 @@ class Batch:
         version = 0
         try:
             for version, script in self._scripts.items():
-                children = ChildRows(guard) if self._has_keys and not may_lose_rows else None
+                children = ChildRows(guard) if self.has_keys and not may_lose_rows else None
                 guard.has_clock = version > 1  # the first one runs outside the log
                 guard.reset_history()
                 guard.run(Role.MIGRATION, partial(self._run_script, script, children))
@@ -162,12 +199,12 @@ class Batch:
     def _run_script(self, script: str, children: ChildRows | None) -> None:
         guard = self._guard
         statements = [it for it in statements_in(script) if not _is_skipped(it)]
-        run_statements(guard, statements, children)
+        run_statements(self._database, statements, children)
         guard.inspect(partial(check_search_settings, schema=guard.schema))
         self._changed.update(map(folded, guard.written))
         for statement in statements:
             self._changed.update(_relinked_by(statement))
-        _clean_up(guard)
+        _clean_up(guard, self._database, self._run_own or guard.execute)
 
 
 def _relinked_by(statement: str) -> list[str]:
@@ -181,9 +218,10 @@ def _relinked_by(statement: str) -> list[str]:
             return []
 
 
-def run_statements(guard: Guard, statements: Sequence[str], children: ChildRows | None) -> None:
+def run_statements(
+    database: Database, statements: Sequence[str], children: ChildRows | None
+) -> None:
     """Run the statements of a script. With `children`, raise `MisuseError` if it loses any."""
-    database = Database(guard)
     for statement in statements:
         run = partial(database.executescript, statement)
         match names_in(statement):
@@ -212,14 +250,14 @@ def compile_script(guard: Guard, script: str) -> None:
             database.execute(statement)
         else:
             database.execute(f"explain {statement}")
-    _clean_up(guard)
+    _clean_up(guard, database, guard.execute)
 
 
-def _clean_up(guard: Guard) -> None:
+def _clean_up(guard: Guard, database: Database, run_own: Callable[[str], object]) -> None:
     """Leave nothing for the next script, which may or may not get the same connection."""
     for kind, name in guard.execute(_SELECT_TEMPORARY):
-        Database(guard).execute(f"drop {kind} if exists temp.{quoted(name)}")
-    guard.execute("pragma legacy_alter_table = off")
+        database.execute(f"drop {kind} if exists temp.{quoted(name)}")
+    run_own("pragma legacy_alter_table = off")
 
 
 def _is_skipped(statement: str) -> bool:

@@ -38,6 +38,8 @@ _blank_numbers: Final = count()
 
 SCHEMA_VERBS: Final = frozenset({"alter", "create", "drop"})
 
+_ROW_VERBS: Final = frozenset({"delete", "insert", "replace", "update"})
+
 _COUNT: Final = re.compile(r"count\s*\([\s*]*\)", re.IGNORECASE)
 
 _BEFORE_COLUMN: Final = {"add", "column", "drop", "rename", "to"}
@@ -146,11 +148,11 @@ def calls_in(sql: str) -> Iterator[FunctionCall]:
 
 
 @lru_cache(maxsize=CACHED_STATEMENTS)
-def confined(sql: str, *, is_revised: bool) -> str:
+def confined(sql: str, *, is_revised: bool, may_defer: bool = False) -> str:
     """Return a statement that cannot affect the earlier commands in the same transaction.
 
-    `ROLLBACK` as a conflict resolution becomes `ABORT`. A deferred constraint, which would only
-    fail at the commit, becomes immediate. Before the revised rules, it raises `MisuseError`.
+    `ROLLBACK` as a conflict resolution becomes `ABORT`. Unless it `may_defer`, a deferred
+    constraint becomes immediate. Before the revised rules, that raises `MisuseError`.
     """
     lowercase = sql.lower()
     if "rollback" not in lowercase and "deferred" not in lowercase:
@@ -165,7 +167,7 @@ def confined(sql: str, *, is_revised: bool) -> str:
         if word == "rollback" and previous in _BEFORE_ROLLBACK:
             parts += [sql[copied_to : token.start()], "ABORT"]
             copied_to = token.end()
-        if word == "deferred" and previous[1] == "initially":
+        if word == "deferred" and previous[1] == "initially" and not may_defer:
             if not is_revised:
                 raise MisuseError(
                     "INITIALLY DEFERRED is refused, because many commands share one commit: remove "
@@ -183,6 +185,49 @@ def special_verb(sql: str) -> str:
     """Return the first word of a statement that changes the schema or uses a savepoint, or ""."""
     found = _VERB.match(sql)
     return found[1].lower() if found else ""
+
+
+@lru_cache(maxsize=CACHED_STATEMENTS)
+def changes_rows(sql: str) -> bool:
+    """Whether this is an INSERT, REPLACE, UPDATE or DELETE."""
+    verb = names_in(sql)[:1]
+    if verb != ["with"]:
+        return not _ROW_VERBS.isdisjoint(verb)
+    words = words_in(sql)
+    return any(
+        word in _ROW_VERBS and before not in {":", "@"} and (word != "replace" or after == "into")
+        for before, word, after in zip(words, words[1:], words[2:], strict=False)
+    )
+
+
+@lru_cache(maxsize=CACHED_STATEMENTS)
+def may_write(sql: str) -> bool:
+    """Whether a statement that is not refused can change the database, or later statements."""
+    match names_in(sql):
+        case ["reindex", *_] | ["pragma", "legacy_alter_table", _, *_]:
+            return True
+        case _:
+            return changes_rows(sql) or bool(special_verb(sql))
+
+
+@lru_cache(maxsize=CACHED_STATEMENTS)
+def routines_in(sql: str) -> frozenset[str]:
+    """Return the functions that SQL may call, and "collate NAME" for each of its collations."""
+    words = ["", "", *map(folded, tokens_in(sql)), ""]
+    is_index = "index" in words[3:5]
+    found = set[str]()
+    for before, word, after in zip(words[1:], words[2:], words[3:], strict=False):
+        is_table = before in _BEFORE_TABLE or (is_index and before == "on")
+        if before == "collate":
+            found.add(f"collate {unquoted(word)}")
+        elif word == "regexp" or (after == "(" and not is_table):
+            found.add(unquoted(word))
+    return frozenset(found)
+
+
+def reads_history(sql: str) -> bool:
+    """Whether SQL may depend on the connection's previous statement."""
+    return not routines_in(sql).isdisjoint({"changes", "last_insert_rowid"})
 
 
 def alters_rowid_name(sql: str) -> bool:

@@ -7,6 +7,7 @@ from time import monotonic
 from typing import Final
 
 from paxos.sqlite._children import ChildRows
+from paxos.sqlite._database import Database
 from paxos.sqlite._guard import Guard, Role
 from paxos.sqlite._lint import warnings_about
 from paxos.sqlite._scripts import Batch, ScriptError, batch_size, compile_script, run_statements
@@ -57,7 +58,7 @@ def try_as_commands(guard: Guard, first: int, scripts: Sequence[str]) -> Migrati
 
     def run(script: str) -> None:
         children = ChildRows(guard) if first > 1 else None
-        run_statements(guard, list(statements_in(script)), children)
+        run_statements(Database(guard), list(statements_in(script)), children)
 
     steps = [partial(run, script) for script in scripts]
     before = guard.schema

@@ -1,0 +1,85 @@
+"""Reads and sets what a connection remembers between statements, which `sqlite3` does not offer."""
+
+import sqlite3
+from contextlib import closing
+from functools import cache
+from typing import Final
+
+_CREATE_HISTORY: Final = "create temp table if not exists _paxos_history(id integer primary key)"
+
+_REPEAT_INSERT: Final = """
+    with recursive runs(number) as (select 1 union all select number + 1 from runs where number < ?)
+    replace into temp._paxos_history select ? from runs
+"""
+
+_SCAN: Final = "_paxos_scan"
+
+_CREATE_PROBE: Final = (
+    "create temp table _paxos_parent(id primary key) without rowid",
+    f"""create temp table _paxos_child(
+        id primary key,
+        parent as ({_SCAN}(id)) references _paxos_parent deferrable initially deferred
+    ) without rowid""",
+    "insert into temp._paxos_child values (0)",
+)
+
+_HAS_PROBE: Final = "select 1 from sqlite_temp_master where name = '_paxos_child'"
+
+
+def history_of(connection: sqlite3.Connection) -> tuple[int, int]:
+    """Return `last_insert_rowid()` and `changes()`."""
+    ((rowid, count),) = connection.execute("select last_insert_rowid(), changes()").fetchall()
+    return rowid, count
+
+
+def set_history(connection: sqlite3.Connection, history: tuple[int, int]) -> None:
+    """Make `history_of` return this."""
+    if history_of(connection) == history:
+        return
+    rowid, count = history
+    connection.execute(_CREATE_HISTORY)
+    connection.execute("delete from temp._paxos_history")
+    # As text, because the application may have an adapter for `int`.
+    connection.execute(_REPEAT_INSERT.replace("?", "%d") % (count, rowid))
+    if not count:
+        connection.execute("delete from temp._paxos_history where 0")
+
+
+class DeferredKeys:
+    """Tells in constant time whether a commit would fail on a deferred foreign key.
+
+    SQLite counts the violations. After an insert into a parent table, it scans the children only if
+    that count is not zero. So a private pair of tables reveals it, whose key calls a function.
+    """
+
+    def __init__(self, connection: sqlite3.Connection) -> None:
+        self._connection = connection
+        self._scans: list[object] = []
+        connection.create_function(_SCAN, 1, self._scans.append, deterministic=True)
+
+    def are_violated(self) -> bool:
+        """Call this in a transaction. The answer is right if `can_probe_keys`."""
+        execute = self._connection.execute
+        if not execute(_HAS_PROBE).fetchall():  # a rollback may have removed it
+            for statement in _CREATE_PROBE:
+                execute(statement)
+        self._scans.clear()
+        execute("insert into temp._paxos_parent values (0)")
+        was_scanned = bool(self._scans)
+        execute("delete from temp._paxos_parent")
+        return was_scanned
+
+
+@cache
+def can_probe_keys() -> bool:
+    """Whether `DeferredKeys` works in this release of SQLite, which does not promise that."""
+    with closing(sqlite3.Connection(":memory:", isolation_level=None)) as connection:
+        connection.executescript("""
+            pragma foreign_keys = on;
+            create table t(id primary key, parent references t deferrable initially deferred);
+            begin;
+        """)
+        keys = DeferredKeys(connection)
+        before = keys.are_violated()
+        connection.execute("insert into t values (1, 2)")
+        return keys.are_violated() and not before

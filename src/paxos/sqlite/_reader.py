@@ -1,0 +1,148 @@
+"""Runs queries on a connection of their own, which sees only what is committed."""
+
+import sqlite3
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+from time import thread_time
+from typing import Any, Final
+
+from paxos.sqlite._call import Call, Cursor
+from paxos.sqlite._changes import Row
+from paxos.sqlite._context import Context
+from paxos.sqlite._current import run_as_current
+from paxos.sqlite._database import Database
+from paxos.sqlite._files import connect
+from paxos.sqlite._guard import READER, Guard, local_error, timeout_error
+from paxos.sqlite._sql import may_count_table
+from paxos.sqlite._timer import NativeTimer
+
+CLOCK_STEPS: Final = 5000
+"""How many steps of SQLite's virtual machine a query takes between checks of its time."""
+
+
+class _Query(Call):
+    """Counts the processor time in SQL. The wall clock would include waits for other threads."""
+
+    role = READER
+
+    def __init__(self, guard: Guard, seconds: float) -> None:
+        super().__init__(guard)
+        self._seconds = seconds
+        self._left = seconds
+        self._entered = 0.0
+
+    def __enter__(self) -> None:
+        super().__enter__()
+        if self._depth == 1:
+            self._entered = thread_time()
+        if self._left <= 0:
+            self.__exit__()
+            raise timeout_error(self._seconds)
+
+    def __exit__(self, *_: object) -> None:
+        if self._depth == 1:
+            self._left -= thread_time() - self._entered
+        super().__exit__()
+
+    def must_stop(self) -> bool:
+        """Whether SQLite must interrupt the running statement."""
+        if self._depth and thread_time() - self._entered >= self._left:
+            self._time_out()
+            return True
+        return self.is_revoked
+
+    def _time_out(self) -> None:
+        self._left = 0
+        self.guard.refusal = timeout_error(self._seconds)
+
+    def _interrupt(self) -> None:
+        self._time_out()
+        self.guard.connection.interrupt()
+
+    def execute(self, cursor: Cursor, sql: str, row: Row) -> None:
+        guard = self.guard
+        with self:
+            text = guard.rewritten(sql, "")
+            # SQLite can count a whole table in one step, without calling the progress handler.
+            timer = NativeTimer(self._left, self._interrupt) if may_count_table(sql) else None
+            try:
+                guard.run_text(cursor.start, text, row, "")
+            finally:
+                if timer is not None:
+                    timer.stop()
+
+    def execute_many(self, cursor: Cursor, sql: str, rows: Iterable[Any]) -> None:
+        del rows  # a write is refused, and `sqlite3` refuses anything else
+        with self:
+            self.guard.run_text(cursor.start_many, self.guard.rewritten(sql, ""), (), "")
+
+    def finish(self) -> None:
+        """End the read transaction, and raise any error that the query has hidden."""
+        guard = self.guard
+        with guard.lock:
+            self._end()
+            self.settle()
+            if self.is_revoked:
+                self.raise_ended()
+            if guard.failure is None and guard.connection.in_transaction:
+                guard.control("rollback")
+            guard.raise_hidden()
+
+
+class Reader:
+    """A read-only connection, for one thread at a time."""
+
+    def __init__(self, path: Path, context: Context) -> None:
+        try:
+            connection = connect(path, "ro")
+        except sqlite3.Error as error:
+            raise local_error(path, error) from error
+        self._guard = Guard(connection, path, context, is_read_only=True)
+        self._query: _Query | None = None
+        self._is_closed = False
+        connection.set_progress_handler(self._guard.must_stop, CLOCK_STEPS)
+        try:
+            self._guard.execute("pragma cache_size = -8192")
+            self._guard.execute("pragma trusted_schema = on")
+        except BaseException:
+            self._guard.close()
+            raise
+
+    def read[R](self, method: Callable[[], R], seconds: float) -> R:
+        """Run a query on the last commit. It fails after this many seconds in SQL."""
+        guard = self._guard
+        query = _Query(guard, seconds)
+        self._query = query
+        try:
+            with guard.lock:
+                if self._is_closed:
+                    query.revoke()
+                    query.raise_ended()
+                guard.control("begin")
+                guard.begin_call(query)  # this reads, and so fixes what the transaction sees
+            return run_as_current(Database(query), method)
+        finally:
+            try:
+                query.finish()
+            finally:
+                self._query = None
+                if self._is_closed:
+                    self.close()
+
+    def revoke(self) -> None:
+        """End the running query from any thread. The reader cannot be used again."""
+        self.close()
+
+    def close(self) -> None:
+        """Close the connection now, or else as soon as its statement has been interrupted."""
+        self._is_closed = True
+        if (query := self._query) is not None:
+            query.revoke()
+        guard = self._guard
+        if guard.lock.acquire(blocking=False):
+            try:
+                with suppress(sqlite3.Error):
+                    guard.close()
+            finally:
+                guard.lock.release()

@@ -1,0 +1,441 @@
+"""Runs a command or migration on the leader, and records its statements for the other nodes."""
+
+import sqlite3
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from functools import partial
+from operator import length_hint
+from typing import Any, Final
+
+from paxos.errors import MisuseError
+from paxos.sqlite._call import Call, Cursor
+from paxos.sqlite._changes import Changes, Kind, Row, Statement, encode, is_migration
+from paxos.sqlite._children import check_parents
+from paxos.sqlite._connection_state import can_probe_keys, history_of, set_history
+from paxos.sqlite._constraints import deferred_violation
+from paxos.sqlite._current import run_as_current
+from paxos.sqlite._database import Database
+from paxos.sqlite._functions import Form
+from paxos.sqlite._guard import COMMAND, MIGRATION, Guard, code_of, is_deterministic
+from paxos.sqlite._inputs import LiveInputs, ReadInputs
+from paxos.sqlite._parameters import bound
+from paxos.sqlite._replay import MismatchError, count_of, replay, run_changes
+from paxos.sqlite._scripts import Batch, ScriptError, checksum_of
+from paxos.sqlite._sql import (
+    SCHEMA_VERBS,
+    changes_rows,
+    folded,
+    may_write,
+    names_in,
+    quoted,
+    reads_history,
+    special_verb,
+)
+
+__all__ = ["MismatchError", "Recording", "is_migration", "replay"]
+
+_SAVEPOINT_VERBS: Final = frozenset({"release", "rollback", "savepoint"})
+
+_BINDING_ERRORS: Final = (sqlite3.ProgrammingError, OverflowError, UnicodeEncodeError)
+"""`sqlite3` raises these before it runs a statement."""
+
+_TORN: Final = "an exception has interrupted a write, so the command is undone"
+
+
+class _Write:
+    """A statement that is running. That of an `executemany` may still get more rows."""
+
+    __slots__ = ("inputs", "rowcount", "rowid", "statement", "text", "total", "verb")
+
+    def __init__(self, text: str, verb: str, statement: Statement, inputs: LiveInputs) -> None:
+        self.text = text
+        self.verb = verb
+        self.statement = statement
+        self.inputs = inputs
+        self.rowcount = 0
+        self.rowid: int | None = None
+        """The last inserted rowid, if the cursor tells it."""
+
+        self.total = 0
+        """The connection's `total_changes` at the start."""
+
+
+class Recording(Call):
+    """One run of one command, in a savepoint that the caller opens, and releases or undoes.
+
+    An error can make SQLite roll back the whole transaction. `check` then raises.
+    """
+
+    role = COMMAND
+
+    def __init__(self, guard: Guard, now: datetime, seed: int) -> None:
+        super().__init__(guard)
+        self._now = now.astimezone(UTC)
+        self._seed = seed
+        self._kind = Kind.COMMAND
+        self._texts: dict[str, int] = {}
+        self._statements: list[Statement] = []
+        self._has_written = False
+        self._write: _Write | None = None
+        self._is_torn = False
+        """Whether the database may have a change that the record lacks."""
+
+        self._last_rowid: int | None = 0
+        self._error: BaseException | None = None
+        self._tables = set[str]()
+        self._read_inputs = ReadInputs(Statement(0, []), self._now, seed, -1)
+
+    # What the owner of the transaction calls.
+
+    def run[R](self, method: Callable[[], R]) -> R:
+        """Run the user's code, and leave no cursor or savepoint of it open. Then call `check`."""
+        try:
+            with self:
+                self._begin()
+            return run_as_current(Database(self), method)
+        finally:
+            with suppress(MisuseError), self:  # unless it was revoked
+                self._finish()
+
+    def check(self, *, is_undone: bool = False) -> None:
+        """Raise any error that undoes the command, although its code may have caught that.
+
+        Unless the caller undoes the command anyway, that includes a deferred foreign key.
+        """
+        guard = self.guard
+        if not self.is_revoked:
+            with guard.lock:
+                if guard.failure is not None:
+                    raise guard.failure
+                if self._error is not None and not self.is_revoked:
+                    raise self._error
+                if self._tables and not is_undone and not self.is_revoked:
+                    self._check_keys()
+        if self.is_revoked:
+            self.raise_ended()
+
+    def changes(self) -> bytes:
+        """Return the statements so far for `replay`, or b"" if none of them can have written."""
+        if self._write is not None:
+            with self:
+                self._end_write()
+        return encode(self._kind, self._changes()) if self._has_written else b""
+
+    @contextmanager
+    def suspended(self) -> Generator[None]:
+        """Lend the guard to a block that undoes this run, and then redo its statements.
+
+        The caller holds the guard's lock. The block ends in a transaction and a new savepoint.
+        """
+        guard = self.guard
+        guard.settle()
+        if guard.active is not self:  # it has not begun, has ended, or was revoked
+            yield
+            if not self.is_revoked and self._error is None:
+                run_changes(guard, self._changes())
+            return
+        self._end_write()
+        self._read_ahead()
+        history = guard.use(history_of)
+        state = guard.pause_call()
+        try:
+            yield
+            if not self.is_revoked and state.refusal is None:
+                run_changes(guard, self._changes())
+                guard.use(partial(set_history, history=history))
+        except BaseException as error:
+            state.refusal = state.refusal or error
+            raise
+        finally:
+            guard.resume_call(state)
+            self.settle()
+
+    def migrate(self, first: int, scripts: Sequence[str], *, is_new: bool) -> None:
+        """Begin a transaction, and run these scripts in it. `first` is the version of the first.
+
+        With `is_new`, the database has only what earlier scripts have put there.
+
+        Raises:
+            ScriptError: The transaction was rolled back.
+        """
+        guard = self.guard
+        self.role = MIGRATION
+        with guard.lock:
+            try:
+                with self:
+                    try:
+                        self._migrate(first, scripts, is_new=is_new)
+                    finally:
+                        self._end()
+                if self.is_revoked:
+                    self.raise_ended()
+            except BaseException as error:
+                self._has_written = False
+                if guard.failure is None and guard.connection.in_transaction:
+                    guard.control("rollback")
+                if isinstance(error, MisuseError | sqlite3.Error | MemoryError):
+                    raise ScriptError(first, error) from error
+                raise
+
+    def _migrate(self, first: int, scripts: Sequence[str], *, is_new: bool) -> None:
+        guard = self.guard
+        guard.prepare()
+        batch = Batch(guard, first, scripts, Database(self), self._run_own)
+        self._kind = Kind.MIGRATION_WITH_KEYS if batch.has_keys else Kind.MIGRATION_WITHOUT_KEYS
+        guard.control("begin immediate")
+        self._begin()
+        # A later script may restore a parent.
+        is_last = first + len(scripts) > guard.context.last_version
+        batch.record(may_lose_rows=is_new, may_leave_orphans=is_new and not is_last)
+        for version, script in enumerate(scripts, start=first):
+            row = f"{version}, x'{checksum_of(script).hex()}'"
+            self._run_own(f"insert into _paxos_migrations values ({row})")  # noqa: S608 - numbers
+
+    def _run_own(self, sql: str) -> None:
+        """Run and record a statement of the library."""
+        self.guard.inspect(lambda connection: connection.execute(sql).fetchall())
+        self._statements.append(Statement(self._texts.setdefault(sql, len(self._texts)), [()]))
+        self._has_written = True
+
+    def _changes(self) -> Changes:
+        return Changes(sqlite3.sqlite_version, list(self._texts), self._statements)
+
+    def _begin(self) -> None:
+        guard = self.guard
+        guard.begin_call(self)
+        guard.functions.inputs = self._read_inputs
+        guard.reset_history()
+
+    def _finish(self) -> None:
+        guard = self.guard
+        try:
+            self.close_cursors()
+            guard.raise_hidden()
+            self._end_write()
+            while self.savepoints:
+                self.cursor().execute(f"release {quoted(self.savepoints[0])}")
+            self._tables = set(guard.written)
+            if guard.has_search or guard.has_changed_schema:
+                guard.check_written()
+        except Exception as error:  # noqa: BLE001 - `check` raises it
+            self._error = error
+        finally:
+            self._end()
+
+    def _check_keys(self) -> None:
+        guard = self.guard
+        if not guard.schema.has_deferred_keys:
+            return
+        if can_probe_keys():
+            is_violated = guard.use(lambda _: guard.deferred_keys.are_violated())
+        else:
+            is_violated = guard.use(self._has_orphans)
+        if is_violated:
+            raise deferred_violation(self._tables, guard.schema)
+
+    def _has_orphans(self, connection: sqlite3.Connection) -> bool:
+        try:
+            check_parents(connection, set(map(folded, self._tables)))
+        except MisuseError:
+            return True
+        return False
+
+    # What the cursors call.
+
+    def execute(self, cursor: Cursor, sql: str, row: Row) -> None:
+        guard = self.guard
+        with self:
+            if not may_write(sql):
+                self._read(cursor.start, sql, row)
+                return
+            write = self._begin_write(sql)
+            self._run_rows(write, partial(self._run_once, cursor, write), [row])
+            self._end_write()
+            guard.check_rowids()
+
+    def _run_once(self, cursor: Cursor, write: _Write, text: str, rows: Iterator[Row]) -> None:
+        cursor.start(text, next(rows))
+        if cursor.description:  # the outcome of RETURNING is known only after its last row
+            cursor.rest = iter(sqlite3.Cursor.fetchall(cursor))
+        write.rowcount = cursor.rowcount
+        write.rowid = cursor.lastrowid
+
+    def execute_many(self, cursor: Cursor, sql: str, rows: Iterable[Any]) -> None:
+        write = None
+        total = 0
+        for batch in _batches(sql, rows):  # this runs the user's code, which may use the database
+            with self:
+                if not may_write(sql):
+                    self._read(cursor.start_many, sql, batch)
+                    return
+                if write is None or write is not self._write:
+                    write = self._begin_write(sql)
+                self._run_rows(write, cursor.start_many, batch)
+                count = cursor.rowcount  # -1 for a statement that begins with WITH
+                write.rowcount = write.rowcount + count if count >= 0 else count
+                cursor.count = total = total + count if count >= 0 else count
+        with self:
+            self._end_write()
+            self.guard.check_rowids()
+
+    def _read(self, execute: Callable[[str, Any], object], sql: str, values: object) -> None:
+        guard = self.guard
+        inputs = guard.functions.inputs
+        guard.functions.inputs = self._read_inputs  # a function of a write may be the caller
+        try:
+            guard.run_text(execute, guard.rewritten(sql, ""), values, "")
+        finally:
+            guard.functions.inputs = inputs
+
+    def _begin_write(self, sql: str) -> _Write:
+        guard = self.guard
+        guard.raise_hidden()
+        if guard.functions.is_calling:
+            guard.refuse("a write is refused inside an SQL function: write after its statement")
+        self._end_write()
+        verb = special_verb(sql)
+        if verb and verb not in {"release", "savepoint"}:
+            self._read_ahead()  # or SQLite would abort those statements, or refuse this one
+        text = guard.rewritten(sql, verb)
+        statement = Statement(0, [])
+        if guard.functions.mentions:
+            statement.functions = self._functions_in(sql, verb)
+        if reads_history(sql) or guard.schema.reads_history:
+            statement.history = guard.use(history_of)
+        if self._last_rowid is None:
+            self._last_rowid, _ = guard.use(history_of)
+        inputs = LiveInputs(statement, self._now, self._seed, len(self._statements))
+        write = _Write(text, verb, statement, inputs)
+        write.total = guard.connection.total_changes
+        self._write = write
+        return write
+
+    def _functions_in(self, sql: str, verb: str) -> tuple[tuple[str, int], ...]:
+        """Return the application's functions that a replay needs, or refuse the statement."""
+        guard = self.guard
+        if reason := guard.schema.why_refuse_routines(sql, guard.functions.mentions):
+            guard.refuse(reason)
+        routines = guard.functions.named_in(sql)
+        for form, name, _ in routines:
+            if verb in SCHEMA_VERBS:
+                guard.refuse(
+                    f"the application's {form} {name} is refused in the schema, because other "
+                    "nodes lack it: store its result in a column"
+                )
+            if form is not Form.FUNCTION:
+                guard.refuse(
+                    f"the application's {form} {name} is refused in a write, because other nodes "
+                    "lack it: run a SELECT first, and pass its result"
+                )
+        return tuple((name, arity) for _, name, arity in routines)
+
+    def _run_rows(
+        self, write: _Write, execute: Callable[[str, Any], object], rows: list[Row]
+    ) -> None:
+        """Run a statement for these rows, and record those that SQLite has begun to work on."""
+        guard = self.guard
+        remaining = iter(rows)
+        guard.raise_hidden()
+        self._is_torn = True
+        guard.functions.inputs = write.inputs
+        try:
+            guard.run_text(execute, write.text, remaining, write.verb)
+        except BaseException as error:
+            self._record_failure(write, rows[: len(rows) - length_hint(remaining)], error)
+            raise
+        else:
+            write.statement.rows += rows
+            self._is_torn = False
+        finally:
+            guard.functions.inputs = self._read_inputs
+
+    def _record_failure(self, write: _Write, rows: list[Row], error: BaseException) -> None:
+        guard = self.guard
+        statement = write.statement
+        if guard.refusal is not None or guard.failure is not None or self.is_revoked:
+            return
+        if isinstance(error, _BINDING_ERRORS):
+            statement.rows += rows[:-1]
+            write.rowcount = -1
+        elif not hasattr(error, "sqlite_errorcode") or not is_deterministic(error):
+            guard.refusal = error  # nobody knows how far it got
+            return
+        elif statement.rows or guard.compiles(write.text):
+            statement.rows += rows
+            statement.error = code_of(error) if rows else 0
+        self._is_torn = False
+        self._end_write()
+
+    def _end_write(self) -> None:
+        """Record the running statement with its outcome."""
+        guard = self.guard
+        write = self._write
+        if self._is_torn and guard.refusal is None:
+            guard.refusal = MisuseError(_TORN)
+        if write is None or guard.refusal is not None:
+            return
+        statement = write.statement
+        if statement.rows:
+            self._is_torn = True
+            self._note_outcome(write)
+            write.inputs.finish()
+            statement.text = self._texts.setdefault(write.text[1:], len(self._texts))
+            self._statements.append(statement)
+            self._is_torn = False
+        self._write = None
+
+    def _note_outcome(self, write: _Write) -> None:
+        guard = self.guard
+        statement = write.statement
+        before = self._last_rowid
+        self._last_rowid = None
+        if write.verb in _SAVEPOINT_VERBS:
+            if not statement.error:
+                self._follow_savepoint(write.verb, names_in(write.text)[-1])
+            self._last_rowid = None if guard.has_search else before
+            return
+        self._has_written = True
+        if write.verb or not changes_rows(write.text):
+            return
+        if statement.error:
+            _, statement.count = guard.use(history_of)
+            return
+        count = count_of(guard, write.total, write.rowcount)
+        statement.count = count if count >= 0 else None
+        rowid = guard.use(history_of)[0] if write.rowid is None else write.rowid
+        statement.rowid = None if rowid == before else rowid
+        self._last_rowid = rowid
+
+    def _follow_savepoint(self, verb: str, name: str) -> None:
+        savepoints = self.savepoints
+        if verb == "savepoint":
+            savepoints.append(name)
+            return
+        while savepoints[-1] != name:
+            savepoints.pop()
+        if verb == "release":
+            savepoints.pop()
+
+    def _read_ahead(self) -> None:
+        for reference in list(self.cursors):
+            if (cursor := reference()) is not None:
+                with suppress(Exception):  # the guard has kept it, and raises it again
+                    cursor.read_ahead()
+
+
+def _batches(sql: str, rows: Iterable[Any]) -> Iterator[list[Row]]:
+    """Yield the `bound` rows, at once only if that cannot change what the user's code sees."""
+    if type(rows) not in {list, tuple}:
+        remaining = iter(rows)
+        yield []
+        for parameters in remaining:
+            yield [bound(sql, parameters)]
+        return
+    batch: list[Row] = []
+    try:
+        batch.extend(map(partial(bound, sql), rows))
+    except Exception:
+        yield batch
+        raise
+    yield batch
