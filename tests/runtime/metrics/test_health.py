@@ -271,7 +271,7 @@ async def test_the_documented_metrics_match_those_of_a_node(one: LogLoopback) ->
         _, body = await get(one, "/metrics")
     exported = {each.name: each.type for each in text_string_to_metric_families(body)}
     rows = tables("reference/metrics.md")["Metrics"]
-    documented = {code_in(row[0])[0].removesuffix("_total") for row in rows}
+    documented = {name.removesuffix("_total") for row in rows for name in code_in(row[0])}
     only_with_tls = {"paxos_certificate_end_timestamp_seconds"}
     own = {name for name in exported if name.startswith("paxos_")}
     not_on_tcp = {"paxos_network_failed_sends", "paxos_network_stalls"}
