@@ -39,7 +39,7 @@ def reported(tmp_path: Path, *benchmarks: dict[str, Any]) -> str:
 
 
 @pytest.mark.parametrize(
-    "group", ["commits", "reads", "faults", "beside etcd", "beside pysyncobj", "beside dqlite"]
+    "group", ["commits", "reads", "faults", "breadth", "beside pysyncobj", "beside dqlite"]
 )
 def test_the_page_has_a_place_for_each_table(tmp_path: Path, group: str) -> None:
     row = {"Clients": 16, "System": "log", "Ops/s": 4321.0, "p50 (ms)": 2.0}

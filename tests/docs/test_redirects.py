@@ -62,7 +62,7 @@ def links_of(page):
 
 def test_an_old_url_gets_a_page_with_relative_links_to_its_new_places(site):
     assert links_of(site / "api/paxos.log.html") == {"../reference/api/paxos.log.html"}
-    moved = {"reference/performance.html", "../benchmarks/README.html#celery"}
+    moved = {"reference/performance.html", "../benchmarks/README.html#timers"}
     assert moved <= links_of(site / "performance.html")
 
 
