@@ -64,6 +64,7 @@ from paxos._engine.leadership.wall_clocks import MajorityClock
 from paxos._engine.once.evaluate import Evaluate
 from paxos._engine.once.pipeline import Outlets, Pipeline
 from paxos._engine.once.routing import Routing
+from paxos._engine.once.rows_upkeep import CommitRows
 from paxos._engine.pacing.budget import Clock, stopped_clock
 from paxos._engine.pacing.defaults import DEFAULT_COMMAND_SECONDS
 from paxos._engine.pacing.round_trips import RoundTrips
@@ -559,7 +560,7 @@ class LogService(Generic[M]):
         now = self._now
         if isinstance(done.job, CodeJob) and done.error is not None:
             raise done.error  # a job keeps the errors of the user's code, so this one is ours
-        if isinstance(done.job, Evaluate) and self._pipeline is not None:
+        if isinstance(done.job, (Evaluate, CommitRows)) and self._pipeline is not None:
             self._pipeline.end_job(done.job, now)
             return
         self._catch_up.task_done(done, self.node.log.chosen_below, now)

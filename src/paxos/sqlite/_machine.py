@@ -2,21 +2,27 @@
 
 from collections.abc import Iterable, Sequence
 from sqlite3 import Connection
-from typing import ClassVar, cast
+from typing import ClassVar, Final, NoReturn, cast
 
 from paxos._history.sqlite_statistics import without_statistics
 from paxos.errors import MisuseError
+from paxos.sqlite._current import current
 from paxos.sqlite._database import Database
 from paxos.sqlite._storage import SQLiteStorage
 from paxos.state_machine._classes.application import StateMachine, command
 from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 from paxos.state_machine._disk.storage import Place, Storage
+from paxos.state_machine._typed.running import RUNNING
+from paxos.state_machine._typed.undo import Changes
+
+_NO_READER: Final = "a command or query cannot open a reader: use self.db"
 
 
 class SQLiteStateMachine(DiskStateMachine):
     """A typed state machine whose commands and queries use `db`, instead of attributes.
 
-    Each node has its own database, in its data directory. A plain instance has a temporary one.
+    A command runs on the leader only, and the log carries its SQL. Each node has its own database,
+    in its data directory. A plain instance has a temporary one.
     """
 
     migrations: ClassVar[Sequence[str]] = ()
@@ -27,7 +33,7 @@ class SQLiteStateMachine(DiskStateMachine):
     """
 
     query_seconds: ClassVar[float] = 0.15
-    """How long a query may run SQL before it fails. Its node does nothing else meanwhile.
+    """How long a query may run SQL before it fails. Its node's other queries wait meanwhile.
 
     One call of an SQL function, such as `snippet()`, cannot be interrupted.
     """
@@ -49,7 +55,9 @@ class SQLiteStateMachine(DiskStateMachine):
 
     @classmethod
     def _new_storage(cls, place: Place | None) -> Storage:
-        return SQLiteStorage(place, cls.migrations, cls.query_seconds)
+        return SQLiteStorage(
+            place, cls.migrations, cls.query_seconds, may_run_once=cls._declaration.may_run_once
+        )
 
     def __with_objects__(self) -> StateMachine:
         # Importing the objects is slow, and few programs get here.
@@ -60,15 +68,22 @@ class SQLiteStateMachine(DiskStateMachine):
     @property
     def db(self) -> Database:
         """This node's database. Only a command can change it."""
+        if Changes.KEY not in self.__dict__:  # this instance exists for one call
+            return current() or _refuse_other_thread()
         storage: SQLiteStorage = receipts_of(self).storage  # type: ignore[assignment] # see `_new_storage`
         if not storage.is_in_use:  # a command or query has prepared it already
-            storage = self._prepared_storage()
-        return storage.database
+            self._prepared_storage()
+            if receipts_of(self).has_records:
+                receipts_of(self).commit()
+        return storage.running_database()
 
     @command
     def compare_rows(self) -> None:
         """Make all nodes scan their rows as of this command, and report any difference."""
-        receipts_of(self).is_scan_requested = True
+        if Changes.KEY in self.__dict__:
+            receipts_of(self).is_scan_requested = True
+        else:
+            self.__dict__[RUNNING].rows.request_scan()
 
     def open_reader(self) -> Connection:
         """Commit, and open a read-only connection that any thread can use. The caller closes it.
@@ -79,9 +94,14 @@ class SQLiteStateMachine(DiskStateMachine):
         Raises:
             MisuseError: A command or query is running.
         """
+        if Changes.KEY not in self.__dict__:  # `read_local` has just committed
+            call = self.__dict__[RUNNING]
+            if call.is_command:
+                raise MisuseError(_NO_READER)
+            return cast("Connection", call.rows.open_reader())
         storage = self._prepared_storage()
         if storage.is_in_use:
-            raise MisuseError("a command or query cannot open a reader: use self.db")
+            raise MisuseError(_NO_READER)
         receipts_of(self).commit()
         return storage.open_reader()
 
@@ -93,3 +113,7 @@ class SQLiteStateMachine(DiskStateMachine):
         receipts = receipts_of(self)
         receipts.prepare(self.active_version)
         return cast("SQLiteStorage", receipts.storage)
+
+
+def _refuse_other_thread() -> NoReturn:
+    raise MisuseError("only the thread of a command or query can use its database: pass rows on")

@@ -4,10 +4,10 @@ import logging
 import sqlite3
 import weakref
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from functools import partial
-from hashlib import blake2b
 from pathlib import Path
+from secrets import randbits
 from threading import Lock
 from typing import Final, TypeVar
 
@@ -16,8 +16,10 @@ from paxos.errors import MisuseError
 from paxos.runtime._process.large_files import sync_periodically
 from paxos.runtime._process.resources import lacks_descriptors
 from paxos.sqlite import _index_origin, _rows
+from paxos.sqlite._classic_guard import ClassicGuard
 from paxos.sqlite._constraints import violation_in
 from paxos.sqlite._context import Context
+from paxos.sqlite._current import current
 from paxos.sqlite._database import Database
 from paxos.sqlite._file_check import FileCheck
 from paxos.sqlite._files import (
@@ -30,20 +32,24 @@ from paxos.sqlite._files import (
     sync_file,
 )
 from paxos.sqlite._fork_delay import ForkDelay, delaying_forks_in
-from paxos.sqlite._guard import COMMAND, Guard, Role, is_busy, is_damage, local_error
+from paxos.sqlite._guard import COMMAND, Role, is_busy, is_damage, local_error
 from paxos.sqlite._lint import warnings_about
+from paxos.sqlite._readers import Readers
+from paxos.sqlite._recording import Recording
 from paxos.sqlite._rescue import OpenFiles
-from paxos.sqlite._rules import ATOMIC_SAVEPOINT
 from paxos.sqlite._schema import Schema
 from paxos.sqlite._scripts import (
     Batch,
     ScriptError,
     batch_size,
+    checksum_of,
     may_fail_on_rows,
     shadows_created_in,
 )
 from paxos.sqlite._temporary import keep_temporary_files_in
 from paxos.sqlite._trials import try_as_commands, try_on_copy, try_without_rows
+from paxos.sqlite._writer import Writer
+from paxos.state_machine._disk.rows import Rows
 from paxos.state_machine._disk.scripted import MigrationTrial, ScriptedStorage
 from paxos.state_machine._disk.storage import JOURNAL_BYTES, REMEDY, Place, Progress, Space
 from paxos.state_machine._errors import CommandError, MachineError, words
@@ -88,6 +94,9 @@ _SETTINGS: Final = (
 _DURABLE: Final = ("pragma synchronous = normal", "pragma wal_autocheckpoint = 0")
 """A commit neither syncs nor checkpoints: `sync` does both, away from the event loop."""
 
+_FOLLOWING: Final = ("pragma synchronous = normal", "pragma wal_autocheckpoint = 4000")
+"""With records, no commit runs on the event loop, so it may checkpoint."""
+
 _TEMPORARY: Final = ("pragma synchronous = off",)
 
 _DELETED: Final = "a file of the database was deleted, and is not replaced yet"
@@ -101,11 +110,17 @@ class SQLiteStorage(ScriptedStorage):
     database: Database
     """The connection for the user's code, once the storage is open."""
 
-    _context: Context
-    _guard: Guard
+    context: Context
+    guard: ClassicGuard
+    readers: Readers
 
     def __init__(
-        self, place: Place | None, migrations: Sequence[str], query_seconds: float
+        self,
+        place: Place | None,
+        migrations: Sequence[str],
+        query_seconds: float,
+        *,
+        may_run_once: bool = False,
     ) -> None:
         if place is None or place.disk is not None:  # SQLite cannot use a `Disk`
             place = Place(directory="", owner="")
@@ -116,6 +131,7 @@ class SQLiteStorage(ScriptedStorage):
         self._place = place
         self._migrations = migrations
         self._query_seconds = query_seconds
+        self._may_run_once = may_run_once
         self._files = Files(Path(place.directory) if self.is_durable else None)
         self._path = Path(place.directory)
         self._loaded: Path | None = None
@@ -124,6 +140,7 @@ class SQLiteStorage(ScriptedStorage):
         self._write_lock = Lock()
         """Makes a transaction wait for `_restart_wal`, however slow the disk is."""
 
+        self._has_records = False
         self._has_run_command = False
         self._has_migrated = False
         """Whether the connection may have the settings and temporary tables of a migration."""
@@ -139,7 +156,7 @@ class SQLiteStorage(ScriptedStorage):
     # Opening.
 
     def attach(self, machine: object) -> None:
-        self._context = Context(machine, self._file_check.request)
+        self.context = Context(machine, self._file_check.request)
 
     def adapt(self) -> None:
         if self._loaded is not None:
@@ -180,44 +197,59 @@ class SQLiteStorage(ScriptedStorage):
             self._files.sync_leftover_wal(self._path)
         try:
             _index_origin.adapt_indexes(self._path)
+            self.readers = Readers(self._path, self.context)
             self._use(self._new_guard())
         except UnicodeDecodeError as error:  # SQLite's error quotes the damaged text
             raise MachineError(f"the schema of {self._path} is damaged. {REMEDY}") from error
 
-    def _use(self, guard: Guard) -> None:
-        self._guard = guard
-        self._close = weakref.finalize(self, self._guard.close)
+    def _use(self, guard: ClassicGuard) -> None:
+        self.guard = guard
+        self._close = weakref.finalize(self, self.guard.close)
         self._is_open = True
-        self.database = Database(self._guard)
-        self._configure(self._guard)
+        self.database = Database(self.guard)
+        self._configure(self.guard)
 
-    def _new_guard(self) -> Guard:
-        return Guard(connect(self._path, "rwc", LOCK_TIMEOUT), self._path, self._context)
+    def _new_guard(self) -> ClassicGuard:
+        return ClassicGuard(connect(self._path, "rwc", LOCK_TIMEOUT), self._path, self.context)
 
-    def _new_scratch(self, *, assumes_version_8: bool = True) -> Guard:
+    def _new_scratch(self, *, assumes_version_8: bool = True) -> ClassicGuard:
         """Return a guard of an empty database in one of SQLite's temporary files."""
         connection = sqlite3.Connection("", isolation_level=None)
-        return Guard(connection, self._path, self._context, assumes_version_8=assumes_version_8)
+        return ClassicGuard(
+            connection, self._path, self.context, assumes_version_8=assumes_version_8
+        )
 
-    def _reconnect(self) -> None:
+    def reconnect(self) -> None:
+        """Replace the connection, and so drop its transaction and its settings."""
+        if self.guard.failure is not None:
+            raise self.guard.failure
+        if self.missing_files():  # a new connection would not find the last commit
+            self.rescue()
+            self.use_rescued()
+        else:
+            self._replace_guard()
+
+    def _replace_guard(self) -> None:
         close_earlier = self._close
         try:
             self._use(self._new_guard())
         except sqlite3.Error as error:
-            self._guard.fail(error)
+            self.guard.fail(error)
         finally:
             close_earlier()  # last, because closing the only connection would cause a checkpoint
 
-    def _configure(self, guard: Guard) -> None:
+    def _configure(self, guard: ClassicGuard) -> None:
         durability = _DURABLE if self.is_durable else _TEMPORARY
+        if self._has_records and self.is_durable:
+            durability = _FOLLOWING
         for setting in (*_SETTINGS, *durability):
             guard.execute(setting)
 
     def _check_contents(self) -> Progress:
-        execute = self._guard.execute
+        execute = self.guard.execute
         names = [name for (name,) in execute("select name from sqlite_master")]
         if not names:
-            self._begin()
+            self.begin()
             self._create_own_tables(execute, commands=0)
         elif "_paxos" not in names:
             raise MachineError(f"{self._path} was not created by a node. {REMEDY}")
@@ -232,16 +264,16 @@ class SQLiteStorage(ScriptedStorage):
         self._check_migrations(checksums)
         if _rows.STATISTICS.intersection(names):
             _rows.drop_statistics(execute)
-            self._reconnect()  # the query planner would keep its estimates
+            self._replace_guard()  # the query planner would keep its estimates
         self._check_searches()
-        if self._guard.schema.searches and not _index_origin.IS_BEFORE_3_44:
-            self._begin()  # so that the indexes are marked before the first export
+        if self.guard.schema.searches and not _index_origin.IS_BEFORE_3_44:
+            self.begin()  # so that the indexes are marked before the first export
         return Progress(commands, len(checksums))
 
     def _check_searches(self) -> None:
         """Stop a node whose SQLite lacks FTS5, or else only its own commands would fail."""
-        for table in self._guard.schema.searches.values():
-            self._guard.execute("select * from pragma_table_xinfo(?)", [table.name])
+        for table in self.guard.schema.searches.values():
+            self.guard.execute("select * from pragma_table_xinfo(?)", [table.name])
 
     def _create_own_tables(self, execute: Callable[..., object], commands: int) -> None:
         for statement in _OWN_SCHEMA:
@@ -251,28 +283,57 @@ class SQLiteStorage(ScriptedStorage):
     @delaying_forks()
     def close(self) -> None:
         self._file_check.close()
+        if self._is_open:
+            self.readers.close()
         # A copy replaces this database on the event loop, which a checkpoint would block.
         with suppress(OSError, MemoryError):  # the node may be stopping for lack of resources
             if self._is_open and has_unfinished(self._path.parent):
-                self._guard.checkpoints_on_close = False
+                self.guard.checkpoints_on_close = False
         if self._open_files is not None:
             self._open_files.close()
             self._open_files = None
         self._close()
 
+    # Records.
+
+    @delaying_forks()
+    def new_rows(self, progress: Progress) -> Rows:
+        self.commit(progress, b"")
+        self._has_records = True
+        self._configure(self.guard)
+        self.readers.open_spare()
+        return Writer(self, progress)
+
+    def start_empty(self) -> Progress:
+        self.close()
+        with self._local_errors():
+            self._loaded = self._files.new_unfinished()
+            self._loaded.touch(0o600)
+        self._file_check = FileCheck(partial(SQLiteStorage.open_reader, weakref.proxy(self)))
+        return self.open()
+
+    def read_committed(self, query: Callable[[], R]) -> R:
+        """Run a query on a connection of its own. Any thread may call this."""
+        with delaying_forks():
+            return self.readers.read(query, self._query_seconds)
+
     # Migrations.
 
     def migrate(self, version: int) -> None:
-        with ForkDelay() as delay, delay.pausing_in(self._guard.connection):
+        with ForkDelay() as delay, delay.pausing_in(self.guard.connection):
             self._migrate(version)
 
     def _migrate(self, version: int) -> None:
         script = self.script(version)
-        before = self._guard.schema
+        before = self.guard.schema
         try:
-            if version == 1 or self._context.is_revised:
+            if self._acts_as_leader:
+                self._has_migrated = True
+                self._new_recording().migrate(version, [script], is_new=not self._has_run_command)
+                return
+            if version == 1 or self.context.is_revised:
                 # A new cluster has no rows to lose, and a later script may restore a parent.
-                is_new = not (self._context.is_plain_instance and self._has_run_command)
+                is_new = not (self.context.is_plain_instance and self._has_run_command)
                 is_last = version >= len(self._migrations)
                 batch = self._begin_batch(version, [script])
                 batch.run(may_lose_rows=is_new, may_leave_orphans=is_new and not is_last)
@@ -294,16 +355,16 @@ class SQLiteStorage(ScriptedStorage):
 
     def rejects(self, first: int, scripts: Sequence[str]) -> bool:
         pairs = zip(scripts, self._migrations[first - 1 :], strict=False)
-        return any(f"-- rejects {_checksum(logged).hex()}" in own for logged, own in pairs)
+        return any(f"-- rejects {checksum_of(logged).hex()}" in own for logged, own in pairs)
 
     def run_scripts(self, first: int, scripts: Sequence[str]) -> str:
-        with ForkDelay() as delay, delay.pausing_in(self._guard.connection):
+        with ForkDelay() as delay, delay.pausing_in(self.guard.connection):
             return self._run_scripts(first, scripts)
 
     def _run_scripts(self, first: int, scripts: Sequence[str]) -> str:
         for version, script in enumerate(scripts, start=first):
-            log.info("running migration %d, with checksum %s", version, _checksum(script).hex())
-        before = self._guard.schema
+            log.info("running migration %d, with checksum %s", version, checksum_of(script).hex())
+        before = self.guard.schema
         try:
             self._begin_batch(first, scripts).run()
         except ScriptError as error:
@@ -317,23 +378,23 @@ class SQLiteStorage(ScriptedStorage):
         return ""
 
     def _begin_batch(self, first: int, scripts: Sequence[str]) -> Batch:
-        self._guard.close_cursors()
+        self.guard.close_cursors()
         self._has_migrated = True
-        batch = Batch(self._guard, first, scripts)
-        self._begin()
+        batch = Batch(self.guard, first, scripts)
+        self.begin()
         return batch
 
     def _record_migrations(self, first: int, scripts: Sequence[str], before: Schema) -> None:
         for version, script in enumerate(scripts, start=first):
-            row = (version, _checksum(script))
-            self._guard.execute("insert into _paxos_migrations values (?, ?)", row)
-        has_clock = self._context.may_be_revised
-        for warning in warnings_about(before, self._guard.schema, has_clock=has_clock):
+            row = (version, checksum_of(script))
+            self.guard.execute("insert into _paxos_migrations values (?, ?)", row)
+        has_clock = self.context.may_be_revised
+        for warning in warnings_about(before, self.guard.schema, has_clock=has_clock):
             log.warning("after a migration, %s", warning)
 
     def _pending(self, version: int) -> tuple[int, list[str]]:
         """Return the first version that has not run, and the scripts from there to this one."""
-        done = len(self._guard.execute(_SELECT_MIGRATIONS)) if self._is_open else 0
+        done = len(self.guard.execute(_SELECT_MIGRATIONS)) if self._is_open else 0
         return done + 1, [self.script(each) for each in range(done + 1, version + 1)]
 
     @delaying_forks()
@@ -344,7 +405,7 @@ class SQLiteStorage(ScriptedStorage):
             if scripts and lacks_descriptors(MIGRATION_DESCRIPTORS):  # it would stop the node
                 return "too few file descriptors are free: look for a leak, or raise `ulimit -n`"
             if self._is_open:
-                schema = self._guard.schema
+                schema = self.guard.schema
                 implicit = {"sqlite_sequence", *schema.shadows}
                 definitions += [
                     sql for _, name, _, sql in schema.definitions if name not in implicit
@@ -360,13 +421,13 @@ class SQLiteStorage(ScriptedStorage):
 
     @delaying_forks()
     def try_migrations(self, version: int) -> MigrationTrial:
-        if self._context.may_be_revised:
+        if self.context.may_be_revised:
             return self._try_on_copy(version, assumes_version_8=True)
         return self._try_as_commands(version)
 
     @delaying_forks()
     def try_activation(self, version: int) -> MigrationTrial:
-        if self._context.is_revised:
+        if self.context.is_revised:
             return self._try_on_copy(version, assumes_version_8=False)
         return self._try_as_commands(version)
 
@@ -377,7 +438,7 @@ class SQLiteStorage(ScriptedStorage):
 
     @delaying_forks()
     def layout(self) -> object:
-        return self._guard.schema.definitions if self._is_open else None
+        return self.guard.schema.definitions if self._is_open else None
 
     def _try_on_copy(self, version: int, *, assumes_version_8: bool) -> MigrationTrial:
         first, scripts = self._pending(version)
@@ -387,7 +448,7 @@ class SQLiteStorage(ScriptedStorage):
             self._local_errors(),
             closing(self._new_scratch(assumes_version_8=assumes_version_8)) as guard,
         ):
-            self._guard.connection.backup(guard.connection)
+            self.guard.connection.backup(guard.connection)
             self._configure(guard)
             return try_on_copy(guard, first, scripts)
 
@@ -411,27 +472,64 @@ class SQLiteStorage(ScriptedStorage):
 
     def _check_migrations(self, checksums: list[bytes]) -> None:
         for version, checksum in enumerate(checksums, start=1):
-            if checksum != _checksum(self.script(version)):
+            if checksum != checksum_of(self.script(version)):
                 raise MachineError(_edited(version))
 
     # Transactions.
 
-    def _begin(self) -> None:
+    def begin(self) -> None:
+        """Begin a transaction, unless one is open."""
         if self._file_check.damage is not None:
             self.raise_if_damaged()
-        if self._guard.cursors:  # they were opened outside of a command or query
-            self._guard.close_cursors()
-        if self._guard.failure is not None or not self._guard.connection.in_transaction:
+        if self.guard.cursors:  # they were opened outside of a command or query
+            self.guard.close_cursors()
+        if self.guard.failure is not None or not self.guard.connection.in_transaction:
             with self._write_lock:
-                self._guard.execute("begin immediate")
+                self.guard.execute("begin immediate")
+
+    @property
+    def _acts_as_leader(self) -> bool:
+        """Whether this is a plain instance of a class whose commands run once."""
+        return self._may_run_once and self.context.is_plain_instance
+
+    def _new_recording(self) -> Recording:
+        return Recording(self.guard, self.context.now(), randbits(63))
 
     def change(self, command: Callable[[], R]) -> R:
         with delaying_forks():  # as a decorator, it would cost each command more
-            return self._change(command)
+            return (
+                self._change_as_leader(command) if self._acts_as_leader else self._change(command)
+            )
+
+    def _change_as_leader(self, command: Callable[[], R]) -> R:
+        """Give the command a transaction of its own, because a failure may roll that back."""
+        self.context.commit()
+        self.begin()
+        self.guard.control("savepoint _paxos_command")
+        self.is_in_use = True
+        self._has_run_command = True
+        recording = self._new_recording()
+        is_kept = False
+        try:
+            try:
+                result = recording.run(command)
+            except BaseException as error:
+                recording.check(is_undone=not isinstance(error, CommandError))
+                is_kept = isinstance(error, CommandError)
+                raise
+            recording.check()
+            is_kept = True
+            return result
+        finally:
+            self.is_in_use = False
+            if is_kept:
+                self.guard.control("release _paxos_command")
+            elif self.guard.failure is None:
+                self.reconnect()
 
     def _change(self, command: Callable[[], R]) -> R:
-        guard = self._guard
-        self._begin()
+        guard = self.guard
+        self.begin()
         guard.begin_command()
         self.is_in_use = True
         self._has_run_command = True
@@ -446,87 +544,83 @@ class SQLiteStorage(ScriptedStorage):
             self.is_in_use = False
             guard.control("release _paxos_command")
 
-    @contextmanager
-    def savepoint(self) -> Generator[None]:
-        execute = self.database.execute
-        execute(f"savepoint {ATOMIC_SAVEPOINT}")
-        earlier = self._guard.cursors.copy()
-        try:
-            yield
-        except BaseException:
-            self._guard.close_cursors(keep=earlier)  # or the rollback would read all their rows
-            execute(f"rollback to {ATOMIC_SAVEPOINT}")
-            raise
-        finally:
-            execute(f"release {ATOMIC_SAVEPOINT}")
+    def savepoint(self) -> AbstractContextManager[None]:
+        return self.running_database().savepoint()
+
+    def running_database(self) -> Database:
+        """Return the database of the call that runs on this thread, or else one that can read."""
+        database = current()
+        if database is not None and database.owner is self.context:
+            return database
+        return self.readers.direct() if self._has_records else self.database
 
     def has_changed(self) -> bool:
-        return self._guard.changes > 0
+        return self.guard.changes > 0
 
     def why_refused(self, error: BaseException) -> str:
-        if self._context.has_version_8 and (violation := violation_in(error)):
+        if self.context.has_version_8 and (violation := violation_in(error)):
             return violation
-        is_refusal = self._is_open and error is self._guard.refusal
-        return self._guard.reason if is_refusal and self._context.is_revised else ""
+        is_refusal = self._is_open and error is self.guard.refusal
+        return self.guard.reason if is_refusal and self.context.is_revised else ""
 
     def conversions(self) -> dict[str, str]:
-        return self._context.adapters.describe()
+        return self.context.adapters.describe()
 
     def index_release(self) -> int:
-        return _index_origin.RELEASE if self._is_open and self._guard.has_search else 0
+        return _index_origin.RELEASE if self._is_open and self.guard.has_search else 0
 
     @contextmanager
     def isolated(self) -> Generator[None]:
-        row_factory = self._guard.row_factory if self._is_open else None
+        row_factory = self.guard.row_factory if self._is_open else None
         try:
             with delaying_forks():
                 yield
         finally:
             if self._is_open:
-                self._guard.row_factory = row_factory
+                self.guard.row_factory = row_factory
 
     @delaying_forks()
     def read(self, query: Callable[[], R]) -> R:
-        if self._guard.failure is not None:
-            raise self._guard.failure
+        if self.guard.failure is not None:
+            raise self.guard.failure
         self.is_in_use = True
         try:
-            return self._guard.run_limited(Role.READER, query, self._query_seconds)
+            if self._acts_as_leader:
+                self.context.commit()
+                return self.read_committed(query)
+            return self.guard.run_limited(Role.READER, query, self._query_seconds)
         finally:
             self.is_in_use = False
 
     @delaying_forks()
     def commit(self, progress: Progress, receipts: bytes) -> None:
-        execute = self._guard.execute
-        if self._guard.failure is None and not (receipts or self._guard.connection.in_transaction):
+        execute = self.guard.execute
+        if self.guard.failure is None and not (receipts or self.guard.connection.in_transaction):
             return
-        self._begin()
+        self.begin()
         if receipts:  # they come twice if the watchdog has interrupted a query's commit
             execute("replace into _paxos_receipts values (?, ?)", (progress.commands, receipts))
         execute("update _paxos set commands = ?", (progress.commands,))
         if not _index_origin.IS_BEFORE_3_44:
-            _index_origin.mark(execute, self._guard.schema.searches.values())
+            _index_origin.mark(execute, self.guard.schema.searches.values())
         execute("commit")
         if self._has_migrated:
             self._has_migrated = False
-            if self.missing_files():
-                self.rescue()
-                self.use_rescued()
-            self._reconnect()
+            self.reconnect()
             # In a transaction that has created triggers, each undo would reload the schema.
-            if self._context.is_plain_instance:
-                self._guard.watch_counters()
+            if self.context.is_plain_instance and not self._may_run_once:
+                self.guard.watch_counters()
 
     @delaying_forks()
     def receipts_after(self, commands: int) -> bytes:
         select = "select page from _paxos_receipts where commands > ? order by commands limit 1"
-        pages: list[tuple[bytes]] = self._guard.execute(select, (commands,))
+        pages: list[tuple[bytes]] = self.guard.execute(select, (commands,))
         return pages[0][0] if pages else b""
 
     @delaying_forks()
     def forget_receipts(self, commands: int) -> None:
-        self._begin()
-        self._guard.execute("delete from _paxos_receipts where commands <= ?", (commands,))
+        self.begin()
+        self.guard.execute("delete from _paxos_receipts where commands <= ?", (commands,))
 
     @delaying_forks()
     def sync(self) -> None:
@@ -560,9 +654,10 @@ class SQLiteStorage(ScriptedStorage):
                 raise
 
     def raise_if_damaged(self) -> None:
-        if self._file_check.damage is not None:
-            self._guard.fail(self._file_check.damage)
-        failure = self._guard.failure if self._is_open else None
+        damage = self._file_check.damage or (self.readers.damage if self._is_open else None)
+        if damage is not None:
+            self.guard.fail(damage)
+        failure = self.guard.failure if self._is_open else None
         if failure is not None and is_damage(failure.__cause__ or failure):
             raise failure
 
@@ -587,23 +682,25 @@ class SQLiteStorage(ScriptedStorage):
     def use_rescued(self) -> None:
         if self._rescued is None or self._open_files is None:
             return
-        row_factory = self._guard.row_factory
+        row_factory = self.guard.row_factory
         with self._local_errors(), closing(self._open_files):
             self._files.install(self._rescued, self._path)
             self._rescued = None
             self._path = self._files.current()
-            self._reconnect()
+            self._replace_guard()
+            self.readers.retire()
+            self.readers = Readers(self._path, self.context)
             self._open_files = OpenFiles(self._path)
-        self._guard.row_factory = row_factory
+        self.guard.row_factory = row_factory
 
     @delaying_forks()
     def space(self) -> Space:
         if not self._is_open:
             return Space()
         try:
-            ((page_bytes,),) = self._guard.execute("pragma page_size")
-            ((pages,),) = self._guard.execute("pragma page_count")
-            ((free_pages,),) = self._guard.execute("pragma freelist_count")
+            ((page_bytes,),) = self.guard.execute("pragma page_size")
+            ((pages,),) = self.guard.execute("pragma page_count")
+            ((free_pages,),) = self.guard.execute("pragma freelist_count")
         except MachineError:  # the next command stops the node
             return Space()
         return Space(used=(pages - free_pages) * page_bytes, allocated=pages * page_bytes)
@@ -640,7 +737,7 @@ class SQLiteStorage(ScriptedStorage):
         return delaying_forks_in(self._peek())
 
     def _peek(self) -> Generator[bytes]:
-        guard = self._guard
+        guard = self.guard
         connection = guard.connection
         checksums = [checksum for (checksum,) in guard.execute(_SELECT_MIGRATIONS)]
         role = guard.role
@@ -687,7 +784,7 @@ class SQLiteStorage(ScriptedStorage):
             yield
         except (sqlite3.Error, OSError) as error:
             if is_damage(error) and self._is_open:  # see `raise_if_damaged`
-                self._guard.fail(error)
+                self.guard.fail(error)
             raise local_error(self._path, error) from error
 
 
@@ -696,7 +793,3 @@ def _edited(version: int) -> str:
         f"migration {version} was edited after it ran, so new nodes would get a different schema: "
         "restore its exact text, and append a new migration instead"
     )
-
-
-def _checksum(script: str) -> bytes:
-    return blake2b(script.encode(), digest_size=16).digest()

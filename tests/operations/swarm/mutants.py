@@ -218,7 +218,7 @@ def skips_new_cluster_hook():
 
 @mutant("once one_node run_slow_command", "no remedy|unavailable")
 def waits_for_endless_command():
-    def wait(runner, _job, _now):
+    def wait(runner, _now):
         runner.due = inf
 
     return patch.object(Runner, "abandon_job", wait)

@@ -243,9 +243,9 @@ def test_a_larger_change_fails_and_names_the_limit():
 
 def test_only_adds_data_false_may_exceed_the_capacity():
     leader = shop(ORDERS)
-    assert not leader.last.may_exceed
+    assert leader.last.adds_data is not False
     leader.call(Shop.shrink.call())
-    assert leader.last.may_exceed
+    assert leader.last.adds_data is False
     assert leader.last.growth < 0
 
 

@@ -17,7 +17,7 @@ from paxos._engine.calls.watched_results import WatchedResults
 from paxos._engine.events import Abandon, Client, Note, Outputs
 from paxos._engine.pacing.defaults import DEFAULT_QUERY_SECONDS
 from paxos._engine.pacing.delay_window import REQUEST_COST
-from paxos._wire.rpc import Answered, AskAppliedBelow, Declined, Overloaded, Poll
+from paxos._wire.rpc import Answered, AppliedBelow, AskAppliedBelow, Declined, Overloaded, Poll
 from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import Outcome
@@ -39,6 +39,11 @@ MAX_AGE: Final = 60.0
 _AWAITS_HOOK: Final = (
     "this cluster was restored from a backup, and its leader has not completed on_new_cluster. "
     "If the leader's log shows an error in that method, fix it, and restart the nodes"
+)
+
+_AWAITS_TABLES: Final = (
+    "the leader has not completed the migrations of this new database. If its log shows an error "
+    "in one, correct that script, and restart the nodes"
 )
 
 _RERUNS: Final = object()
@@ -116,6 +121,9 @@ class ClassQueries:
         self._has_polls = False
         """Whether the job may run a watched query."""
 
+        self._applied_below = 0
+        """The job sees all slots below this one."""
+
         self._started_at = 0.0
         self._signs_at = NEVER
         """When the waiting clients get their next sign of life."""
@@ -128,12 +136,15 @@ class ClassQueries:
         if recorded is None:
             return False
         awaits_hook = recorded.new_cluster_at is not None and not query.is_stale
+        if recorded.receipts is not None and recorded.due_migrations:
+            awaits_hook = True
         if query.call is not None and not awaits_hook:
-            if isinstance(query.call, AskAppliedBelow):
+            if isinstance(query.call, Poll):
+                self.follow()
+                if self._begin_known(query, query.call, now):
+                    return True
+            elif recorded.rows is None or not recorded.rows.uncommitted:
                 return False
-            self.follow()
-            if self._begin_known(query, query.call, now):
-                return True
         count = len(self._arrived) + len(self._before_hook)
         if _lacks_room(query, count, self._arrived_bytes):
             self._out.replies.append((query.client, Overloaded(query.number)))
@@ -197,6 +208,8 @@ class ClassQueries:
         if self._before_hook:
             self._await_hook(now)
         limit = self.supervisor.limit
+        if self._job is not None and self._job.is_waiting:
+            self._started_at = now
         if self._job is not None and now >= self._started_at + limit:
             self._abandon_job(self._job, now)
         if self._job is None and not self.yields:
@@ -223,7 +236,7 @@ class ClassQueries:
     def _await_hook(self, now: float) -> None:
         """A linearizable query must not see what `on_new_cluster` is about to discard."""
         recorded = recorded_of(self._replica.machine)
-        has_run = recorded is None or recorded.new_cluster_at is None
+        has_run = recorded is None or not recorded.is_preparing
         _, first_deadline = self._before_hook[0]
         if not has_run and now < first_deadline:
             return
@@ -237,7 +250,8 @@ class ClassQueries:
             if has_run:
                 self._retry(query)
             else:
-                self._out.replies.append((query.client, Declined(query.number, _AWAITS_HOOK)))
+                reason = _AWAITS_TABLES if recorded and recorded.due_migrations else _AWAITS_HOOK
+                self._out.replies.append((query.client, Declined(query.number, reason)))
 
     # Jobs.
 
@@ -267,6 +281,7 @@ class ClassQueries:
         self._job = RunQueries(recorded.tree.share(), self._evaluator, recorded.context(), queries)
         self._is_job_wanted = True
         self._started_at = now
+        self._applied_below = self._replica.applied_below
         if self._has_polls:
             self._watched.begin_job()
         self._out.jobs.append(self._job)
@@ -316,7 +331,8 @@ class ClassQueries:
     def _finish(self, job: RunQueries, results: list[Outcome | MachineError], now: float) -> None:
         job.state.release()
         self._job = None
-        self._batch_size = min(2 * self._batch_size, MAX_BATCH) if job.had_time else len(results)
+        size = min(2 * self._batch_size, MAX_BATCH) if job.had_time else len(results)
+        self._batch_size = size or 1
         observations: dict[bytes, Observation] = {}
         replies = self._out.replies
         for query, result in zip(job.queries if self._is_job_wanted else (), results, strict=False):
@@ -324,6 +340,8 @@ class ClassQueries:
                 self._fail(query, result)
             elif query.call is None:
                 replies.append((query.client, Answered(query.number, result)))
+            elif isinstance(query.call, AskAppliedBelow):
+                replies.append((query.client, AppliedBelow(query.number, self._applied_below)))
             else:
                 self._on_observation(query, job.observations[query.payload], observations)
         if self._has_polls:

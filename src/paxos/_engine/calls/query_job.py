@@ -6,7 +6,8 @@ from typing import Final, NamedTuple, override
 
 from paxos._engine.calls.long_poll import Query, digest_of
 from paxos._engine.events import CodeJob
-from paxos.state_machine._calls.sessions import Outcome, answered
+from paxos._wire.rpc import AskAppliedBelow
+from paxos.state_machine._calls.sessions import Outcome, Verdict, answered
 from paxos.state_machine._errors import MachineError, words
 from paxos.state_machine._evaluation.evaluator import Context, Evaluator
 from paxos.state_machine._replica.executor import QUERY_LIMITS
@@ -18,6 +19,8 @@ MAX_PATHS: Final = 256
 
 MAX_RESULT_BYTES: Final = 4 << 20
 """A job ends once its results are this large."""
+
+_NOTHING: Final = Outcome(None, 0, Verdict.ANSWERED)
 
 
 class Observation(NamedTuple):
@@ -52,10 +55,19 @@ class RunQueries(CodeJob):
         self.had_time = False
         """Whether it has run all its queries, and could have run more."""
 
+        self.is_waiting = context.rows is not None
+        """Whether the database has yet to catch up, which no query is to blame for."""
+
+        self._rows = context.rows
         self._query = partial(evaluator.query, state.root, context=context)
 
     @override
     def perform(self, must_stop: Callable[[], bool]) -> None:
+        if self._rows is not None:
+            self._rows.commit()
+            self.is_waiting = False
+            if self._rows.mismatch:  # the node is about to send its clients elsewhere
+                return
         size = 0
         result: Outcome | MachineError
         for index, query in enumerate(self.queries):
@@ -76,6 +88,8 @@ class RunQueries(CodeJob):
         payload = query.payload
         if query.call is None:
             return answered(None, 0, self._query, payload, QUERY_LIMITS)
+        if isinstance(query.call, AskAppliedBelow):  # it has only waited for the database
+            return _NOTHING
         if payload not in self.observations:
             reads: set[Path] = set()
             outcome = answered(None, 0, partial(self._query, reads=reads), payload, QUERY_LIMITS)

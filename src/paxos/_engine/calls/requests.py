@@ -149,6 +149,9 @@ class PendingRequests(WaitingClients):
         self.now = 0.0
         """The time of the latest input. The service sets it."""
 
+        self.are_rows_behind = False
+        """Whether too many applied steps have yet to reach the database. `RowsUpkeep` sets it."""
+
         self.after_entry: Callable[[], None] | None = None
         """Called between two entries."""
 
@@ -196,7 +199,7 @@ class PendingRequests(WaitingClients):
         """
         if self._is_held:
             return self._held_bytes >= MAX_HELD_BYTES
-        return bool(self._unapplied)
+        return bool(self._unapplied) or self.are_rows_behind
 
     @property
     def due(self) -> float:

@@ -209,7 +209,7 @@ class SnapshotSchedule:
         log_bytes = self._store.log_bytes
         upkeep = self._taking.storage
         if upkeep is not None and upkeep.is_active:
-            self._footprint.storage = upkeep.receipts.storage.space()
+            self._footprint.storage = upkeep.receipts.space()
             if snapshot is not None and not is_partial(snapshot):
                 snapshot = None  # the size of a copy says nothing about the next snapshot
         if id(self._requests.replica.machine) != self._state_id:

@@ -7,12 +7,14 @@ from typing import Final
 from msgspec import Struct
 
 from paxos._engine.once.evaluate import Conditions, Evaluate, Task
+from paxos._engine.once.evaluate_on_rows import EvaluateOnRows
 from paxos.state_machine._calls.sessions import RecordPart, StepID
 from paxos.state_machine._evaluation.evaluator import Evaluator
 from paxos.state_machine._once.recorded import Recorded
 from paxos.state_machine._once.records import (
     PART_BYTES,
     EffectRecord,
+    Migration,
     RecordStep,
     encode_record,
 )
@@ -44,9 +46,11 @@ class Chain:
         """Oldest first."""
 
         self.is_closed = False
-        """Whether the fork is too large, or lost to an abandoned job. Its records still apply."""
+        """Whether the fork is too large, has migrated, or is lost. Its records still apply."""
 
         self._fork = recorded.tree.fork()
+        rows = recorded.rows
+        self._rows = None if rows is None else rows.fork()
         self._fork_bytes = 0
         self._evaluator = Evaluator(recorded.blueprint)
         self._last = recorded.last
@@ -66,14 +70,22 @@ class Chain:
         """Whether there is something to do besides calls."""
         if self._unsent or self.is_closed:
             return True
-        return self.recorded.new_cluster_at is not None or self.recorded.host.has_due_timers()
+        return self.recorded.is_preparing or self.recorded.host.has_due_timers()
 
     def new_job(self, tasks: list[Task], conditions: Conditions) -> Evaluate:
         """Return the job that runs these tasks after all earlier ones."""
         if self.records:  # the log has yet to record their time
             conditions = conditions._replace(unix_time=max(conditions.unix_time, self._unix_time))
         self._unix_time = conditions.unix_time
-        return Evaluate(self._fork, self._evaluator, tasks, conditions)
+        if self._rows is None:
+            return Evaluate(self._fork, self._evaluator, tasks, conditions)
+        return EvaluateOnRows(self._fork, self._evaluator, tasks, conditions, self._rows)
+
+    def close(self) -> None:
+        """Run no more commands, and interrupt the statement that is running, if any."""
+        self.is_closed = True
+        if self._rows is not None:
+            self._rows.abandon()
 
     def add(self, proposed: Proposed) -> None:
         """Append the steps of the latest job."""
@@ -82,7 +94,7 @@ class Chain:
         self._last = proposed.last
         self.records.append(proposed)
         self._fork_bytes += sum(map(len, map(_changes_of, proposed.steps)))
-        if self._fork_bytes >= MAX_FORK_BYTES:
+        if self._fork_bytes >= MAX_FORK_BYTES or isinstance(proposed.steps[0].cause, Migration):
             self.is_closed = True
 
     def take_commands(self) -> list[bytes]:

@@ -11,6 +11,7 @@ from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.errors import MisuseError
 from paxos.state_machine._calls.error_outcomes import outcome_of_error
 from paxos.state_machine._calls.sessions import Verdict
+from paxos.state_machine._disk.rows import Rows
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._evaluation.evaluator import Context, Evaluation, Evaluator
 from paxos.state_machine._once.host import Surroundings
@@ -73,6 +74,7 @@ class Conditions(NamedTuple):
     """The first one that the leader has not applied."""
 
     tracer: Tracer | None
+    rows: Rows | None = None
 
 
 class Evaluate(CodeJob):
@@ -92,6 +94,9 @@ class Evaluate(CodeJob):
         self.growth = 0
         """About how many bytes the steps add to the state."""
 
+        self.is_fork_lost = False
+        """Whether the job has ended because its chain cannot go on."""
+
         self._fork = fork
         self._evaluator = evaluator
         self._bytes = 0
@@ -100,15 +105,13 @@ class Evaluate(CodeJob):
     def perform(self, must_stop: Callable[[], bool]) -> None:
         conditions = self.conditions
         now = EPOCH + timedelta(milliseconds=conditions.unix_time)
-        context = Context(conditions.active_version, now, self._check_effect)
+        context = Context(conditions.active_version, now, self._check_effect, conditions.rows)
         for index, task in enumerate(self.tasks):
             self.running = index
-            if conditions.tracer is None:
-                evaluation = self._evaluate(task, context)
-            else:
-                evaluation = self._evaluate_traced(conditions.tracer, index, context)
-            run = self._run_of(task, evaluation)
+            run = self._run(task, index, context)
             self.running = None
+            if self.is_fork_lost:
+                return
             self.runs.append(run)
             if run.step is None:
                 if run.error is not None:
@@ -117,6 +120,12 @@ class Evaluate(CodeJob):
                 self._fork.apply(run.step.changes)
             if self._bytes >= MAX_JOB_BYTES or self.growth >= conditions.room or must_stop():
                 return
+
+    def _run(self, task: Task, index: int, context: Context) -> Run:
+        tracer = self.conditions.tracer
+        if tracer is None:
+            return self._run_of(task, self._evaluate(task, context))
+        return self._run_of(task, self._evaluate_traced(tracer, index, context))
 
     def _evaluate(self, task: Task, context: Context) -> Evaluation:
         if isinstance(task.cause, NewCluster):
@@ -137,7 +146,7 @@ class Evaluate(CodeJob):
         return evaluations[0]
 
     def _run_of(self, task: Task, evaluation: Evaluation) -> Run:
-        changes, result, error, raw_effects, growth, may_exceed = evaluation
+        changes, result, error, raw_effects, growth, adds_data, _ = evaluation
         if error is not None and not _may_record(task, error):
             return Run(None, error)
         if len(result) > MAX_VALUE_BYTES:
@@ -148,7 +157,7 @@ class Evaluate(CodeJob):
             effect_bytes = sum(map(_size_of, raw_effects))
             growth += effect_bytes
             self._bytes += effect_bytes
-        is_too_much = self.conditions.is_full and growth > 0 and not may_exceed
+        is_too_much = self.conditions.is_full and growth > 0 and adds_data is not False
         if is_too_much and isinstance(task.cause, ClientCall):
             return Run(None)
         self.growth += growth
@@ -183,7 +192,7 @@ def failed_run(task: Task, error: BaseException) -> Run:
 
 def _may_record(task: Task, error: BaseException) -> bool:
     """Whether a failure is final. Otherwise, other code or another node must run the task."""
-    return not isinstance(error, MachineError) and not isinstance(task.cause, NewCluster)
+    return not isinstance(error, MachineError) and isinstance(task.cause, (ClientCall, DueTimer))
 
 
 def _too_large(result: bytes) -> MisuseError:

@@ -4,6 +4,7 @@ They have an `Admission` of their own, so that a slow command delays no shared o
 before the evaluation, because it may reorder or refuse calls, which would break a chain of records.
 """
 
+import itertools
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final, NamedTuple
@@ -20,7 +21,8 @@ from paxos._engine.leadership.preface import Preface
 from paxos._engine.once.chain import Chain
 from paxos._engine.once.evaluate import Conditions, Evaluate, Task
 from paxos._engine.once.routing import Route, Routing
-from paxos._engine.once.runner import Runner
+from paxos._engine.once.rows_upkeep import CommitRows, RowsUpkeep
+from paxos._engine.once.runner import Runner, name_of_task
 from paxos._engine.reports.stats import Stats
 from paxos._wire.rpc import Answered, ClusterFull, Declined, LogReply, Submit, Unclear
 from paxos.heartbeat import NEVER
@@ -33,12 +35,19 @@ from paxos.state_machine._calls.sessions import (
     command_in,
     decode_requests,
 )
+from paxos.state_machine._disk.migrations import scripted_storage_of
 from paxos.state_machine._errors import MachineError, words
 from paxos.state_machine._evaluation.schema import SchemaError
 from paxos.state_machine._fenced_calls import FENCE_MARK, Fences, is_for_objects, split_fences
 from paxos.state_machine._once.applier import StepOutcomes
 from paxos.state_machine._once.recorded import Recorded, recorded_of
-from paxos.state_machine._once.records import PART_BYTES, ClientCall, DueTimer, NewCluster
+from paxos.state_machine._once.records import (
+    PART_BYTES,
+    ClientCall,
+    DueTimer,
+    Migration,
+    NewCluster,
+)
 from paxos.state_machine._replica.replica import executor_of
 
 MAX_TIMERS: Final = 256
@@ -93,6 +102,8 @@ class Pipeline:
         part_bytes = min(PART_BYTES, limits.batch_weight - PART_OVERHEAD)
         self._runner = Runner(self, out, max_command_seconds, part_bytes)
         executor_of(requests.replica).on_record = self._on_part
+        has_database = scripted_storage_of(requests.replica.machine) is not None
+        self._upkeep = RowsUpkeep(requests, out) if has_database else None
         self._answered = 0
         self.due = NEVER
         """When `advance` must be called."""
@@ -108,7 +119,7 @@ class Pipeline:
         """What the quota said when the latest job began."""
 
         self._has_hook_failed = False
-        """Whether `on_new_cluster` has. It then runs again only for a call."""
+        """Whether `on_new_cluster` or a due migration has. It then runs again only for a call."""
 
     def wake(self) -> None:
         """Have `advance` look at the time, the leadership and the replica again."""
@@ -116,7 +127,9 @@ class Pipeline:
 
     def review(self) -> None:
         """Look for work after an entry, which may have made a timer due, or voided a record."""
-        if self._requests.terms.is_leading and not self.has_work:
+        if self._upkeep is not None and self._upkeep.has_work:
+            self.has_work = True
+        elif self._requests.is_leading and not self.has_work:
             chain = self._runner.chain
             self.has_work = chain is None or chain.has_work or bool(self._runner.waiting)
 
@@ -136,16 +149,16 @@ class Pipeline:
         """Do what is possible now. New calls wait for a leader, unless `held_until` is `NEVER`."""
         runner = self._runner
         admission = self.admission
-        if runner.job is not None and now >= runner.due:
-            runner.abandon_job(runner.job, now)
+        if now >= runner.due:
+            runner.abandon_job(now)
         if held_until != NEVER:
             admission.expire(now)
         elif not leads:
             self.give_up()
         elif admission.has_commands:
-            for requests in admission.batches(now, in_flight=runner.is_busy):
-                self._admit(requests)
-        if leads:
+            self._admit(admission.batches(now, in_flight=runner.is_busy))
+        upkeep = self._upkeep
+        if leads and (upkeep is None or upkeep.job is None):
             self._lead(now)
         if self._answered:
             self._measure_answers()
@@ -156,10 +169,15 @@ class Pipeline:
             self.due = min(runner.due, batch_due, admission.expires_at)
         elif runner.job is None:  # otherwise, `end_job` comes next
             self.review()
+        if upkeep is not None:
+            self.due = min(self.due, upkeep.advance(now, is_thread_free=runner.job is None))
 
-    def end_job(self, job: Evaluate, now: float) -> None:
+    def end_job(self, job: Evaluate | CommitRows, now: float) -> None:
         """Take the results of a job. Raises `MachineError` if the node must stop."""
         self.has_work = True
+        if isinstance(job, CommitRows):
+            job.upkeep.end_job()
+            return
         self._quota.headroom.admitted += max(job.growth, 0)
         self._runner.end_job(job, now)
 
@@ -198,7 +216,8 @@ class Pipeline:
         self._clients.give_up(proposed, Unclear)
         self._clients.give_up_all(self._outlets.refusal)
 
-    def _admit(self, requests: list[bytes]) -> None:
+    def _admit(self, batches: Iterable[list[bytes]]) -> None:
+        requests = [*itertools.chain.from_iterable(batches)]
         for data, request in zip(requests, decode_requests(requests), strict=True):
             if not isinstance(request, ClientRequest):  # it is too large, which the log answers
                 self._forward(data)
@@ -245,24 +264,25 @@ class Pipeline:
 
     def _start_job(self, chain: Chain, now: float) -> None:
         recorded = chain.recorded
-        if recorded.new_cluster_at is None:
+        if not recorded.is_preparing:
             tasks = self._take_tasks(chain)
         elif chain.records or (self._has_hook_failed and not self._runner.waiting):
             return
         else:
-            tasks = [Task(NewCluster(recorded.new_cluster_at), b"")]
+            tasks = [Task(_preparation_of(recorded), b"")]
         if not tasks:
             return
         self._denial = self._quota.denial_of_growth()
         replica = self._requests.replica
         conditions = Conditions(
             own_machine(replica.machine).active_version,
-            recorded.host.time_for_commands(self._outlets.preface.unix_time),
+            recorded.time_for_commands(self._outlets.preface.unix_time),
             recorded.host.surroundings(),
             is_full=self._denial is not None,
             room=self._quota.room_for_growth() if len(tasks) > 1 else NEVER,
             slot=replica.applied_below,
             tracer=executor_of(replica).tracer,
+            rows=None if self._upkeep is None else recorded.rows,
         )
         self._runner.start_job(chain.new_job(tasks, conditions), now)
 
@@ -312,8 +332,8 @@ class Pipeline:
         if error is not None:
             self._has_hook_failed = True
             reason = (
-                "no command runs until on_new_cluster has succeeded. Fix it, and restart the "
-                f"nodes. It has raised {words(error):.800}"
+                f"no command runs until {name_of_task(task)} has succeeded. Fix it, and restart "
+                f"the nodes. It has raised {words(error):.800}"
             )
             reply = partial(Declined, reason=reason)
             requests = [each.request for each in self._runner.waiting]
@@ -322,6 +342,13 @@ class Pipeline:
             reply = partial(ClusterFull, reason=self._quota.reason())
         self._clients.give_up(requests, reply)
         self._answered += len(requests)
+
+
+def _preparation_of(recorded: Recorded) -> Migration | NewCluster:
+    """Return what must run next, before any call."""
+    if versions := recorded.due_migrations:
+        return Migration(versions.start, versions.start)
+    return NewCluster(recorded.new_cluster_at or 0)
 
 
 def _require_fitting_class(recorded: Recorded) -> None:

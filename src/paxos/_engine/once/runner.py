@@ -12,10 +12,10 @@ from paxos.heartbeat import NEVER
 from paxos.messages import NO_PROPOSAL, ProposalID
 from paxos.state_machine._calls.sessions import Outcome, RecordPart, StepID, Verdict
 from paxos.state_machine._errors import MachineError, words
-from paxos.state_machine._fingerprints.logged_calls import name_of_call
+from paxos.state_machine._inspection.logged_calls import name_of_call
 from paxos.state_machine._once.applier import StepOutcomes
 from paxos.state_machine._once.recorded import Recorded
-from paxos.state_machine._once.records import NewCluster, RecordStep, step_after
+from paxos.state_machine._once.records import Migration, NewCluster, RecordStep, step_after
 
 OVERTIME: Final = 0.1
 """Seconds between two looks at an overdue job that is between two commands."""
@@ -70,7 +70,8 @@ class Runner:
         """Have the world run a job of the present chain."""
         self.job = job
         self._is_job_wanted = True
-        self.due = now + self._time_limit
+        is_migration = isinstance(job.tasks[0].cause, Migration)
+        self.due = NEVER if is_migration else now + self._time_limit
         self._out.jobs.append(self.job)
 
     def end_job(self, job: Evaluate, now: float) -> None:
@@ -78,20 +79,22 @@ class Runner:
         if job is self.job:  # otherwise, it was abandoned
             self._record(job, job.runs, now)
 
-    def abandon_job(self, job: Evaluate, now: float) -> None:
+    def abandon_job(self, now: float) -> None:
         """Fail the command that has run out of time. Its thread may still be running."""
-        index = job.running
-        if index is None:
+        job = self.job
+        index = None if job is None else job.running
+        if job is None or index is None:
             self.due = now + OVERTIME
             return
         self._out.jobs.append(Abandon(job))
         task = job.tasks[index]
         error = MisuseError(
-            f"{_name_of(task)} has run for more than {self._time_limit:g} s, and was undone: do "
-            "less work in one command, or raise max_command_seconds under [limits] in cluster.toml"
+            f"{name_of_task(task)} has run for more than {self._time_limit:g} s, and was undone: "
+            "do less work in one command, or raise max_command_seconds under [limits] in "
+            "cluster.toml"
         )
         if self.chain is not None and self._is_job_wanted:
-            self.chain.is_closed = True
+            self.chain.close()
         self._record(job, [*job.runs[:index], failed_run(task, error)], now)
 
     def _record(self, job: Evaluate, runs: list[Run], now: float) -> None:
@@ -101,6 +104,7 @@ class Runner:
         if chain is None or not self._is_job_wanted:
             return
         if len(runs) < len(job.tasks):
+            chain.is_closed |= job.is_fork_lost
             self._run_next(job.tasks[len(runs) :])
         tasks: list[Task] = []
         steps: list[RecordStep] = []
@@ -121,10 +125,10 @@ class Runner:
     def _report(self, task: Task, error: BaseException, now: float) -> None:
         if isinstance(error, MachineError):
             raise MachineError(
-                f"{_name_of(task)}: {words(error)}. This node is stopping, and the next leader "
+                f"{name_of_task(task)}: {words(error)}. This node is stopping, and the next leader "
                 "runs the call. Fix the cause, and restart it"
             ) from error
-        self._bugs.record(_name_of(task), error, now)
+        self._bugs.record(name_of_task(task), error, now)
 
     def on_part(self, part: RecordPart, outcomes: StepOutcomes) -> None:
         """Answer the callers of a record that was applied, and run its void steps again."""
@@ -152,8 +156,10 @@ class Runner:
         if self.job is not None and self._is_job_wanted:
             self._run_next(self.job.tasks)
         self._is_job_wanted = False
-        while self.chain is not None and self.chain.records:
-            self._run_next(self.chain.records.pop().tasks)
+        if self.chain is not None:
+            self.chain.close()
+            while self.chain.records:
+                self._run_next(self.chain.records.pop().tasks)
         self.chain = None
 
     def _run_next(self, tasks: list[Task]) -> None:
@@ -161,5 +167,8 @@ class Runner:
         self.waiting.extendleft(task for task in reversed(tasks) if task.request)
 
 
-def _name_of(task: Task) -> str:
+def name_of_task(task: Task) -> str:
+    """Return what messages call a task."""
+    if isinstance(task.cause, Migration):
+        return f"migration {task.cause.last}"
     return "on_new_cluster" if isinstance(task.cause, NewCluster) else name_of_call(task.command)

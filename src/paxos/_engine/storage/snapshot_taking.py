@@ -10,12 +10,13 @@ from paxos._engine.calls.requests import PendingRequests
 from paxos._engine.events import Note, StoreView
 from paxos._engine.storage.classic_copy import KeepClassicState, is_unsaved
 from paxos._engine.storage.disk_procedures import REFUSALS, Procedures, Steps
-from paxos._engine.storage.storage_upkeep import StorageUpkeep
+from paxos._engine.storage.storage_upkeep import AwaitRows, StorageUpkeep
 from paxos.heartbeat import NEVER
 from paxos.log.entries import NO_CONFIGURATIONS
 from paxos.log.slots import LogState
 from paxos.state_machine._calls.composite import Composite
-from paxos.state_machine._disk.stored import snapshots_of
+from paxos.state_machine._disk.machine import receipts_of
+from paxos.state_machine._disk.stored import disk_machine_in, is_export_late, snapshots_of
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._replica.snapshots import Description, SnapshotStream, encode_description
 from paxos.state_machine._trust import Doubt
@@ -107,7 +108,7 @@ class SnapshotTaking:
         replica = self._requests.replica
         # Finish a partly applied entry now, or a failing command would look like a failed snapshot.
         replica.finish_entry()
-        if not self._requests.trust.may.snapshot:  # that entry has put the node on probation
+        if not self._requests.trust.may.snapshot:  # the replay is not checked yet
             return
         if self.in_progress:  # that entry was a marker
             return
@@ -180,6 +181,7 @@ class SnapshotTaking:
             if self.resume_at < NEVER:
                 yield None  # until `resume`
             yield from keeping
+            yield from self._await_rows()
             has_begun_writing = True
             yield BeginSnapshot()
             for chunk in chunks:
@@ -211,6 +213,11 @@ class SnapshotTaking:
         has_directory = Doubt.NO_DIRECTORY not in self._requests.trust.doubts
         is_needed = has_directory and is_unsaved(self._requests.replica.machine, self._store)
         return [KeepClassicState()] if is_needed else []
+
+    def _await_rows(self) -> Iterator[DiskTask]:
+        own = disk_machine_in(self._requests.replica.machine)
+        if own is not None and is_export_late(own):
+            yield AwaitRows(receipts_of(own).storage, receipts_of(own).rows)
 
     def _gather(self, chunks: Iterator[bytes]) -> Generator[None, None, list[bytes]]:
         """Pause the replica and read all chunks into memory, one per step of the node."""

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from paxos._engine.calls.requests import PendingRequests
 from paxos.heartbeat import NEVER
 from paxos.state_machine._disk.receipts import Receipts
+from paxos.state_machine._disk.rows import Rows
 from paxos.state_machine._disk.storage import Storage
 from paxos.state_machine._disk.stored import disk_machine_in, durable_receipts, is_ahead
 from paxos.state_machine._replica.snapshots import decode_description
@@ -52,6 +53,26 @@ class RescueStorage(SyncStorage):
     def perform(self) -> bool:
         """Return False, because the copy is not in use yet."""
         self.storage.rescue()
+        return False
+
+
+class SyncRows(SyncStorage):
+    """Like `SyncStorage`, for a storage that follows records. It first runs the queued steps."""
+
+    rows: Rows
+
+    def perform(self) -> bool:
+        """Return True. It replaces deleted files by itself."""
+        self.rows.sync()
+        return True
+
+
+class AwaitRows(SyncRows):
+    """Run the queued steps, so that an export can begin."""
+
+    def perform(self) -> bool:
+        """Return False, because nothing is synced."""
+        self.rows.commit()
         return False
 
 
@@ -104,6 +125,9 @@ class StorageUpkeep:
     def sync(self) -> Generator[SyncStorage, Any]:
         """Make all applied commands durable. Only then may the log be trimmed."""
         receipts = self.receipts
+        if receipts.has_records:
+            yield SyncRows(receipts.storage, receipts.rows)
+            return
         self._commit_for_sync()
         yield SyncStorage(receipts.storage)
         # A storage cannot recycle its journal while commands keep extending it. So pause them for
@@ -120,10 +144,10 @@ class StorageUpkeep:
         self._requests.release()
 
     def _commit_for_sync(self) -> None:
-        """Postpone the snapshot if an entry has put the node on probation since it began."""
+        """Postpone the snapshot if the replay is not checked yet."""
         if not self.receipts.trust.may.commit:
             self._replace_at = -NEVER
-            raise TaskRefusedError("no member has confirmed the replay yet")
+            raise TaskRefusedError("the replay is not checked yet")
         self.receipts.commit()
 
     def _replace_files(self) -> Generator[SyncStorage, Any]:
@@ -169,7 +193,7 @@ class StorageUpkeep:
         self.has_copy = is_whole
         if is_whole:
             self._replace_at = self._requests.now + COPY_LIFETIME
-        self.receipts.storage.forget_receipts(commands)
+        self.receipts.forget(commands)
 
     def record_fetched(self) -> None:
         """Record that the snapshot of a peer has been installed."""

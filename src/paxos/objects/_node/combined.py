@@ -168,7 +168,8 @@ class MachineWithObjects(StateMachine, Topics, Composite):
     def time_command(self, unix_time: float) -> bytes | None:
         """Return the command that records this time, if your machine can read it."""
         has_timers = self._host is not None and self._host.has_timers
-        if not has_timers and not self._has_database:
+        has_classic_sql = self._has_database and BACKING not in vars(self.own)
+        if not has_timers and not has_classic_sql:
             return None
         if not 0 < unix_time * 1000 <= LATEST_TIME:
             return None

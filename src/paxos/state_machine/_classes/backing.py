@@ -6,6 +6,9 @@ from typing import Final, Protocol
 BACKING: Final = "(backing)"
 """The key of a `Backing` in the `vars` of a machine."""
 
+HEAD: Final = b"\0paxos records\0"
+"""How the first chunk of its snapshot begins. No chunk of a classic typed machine does."""
+
 
 class Backing(Protocol):
     """Replaces the methods of `TypedStateMachine` that have these names."""

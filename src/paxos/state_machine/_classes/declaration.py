@@ -39,10 +39,8 @@ def declaration_of(cls: Any, base: type) -> Declaration:
         return Declaration(f"{name} is built in, and runs on every node: use your own class")
     for method in _OVERRIDABLE:
         owner = next(each for each in cls.__mro__ if method in vars(each))
-        if owner is base:
+        if owner is base or owner.__module__.startswith("paxos.state_machine."):
             continue
-        if owner.__module__.startswith("paxos.state_machine."):
-            return Declaration(f"{name} has a database, so it runs on every node")
         return Declaration(
             f"{name} overrides `{method}`, so it runs on every node: remove or rename that method"
         )

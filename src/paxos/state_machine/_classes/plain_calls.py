@@ -85,8 +85,12 @@ def run_command(machine: Any, traits: Traits, call: Callable[[], Any]) -> Any:
         _check_changes(state, changes)
         return result
 
+    def run_atomically() -> Any:
+        with changes.storage_savepoint():
+            return run()
+
     _use_initial_kinds(state, changes)
-    return changes.run(state, run)
+    return changes.run(state, run if traits.is_atomic is False else run_atomically)
 
 
 def _use_initial_kinds(state: State, changes: Changes) -> None:

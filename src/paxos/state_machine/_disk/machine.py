@@ -4,6 +4,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
 from functools import partial, wraps
+from itertools import chain
 from typing import ParamSpec, Self, TypeVar
 
 from paxos._history.running_rules import is_in_replica
@@ -100,15 +101,18 @@ class DiskStateMachine(TypedStateMachine):
     def apply(self, command: bytes) -> bytes:
         """Run an encoded call of a `@command`, unless the storage already contains it."""
         changes: _StoredChanges = self.__dict__[Changes.KEY]
-        if changes.journal.is_open:  # a nested call is part of the outer one, and of its receipt
-            return super().apply(command)
         receipts = changes.receipts
+        # A nested call is part of the outer one, and of its receipt.
+        if changes.journal.is_open or receipts.has_records:
+            return super().apply(command)
         receipts.prepare(self.active_version)
         return receipts.apply(command, super().apply)
 
     def snapshot(self) -> Iterator[bytes]:
         """Yield the state at the time of this call. Commands may be applied meanwhile."""
-        return receipts_of(self).snapshot(self.active_version)
+        receipts = receipts_of(self)
+        stored = receipts.snapshot(self.active_version)
+        return chain(super().snapshot(), stored) if receipts.has_records else stored
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Load the state from a snapshot."""

@@ -4,7 +4,8 @@ from abc import abstractmethod
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from paxos.state_machine._disk.storage import Storage
+from paxos.state_machine._disk.rows import Rows
+from paxos.state_machine._disk.storage import Progress, Storage
 
 NEW_INDEX_RELEASE: Final = 3_044_000
 """SQLite 3.44. An earlier release must optimize a full-text index that this one has written."""
@@ -26,6 +27,14 @@ class ScriptedStorage(Storage):
     @abstractmethod
     def script(self, version: int) -> str:
         """Return this code's migration to a version."""
+
+    @abstractmethod
+    def new_rows(self, progress: Progress) -> Rows:
+        """Follow records from now on. The storage is open, and has committed this progress."""
+
+    @abstractmethod
+    def start_empty(self) -> Progress:
+        """Replace the open state with a new one, which has run no migration."""
 
     @abstractmethod
     def batch_size(self, scripts: Sequence[str]) -> int:

@@ -1,7 +1,8 @@
 """Runs the commands and queries of a class on a tree, without changing the tree."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from sys import getrefcount
 from typing import Any, Final, NamedTuple, cast
 
@@ -25,7 +26,7 @@ from paxos.state_machine._typed.constants import check_constants
 from paxos.state_machine._typed.effects import Effect
 from paxos.state_machine._typed.running import RUNNING
 
-__all__ = ["MAX_CHANGE_BYTES", "Context", "Evaluation", "Evaluator", "SchemaError"]
+__all__ = ["MAX_CHANGE_BYTES", "Context", "Evaluation", "Evaluator", "SchemaError", "check_size"]
 
 MAX_CHANGE_BYTES: Final = 32 << 20
 """The size limit for the encoded changes, timers and jobs of one command."""
@@ -54,8 +55,10 @@ class Evaluation(NamedTuple):
     growth: int = 0
     """The net number of bytes that it adds to the attributes."""
 
-    may_exceed: bool = False
-    """Whether it has `adds_data=False`."""
+    adds_data: bool | None = None
+    """The option of its `@command`."""
+
+    is_undone: bool = True
 
 
 class Evaluator:
@@ -101,12 +104,19 @@ class Evaluator:
         task = Invocation(self._blueprint.cls, "query", payload, context.active_version)
         if reads is not None:
             reads.add((SCHEMA,))
-        result: bytes = self._run(self._layout_for(root), root, context, task, None, reads)
+        layout = self._layout_for(root)
+        result: bytes
+        if context.rows is None:
+            result = self._run(layout, root, context, task, None, reads)
+        else:
+            result = context.rows.read(partial(self._run, layout, root, context, task, None, reads))
         return result
 
     def read(self, root: Root, function: Callable[[Any], Any], context: Context) -> Any:
         """Call a function with an instance. Its changes are dropped, and its result has no view."""
-        return self._run(self._layout_for(root), root, context, Function(function), None, None)
+        task = Function(function)
+        run = partial(self._run, self._layout_for(root), root, context, task, None, None)
+        return run() if context.rows is None else context.rows.read(run)
 
     def _layout_for(self, root: Root) -> Layout:
         layout = self._layout
@@ -225,9 +235,10 @@ class Evaluator:
             changes.write(shape, call.root[path[0]], value, path)
         data = encode(changes.found) if changes.found else b""
         if call.effects or len(data) > MAX_CHANGE_BYTES:
-            _check_size(data, call.effects)
-        may_exceed = task.traits.adds_data is False
-        return Evaluation(data, result, error, tuple(call.effects), changes.growth, may_exceed)
+            check_size(data, call.effects)
+        effects = tuple(call.effects)
+        adds_data = task.traits.adds_data
+        return Evaluation(data, result, error, effects, changes.growth, adds_data, is_undone=False)
 
     def _inspect(self, call: Execution, state: dict[str, Any], seen: Seen) -> list[tuple[Any, Any]]:
         """Return the shape and path, and the value, of each attribute that a command has used."""
@@ -258,7 +269,8 @@ def _references_of_a_local() -> int:
 _UNUSED: Final = _references_of_a_local()
 
 
-def _check_size(changes: bytes, effects: list[Effect]) -> None:
+def check_size(changes: bytes, effects: Iterable[Effect]) -> None:
+    """Raise `MisuseError` if a command has changed too much."""
     parts = [part for effect in effects for part in effect if isinstance(part, bytes)]
     size = len(changes) + sum(map(len, parts))
     if size > MAX_CHANGE_BYTES:

@@ -1,12 +1,14 @@
 """One run of a command or query. It never writes the tree, so dropping it undoes everything."""
 
 from collections.abc import Callable, Hashable
+from contextlib import nullcontext
 from datetime import datetime
 from typing import Any, Final, NamedTuple
 
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.codecs import INVALID
 from paxos.state_machine._classes.methods import traits_of
+from paxos.state_machine._disk.rows import Rows
 from paxos.state_machine._evaluation.cache import MIN_RUN, ScanCache
 from paxos.state_machine._evaluation.containers import ListShape
 from paxos.state_machine._evaluation.layout import Layout
@@ -49,6 +51,9 @@ class Context(NamedTuple):
 
     check_effect: Callable[[Effect], None]
     """Raises `MisuseError` if a timer or a job could not be applied."""
+
+    rows: Rows | None = None
+    """The database, if the class has one."""
 
 
 class Plan(NamedTuple):
@@ -111,6 +116,11 @@ class Execution:
     def is_command(self) -> bool:
         """Whether the changes of this run are meant to last."""
         return self._cache is None
+
+    @property
+    def rows(self) -> Rows | None:
+        """The database, if the class has one."""
+        return self._context.rows
 
     def open(self, shape: Shape, node: Any, path: Path) -> Any:
         """Return the value of a node: a view if it is a large container, or else a real object."""
@@ -204,8 +214,10 @@ class Execution:
             self.needs_views = True  # in case the user's code catches this
             raise NeedsViews
         effects = len(self.effects)
+        rows = self._context.rows
+        in_database = rows.savepoint() if rows is not None and self.is_command else nullcontext()
         try:
-            with self.undo.savepoint((machine.__dict__, *args, *kwargs.values())):
+            with in_database, self.undo.savepoint((machine.__dict__, *args, *kwargs.values())):
                 return method.function(machine, *args, **kwargs)
         except Exception:
             del self.effects[effects:]

@@ -24,7 +24,7 @@ from paxos.state_machine._classes.application import (
     changes_of,
     name_of,
 )
-from paxos.state_machine._classes.backing import BACKING
+from paxos.state_machine._classes.backing import BACKING, HEAD
 from paxos.state_machine._classes.mode import why_not_classic
 from paxos.state_machine._disk.machine import DiskStateMachine
 from paxos.state_machine._disk.receipts import PARTIAL_HEAD
@@ -58,6 +58,8 @@ _STORAGE_KEYS: Final = {
     b"": Key(DATABASE, schema=0),
 }
 """The parts of a `DiskStateMachine`. Their format does not depend on the version of its code."""
+
+_RECORDED_STORAGE_KEYS: Final = {HEAD: Key("the position in the log", schema=0), **_STORAGE_KEYS}
 
 STEP_BYTES: Final = 256 << 10
 
@@ -244,7 +246,7 @@ def _keys_of(machine: StateMachine) -> dict[bytes, Key]:
     """Return the key of each part of the user's machine, by the first bytes of its chunks."""
     cls = type(machine)
     if issubclass(cls, DiskStateMachine):
-        return _STORAGE_KEYS
+        return _RECORDED_STORAGE_KEYS if _has_tree(machine) else _STORAGE_KEYS
     if not issubclass(cls, TypedStateMachine) or cls.snapshot is not TypedStateMachine.snapshot:
         return {b"": Key(name_of(machine), schema=machine.version)}
     if _has_tree(machine):  # its bytes are the same with any code

@@ -12,12 +12,13 @@ from paxos.state_machine._calls.sessions import (
     StepID,
     Verdict,
 )
-from paxos.state_machine._fingerprints.logged_calls import name_of_call
 from paxos.state_machine._incidents import FailedTimer, Incidents
+from paxos.state_machine._inspection.logged_calls import name_of_call
 from paxos.state_machine._once.recorded import Recorded
 from paxos.state_machine._once.records import (
     ClientCall,
     DueTimer,
+    Migration,
     RecordStep,
     decode_record,
     step_after,
@@ -58,13 +59,13 @@ class Applier:
         if not self._follows(record.base):
             return []
         if record.unix_time:
-            self._host.record_time(record.unix_time)
+            recorded.record_time(record.unix_time)
         outcomes: StepOutcomes = []
         count = 0
         for step in record.steps:
             self._has_taken_effect = False
             outcomes.append(self._apply_step(step))
-            if step.changes and not self._has_taken_effect:
+            if not self._has_taken_effect and (step.changes or step.statements):
                 break  # the later steps have seen these changes
             count += 1
         if count:
@@ -99,6 +100,8 @@ class Applier:
             return self._apply_call(step, cause)
         if isinstance(cause, DueTimer):
             return self._apply_timer(step, cause)
+        if isinstance(cause, Migration):
+            return self._apply_migration(step, cause)
         if cause.position != self._recorded.new_cluster_at:
             return None
         self._recorded.new_cluster_at = None
@@ -130,6 +133,14 @@ class Applier:
             self._incidents.record_failed_timer(failed, is_kept=True)
         return _DONE
 
+    def _apply_migration(self, step: RecordStep, migration: Migration) -> Outcome | None:
+        receipts = self._recorded.receipts
+        if receipts is None or migration.first != receipts.migrated + 1:
+            return None
+        self._has_taken_effect = True
+        self._recorded.append_statements(step.statements, migration.last)
+        return _DONE
+
     def _take_effect(self, step: RecordStep) -> None:
         self._has_taken_effect = True
         recorded = self._recorded
@@ -139,3 +150,7 @@ class Applier:
                 recorded.on_changes(changes)
         if step.effects:
             self._host.store(step.effects)
+        if recorded.receipts is not None:
+            if step.statements:
+                recorded.append_statements(step.statements, recorded.receipts.migrated)
+            recorded.receipts.is_scan_requested |= step.wants_scan

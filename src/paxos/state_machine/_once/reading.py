@@ -14,4 +14,5 @@ def read_machine[M: StateMachine, R](machine: M, function: Callable[[M], R]) -> 
     if recorded is None:
         with isolated(machine):
             return function(machine)
-    return cast("R", recorded.evaluator.read(recorded.tree.root, function, recorded.context()))
+    context = recorded.present_context()
+    return cast("R", recorded.evaluator.read(recorded.tree.root, function, context))

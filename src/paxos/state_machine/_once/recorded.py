@@ -14,22 +14,31 @@ from paxos.messages import Number
 from paxos.state_machine._calls.composite import Composite, own_machine
 from paxos.state_machine._calls.sessions import RecordPart, StepID
 from paxos.state_machine._classes.application import StateMachine
-from paxos.state_machine._classes.backing import BACKING
+from paxos.state_machine._classes.backing import BACKING, HEAD
+from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
+from paxos.state_machine._disk.receipts import Receipts
+from paxos.state_machine._disk.rows import Rows
 from paxos.state_machine._errors import UnknownCommandError
 from paxos.state_machine._evaluation.blueprint import Blueprint
 from paxos.state_machine._evaluation.evaluator import Context, Evaluator
+from paxos.state_machine._evaluation.schema import SCHEMA
 from paxos.state_machine._evaluation.standing_view import become_view
 from paxos.state_machine._fenced_calls import is_for_objects
 from paxos.state_machine._once.host import RecordHost
 from paxos.state_machine._once.records import NO_STEP
-from paxos.state_machine._tree.changes import Change
+from paxos.state_machine._tree.changes import DELETE, Change
 from paxos.state_machine._tree.tree import Tree
 from paxos.state_machine._typed.effects import EPOCH, Effect
 
-HEAD: Final = b"\0paxos records\0"
-"""How the first chunk of a snapshot begins. No chunk of a classic typed machine does."""
-
 FORMAT: Final = 1
+
+_ANY_ROW: Final[Change] = [DELETE, (SCHEMA,)]
+"""Every query reads this path, so any statement reruns all watches."""
+
+_NO_VERSIONS: Final = range(0)
+
+_END: Final = 200_000_000_000_000
+"""A clock that shows more milliseconds is wrong. It would be close to the end of `datetime`."""
 
 
 class Conversion(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -49,14 +58,19 @@ class CallAmongRecordsError(Exception):
     """
 
 
-class _Header(Struct, array_like=True, forbid_unknown_fields=True):
-    """The rest of the first chunk. The parts and then the chunks of the tree follow it."""
+class _Header(Struct, array_like=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The rest of the first chunk. The parts and then the chunks of the tree follow it.
+
+    With a database, each of those begins with `HEAD` too, and the chunks of `Receipts` come last.
+    """
 
     format: Number
     last: StepID
     new_cluster_at: Number | None
     part_count: Number
     conversion: Conversion | None
+    has_database: bool = False
+    unix_time: Number = 0
 
 
 class Recorded:
@@ -79,6 +93,12 @@ class Recorded:
         self.on_changes: Callable[[list[Change]], None] | None = None
         """Learns what each step has changed."""
 
+        self.receipts: Receipts | None = None
+        """The database, if the class has one."""
+
+        self.unix_time = 0
+        """The latest time that its SQL has seen, in milliseconds. It needs no shared objects."""
+
     @property
     def is_sealed(self) -> bool:
         """Whether records may follow."""
@@ -93,13 +113,61 @@ class Recorded:
         """For the thread of the replica."""
 
         self._own = own
-        become_view(own, blueprint, self.tree, self.context)
+        if isinstance(own, DiskStateMachine):
+            self.receipts = receipts_of(own)
+            self.receipts.follow_records()
+        become_view(own, blueprint, self.tree, self.present_context)
         vars(own)[BACKING] = self
 
     def context(self) -> Context:
         """Return what a query may know, besides the state."""
         now = EPOCH + timedelta(milliseconds=self.host.unix_time())
-        return Context(self._own.active_version, now, _refuse_effect)
+        return Context(self._own.active_version, now, _refuse_effect, self.rows)
+
+    def present_context(self) -> Context:
+        """Like `context`, for a query on the replica's thread. A long statement may be missing."""
+        context = self.context()
+        if context.rows is not None:
+            context.rows.commit_briefly()
+        return context
+
+    @property
+    def rows(self) -> Rows | None:
+        """The rows of the database, if the class has one."""
+        return None if self.receipts is None else self.receipts.rows
+
+    @property
+    def due_migrations(self) -> range:
+        """The versions that are active, but whose migrations the leader has yet to run."""
+        if self.receipts is None:
+            return _NO_VERSIONS
+        return range(self.receipts.migrated + 1, self._own.active_version + 1)
+
+    @property
+    def is_preparing(self) -> bool:
+        """Whether the leader must migrate, or run `on_new_cluster`, before any call."""
+        return self.new_cluster_at is not None or bool(self.receipts and self.due_migrations)
+
+    def record_time(self, unix_time: int) -> None:
+        """Record a time that a command has seen, so that no later one sees an earlier time."""
+        self.host.record_time(unix_time)
+        if self.receipts is not None:
+            self.unix_time = max(self.unix_time, unix_time)
+
+    def time_for_commands(self, clock: Callable[[], float]) -> int:
+        """Return the time that the next commands see, in milliseconds, given the wall clock."""
+        if self.receipts is None:
+            return self.host.time_for_commands(clock)
+        unix_time = int(clock() * 1000)
+        return max(self.unix_time, self.host.unix_time(), unix_time if unix_time < _END else 0)
+
+    def append_statements(self, statements: bytes, migrated: int) -> None:
+        """Pass a step on to the database. `migrated` is its version afterward."""
+        if self.receipts is not None:
+            self.receipts.append(statements, migrated)
+            self._own.active_version = max(self._own.active_version, migrated)
+            if self.on_changes is not None:
+                self.on_changes([_ANY_ROW])
 
     def begin_new_cluster(self, position: int) -> None:
         """Forget the steps of the cluster that was backed up, whose IDs may be used again."""
@@ -116,20 +184,31 @@ class Recorded:
 
     def query(self, payload: bytes) -> bytes:
         """Run a query on this thread."""
-        return self.evaluator.query(self.tree.root, payload, self.context())
+        return self.evaluator.query(self.tree.root, payload, self.present_context())
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the chunks of the present state. Steps may be applied while they are read."""
         header = _Header(FORMAT, self.last, self.new_cluster_at, len(self.parts), self.conversion)
-        parts = map(msgpack.encode, self.parts.copy())
-        return chain([HEAD + msgpack.encode(header)], parts, self.tree.snapshot())
+        rest = chain(map(msgpack.encode, self.parts.copy()), self.tree.snapshot())
+        if self.receipts is not None:
+            header.has_database = True
+            header.unix_time = self.unix_time
+            rest = map(HEAD.__add__, rest)
+        return chain([HEAD + msgpack.encode(header)], rest)
 
     @classmethod
-    def restore(cls, chunks: Iterable[bytes]) -> Self:
-        """Load the chunks of `snapshot`. Raises `MalformedError` if they are damaged."""
-        rest = iter(chunks)
+    def restore(cls, chunks: Iterable[bytes]) -> tuple[Self, Iterator[bytes] | None]:
+        """Load the chunks of `snapshot`, and return those of its database, if it has one.
+
+        Raises `MalformedError` if they are damaged.
+        """
+        remaining = iter(chunks)
+        rest = remaining
+        first_of_database: list[bytes] = []
         try:
             header: _Header = msgpack_decoder(_Header).decode(next(rest).removeprefix(HEAD))
+            if header.has_database:
+                rest = _without_heads(remaining, first_of_database)
             encoded_parts = islice(rest, header.part_count)
             parts = list(map(msgpack_decoder(RecordPart).decode, encoded_parts))
         except UNREADABLE as error:
@@ -144,7 +223,16 @@ class Recorded:
         recorded.parts = parts
         recorded.new_cluster_at = header.new_cluster_at
         recorded.conversion = header.conversion
-        return recorded
+        recorded.unix_time = header.unix_time
+        return recorded, chain(first_of_database, remaining) if header.has_database else None
+
+
+def _without_heads(chunks: Iterator[bytes], first_other: list[bytes]) -> Iterator[bytes]:
+    for chunk in chunks:
+        if not chunk.startswith(HEAD):
+            first_other.append(chunk)
+            return
+        yield chunk.removeprefix(HEAD)
 
 
 def recorded_of(machine: StateMachine) -> Recorded | None:

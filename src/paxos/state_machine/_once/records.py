@@ -53,7 +53,14 @@ class NewCluster(_Stored, tag=2, frozen=True):
     position: Number
 
 
-Cause: TypeAlias = ClientCall | DueTimer | NewCluster
+class Migration(_Stored, tag=3, frozen=True):
+    """The database had to run the migrations to these versions. The step activates the last."""
+
+    first: Number
+    last: Number
+
+
+Cause: TypeAlias = ClientCall | DueTimer | NewCluster | Migration
 
 # What it did to the shared objects.
 
@@ -100,6 +107,12 @@ class RecordStep(_Stored, frozen=True):
     details: bytes = b""
     """The class and the attributes of the error."""
 
+    statements: bytes = b""
+    """For `Rows.append`."""
+
+    wants_scan: bool = False
+    """Whether the nodes compare their rows after this entry."""
+
 
 class EffectRecord(_Stored, frozen=True):
     """Steps that ran one after the other. Its parts have the ID of the first."""
@@ -108,7 +121,7 @@ class EffectRecord(_Stored, frozen=True):
     """The step after which the first one ran."""
 
     unix_time: Number
-    """What `Timers.now` returned in these steps, in milliseconds."""
+    """What `Timers.now` and SQL's clock returned in these steps, in milliseconds."""
 
     steps: list[RecordStep]
 

@@ -12,11 +12,14 @@ from paxos.errors import FaultError
 from paxos.state_machine._calls.composite import Composite, own_machine
 from paxos.state_machine._calls.sessions import Boundary, Seal
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, name_of
+from paxos.state_machine._classes.backing import HEAD
 from paxos.state_machine._classes.calls import named
 from paxos.state_machine._classes.mode import Mode, mode_of, why_classic, why_not_classic
+from paxos.state_machine._disk import stored
+from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 from paxos.state_machine._evaluation.blueprint import Blueprint, blueprint_of, schema_of
 from paxos.state_machine._evaluation.conversion import convert
-from paxos.state_machine._once.recorded import HEAD, Conversion, Recorded, recorded_of
+from paxos.state_machine._once.recorded import Conversion, Recorded, recorded_of
 from paxos.state_machine._tree.nodes import LEAF_BYTES
 from paxos.state_machine._tree.tree import Tree
 from paxos.state_machine._typed.versions import MAX_ADDED, OBJECTS_MARK
@@ -68,7 +71,11 @@ class Switch:
     def start_records(self, machine: StateMachine) -> None:
         """Give an empty tree to a machine whose class has never run. Raises `SwitchError`."""
         if recorded_of(machine) is None:
-            Recorded(Tree()).attach(machine, self._require_blueprint())
+            blueprint = self._require_blueprint()
+            own = own_machine(machine)
+            if isinstance(own, DiskStateMachine):
+                receipts_of(own).start_records()
+            Recorded(Tree()).attach(machine, blueprint)
 
     def new_boundary(self, *, is_unanimous: bool) -> Boundary:
         """Return the entry that a leader with this code proposes."""
@@ -107,6 +114,7 @@ class Switch:
             yield from machine.record_host.rewrite_calls(partial(named, type(machine.own)))
             # Old calls have also set timers and queued jobs, on which records will build.
             chunks = chain(chunks, machine.objects.snapshot())
+        stored.prepare(machine)
         digest = blake2b(digest_size=DIGEST_BYTES)
         for chunk in chunks:
             digest.update(chunk)
@@ -146,7 +154,13 @@ class Switch:
     def _restore_records(self, machine: StateMachine, chunks: Iterator[bytes]) -> None:
         blueprint = self._require_blueprint()
         first_of_objects: list[bytes] = []
-        Recorded.restore(_until_objects(chunks, first_of_objects)).attach(machine, blueprint)
+        recorded, database = Recorded.restore(_until_objects(chunks, first_of_objects))
+        recorded.attach(machine, blueprint)
+        if (database is None) != (recorded.receipts is None):
+            base = "TypedStateMachine" if database is None else "SQLiteStateMachine"
+            raise SwitchError(f"this state belongs to a subclass of {base}: start with that class")
+        if database is not None and recorded.receipts is not None:
+            recorded.receipts.restore(database)
         if isinstance(machine, Composite):
             machine.restore(chain(first_of_objects, chunks))
 

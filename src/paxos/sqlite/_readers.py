@@ -1,0 +1,86 @@
+"""The connections on which the queries of one database file run."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+from paxos.sqlite._context import Context
+from paxos.sqlite._database import Database
+from paxos.sqlite._files import connect
+from paxos.sqlite._guard import Guard, is_damage
+from paxos.sqlite._reader import Reader
+from paxos.state_machine._errors import MachineError
+
+
+class Readers:
+    """Lends a connection to each query. Any thread may use it."""
+
+    def __init__(self, path: Path, context: Context) -> None:
+        self.damage: BaseException | None = None
+        """What a query has found."""
+
+        self._path = path
+        self._context = context
+        self._idle: list[Reader] = []
+        self._all: set[Reader] = set()
+        self._direct: Guard | None = None
+        self._is_closed = False
+
+    def read[R](self, query: Callable[[], R], seconds: float) -> R:
+        """Run a query on the last commit."""
+        reader = self._take()
+        is_usable = True
+        try:
+            return reader.read(query, seconds)
+        except BaseException as error:
+            is_usable = isinstance(error, Exception) and not isinstance(error, MachineError)
+            if isinstance(error, MachineError) and error.__cause__ and is_damage(error.__cause__):
+                self.damage = error.__cause__
+            raise
+        finally:
+            if is_usable and not self._is_closed:
+                self._idle.append(reader)
+            else:
+                self._all.discard(reader)
+                reader.close()
+
+    def open_spare(self) -> None:
+        """Open a connection now, so that queries work even if the files are deleted later."""
+        self._idle.append(self._take())
+
+    def _take(self) -> Reader:
+        try:
+            return self._idle.pop()
+        except IndexError:
+            self._require_files()
+        reader = Reader(self._path, self._context)
+        self._all.add(reader)
+        return reader
+
+    def _require_files(self) -> None:
+        if self._is_closed:
+            raise MachineError(f"{self._path} is closed: its node has stopped, or replaced it")
+        if self._context.has_missing_files():  # it would use an empty WAL in place of the old one
+            raise MachineError("a file of the database was deleted, and is not replaced yet")
+
+    def direct(self) -> Database:
+        """Return a database for the application's own thread, outside of any query."""
+        if self._direct is None:
+            self._require_files()
+            connection = connect(self._path, "ro")
+            self._direct = Guard(connection, self._path, self._context, is_read_only=True)
+        self._direct.forget_schema()
+        return Database(self._direct)
+
+    def retire(self) -> None:
+        """Close the connections, each as soon as its query has ended."""
+        self._is_closed = True
+        while self._idle:
+            self._idle.pop().close()
+        if self._direct is not None:
+            self._direct.close()
+
+    def close(self) -> None:
+        """Interrupt the queries, and close their connections."""
+        self.retire()
+        for reader in self._all.copy():
+            reader.close()

@@ -1,0 +1,467 @@
+"""The `Rows` of `SQLiteStateMachine`: one connection that writes, shared by a node's threads."""
+
+import _thread
+import sqlite3
+from collections import deque
+from collections.abc import Callable, Generator, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from datetime import datetime
+from secrets import randbits
+from threading import Thread
+from typing import Final, NamedTuple, Protocol, override
+
+from paxos._forks import delaying_forks
+from paxos.sqlite._recording import MismatchError, Recording, is_migration
+from paxos.sqlite._scripts import ScriptError
+from paxos.sqlite._transaction import Connected, Transaction
+from paxos.state_machine._disk.rows import Rows, RowsFork, Written
+from paxos.state_machine._disk.storage import Progress, Space
+from paxos.state_machine._errors import CommandError, MachineError
+from paxos.store._task_results import TaskRefusedError
+
+COMMIT_STEPS: Final = 2048
+COMMIT_BYTES: Final = 1 << 20
+COMMIT_MARKS: Final = 64
+"""A commit is due at any of these. Each mark slows down all later writes."""
+
+BRIEF: Final = 0.05
+"""Seconds for which the event loop waits for a commit."""
+
+STUCK: Final = 5.0
+"""Seconds after which an interrupted statement counts as stuck."""
+
+
+class Files(Connected, Protocol):
+    """What a writer needs from its storage."""
+
+    def script(self, version: int) -> str: ...
+    def space(self) -> Space: ...
+    def export(self) -> Iterator[bytes]: ...
+    def forget_receipts(self, commands: int) -> None: ...
+    def read_committed[R](self, query: Callable[[], R]) -> R: ...
+    def savepoint(self) -> AbstractContextManager[None]: ...
+    def open_reader(self) -> sqlite3.Connection: ...
+    def missing_files(self) -> list[str]: ...
+    def rescue(self) -> None: ...
+    def use_rescued(self) -> None: ...
+    def sync(self) -> None: ...
+    def close(self) -> None: ...
+
+
+class _Step(NamedTuple):
+    statements: bytes
+    progress: Progress
+
+
+class _Export:
+    """Waits in the queue, to begin after the steps before it."""
+
+    chunks: Iterator[bytes] | None = None
+
+
+class Writer(Rows):
+    """The event loop only appends to its queue. All else happens under its lock."""
+
+    def __init__(self, storage: Files, progress: Progress) -> None:
+        """The storage has committed this progress."""
+        self.storage = storage
+        self.transaction = Transaction(storage)
+        self.space = storage.space()
+        self.present_fork: _Fork | None = None
+        """The owner of the steps that are not chosen."""
+
+        self._lock = _thread.RLock()  # gevent does not patch this kind
+        self._queue = deque[_Step | _Export]()
+        self._appended = progress.commands
+        self._progress = progress
+        """That of the last step which has left the queue."""
+
+        self._committed = progress.commands
+        self._appended_bytes = 0
+        self._taken_bytes = 0
+        self._committed_bytes = 0
+        self._exports = deque[_Export]()
+        self._has_receipts_to_forget = False
+        self._failure: MachineError | None = None
+        self._committer: Thread | None = None
+
+    # The event loop.
+
+    @override
+    def append(self, statements: bytes, version: int) -> None:
+        if self.mismatch:
+            return
+        self._appended += 1
+        self._appended_bytes += len(statements)
+        self._queue.append(_Step(statements, Progress(self._appended, version)))
+        if not self.is_deferred:
+            self.catch_up()
+
+    @property
+    @override
+    def uncommitted(self) -> int:
+        if self.mismatch:
+            return 0
+        fork = self.present_fork
+        must_undo = fork is not None and fork.is_stale
+        return self._appended - self._committed + len(self._exports) + must_undo
+
+    @property
+    @override
+    def queued_bytes(self) -> int:
+        return 0 if self.mismatch else self._appended_bytes - self._taken_bytes
+
+    @property
+    @override
+    def is_export_late(self) -> bool:
+        return bool(self._exports) and not self.mismatch
+
+    @override
+    def export(self) -> Iterator[bytes]:
+        if not self.is_deferred:
+            self.commit()
+        if not self.uncommitted:
+            self._require_match()
+            return self.storage.export()
+        export = _Export()
+        self._exports.append(export)
+        self._queue.append(export)
+        return self._chunks_of(export)
+
+    def _chunks_of(self, export: _Export) -> Iterator[bytes]:
+        if export.chunks is None:
+            self.commit()
+            self._require_match()
+        yield from export.chunks or ()
+
+    def _require_match(self) -> None:
+        if self.mismatch:
+            raise MachineError(f"the database differs from the leader's: {self.mismatch}")
+
+    @override
+    def commit_briefly(self) -> None:
+        if not self.is_deferred:
+            self.commit()
+        elif self.uncommitted and (self._committer is None or not self._committer.is_alive()):
+            self._committer = Thread(target=self._commit_quietly, name="paxos commit", daemon=True)
+            self._committer.start()
+            self._committer.join(BRIEF)
+
+    def _commit_quietly(self) -> None:
+        with suppress(MachineError):  # the next job raises it again
+            self.commit()
+
+    @override
+    def fork(self) -> RowsFork:
+        return _Fork(self)
+
+    @override
+    def forget_receipts(self) -> None:
+        self._has_receipts_to_forget = True
+
+    @override
+    def close(self) -> None:
+        self._failure = self._failure or MachineError("the database is closed")
+        if self.present_fork is not None:
+            self.present_fork.abandon()
+        while not self._lock.acquire(timeout=BRIEF):
+            with suppress(sqlite3.ProgrammingError):  # it was replaced just now
+                self.storage.guard.connection.interrupt()
+        try:
+            lock = self.storage.guard.lock
+            if lock.acquire(timeout=STUCK):  # otherwise, closing it would block too
+                lock.release()
+                self.storage.close()
+        finally:
+            self._lock.release()
+
+    # Other threads.
+
+    @contextmanager
+    def exclusive(self) -> Generator[None]:
+        """Keep the other threads from the connection, even a command between its statements."""
+        with self._lock, delaying_forks():
+            lock = self.storage.guard.lock
+            self._wait_for(lock)
+            try:
+                yield
+            except MachineError as error:
+                self._failure = self._failure or error
+                raise
+            except BaseException:  # such as the end of an abandoned thread
+                self.transaction.is_torn = True
+                raise
+            finally:
+                lock.release()
+
+    def _wait_for(self, lock: _thread.RLock) -> None:
+        """Acquire the lock. Only a function of the application can ignore an interrupt."""
+        stale_seconds = 0.0
+        while self._failure is None:
+            if lock.acquire(timeout=BRIEF):
+                return
+            if self.present_fork is not None and self.present_fork.is_stale:
+                stale_seconds += BRIEF
+            if stale_seconds > STUCK:
+                self._failure = MachineError(
+                    "an SQL function of the application has run out of time, and still blocks "
+                    "the database: give its I/O a timeout, and restart the node"
+                )
+        raise self._failure
+
+    @override
+    def catch_up(self) -> None:
+        self._advance(must_commit=False)
+
+    @override
+    def commit(self) -> None:
+        if self.uncommitted:
+            self._advance(must_commit=True)
+
+    def _advance(self, *, must_commit: bool) -> None:
+        with self.exclusive():
+            if self.mismatch:
+                return
+            try:
+                for _ in range(len(self._queue)):  # the event loop may keep appending
+                    self._take(self._queue[0])
+                    self._queue.popleft()
+                if self.present_fork is not None and self.present_fork.is_stale:
+                    self.drop_fork()
+                if must_commit or self._is_commit_due:
+                    self._commit()
+            except MismatchError as error:
+                self.mismatch = str(error)
+                self._queue.clear()
+                self.storage.reconnect()
+            except BaseException as error:
+                self._failure = self._failure or _stopped_by(error)
+                raise
+
+    def _take(self, item: _Step | _Export) -> None:
+        if isinstance(item, _Export):
+            self._commit()
+            item.chunks = self.storage.export()
+            self._exports.popleft()
+            return
+        transaction = self.transaction
+        migrates = is_migration(item.statements)
+        if transaction.steps[transaction.chosen : transaction.chosen + 1] != [item.statements]:
+            self.drop_fork()
+            if migrates:
+                self._commit()
+            transaction.steps.append(item.statements)
+        transaction.chosen += 1
+        self._progress = item.progress
+        if transaction.held < transaction.chosen:
+            transaction.hold(transaction.chosen)
+        self._taken_bytes += len(item.statements)
+        if migrates or self._is_commit_due:
+            self._commit()
+
+    def drop_fork(self) -> None:
+        """Undo all that is not chosen."""
+        if self.present_fork is not None:
+            self.present_fork.abandon()
+            self.present_fork = None
+            self.transaction.drop_unchosen()
+
+    @property
+    def _is_commit_due(self) -> bool:
+        transaction = self.transaction
+        if transaction.chosen >= COMMIT_STEPS or len(transaction.marks) >= COMMIT_MARKS:
+            return True
+        return self._taken_bytes - self._committed_bytes >= COMMIT_BYTES
+
+    def _commit(self) -> None:
+        transaction = self.transaction
+        if not transaction.chosen:
+            return
+        fork = self.present_fork
+        with nullcontext() if fork is None else fork.set_aside():
+            transaction.hold(transaction.chosen)
+            if self._has_receipts_to_forget:
+                self._has_receipts_to_forget = False
+                self.storage.forget_receipts(self._progress.commands)
+            transaction.commit(self._progress)
+            self.space = self.storage.space()
+            self._committed = self._progress.commands
+            self._committed_bytes = self._taken_bytes
+
+    @override
+    def sync(self) -> None:
+        self.commit()
+        if self.mismatch:  # the log must keep the steps that the rows lack
+            raise TaskRefusedError("the database differs from the leader's")
+        if self.storage.missing_files():
+            self._replace_files()
+        self.storage.sync()
+        if self.storage.missing_files():
+            raise TaskRefusedError("the copy of the database was deleted too")
+
+    def _replace_files(self) -> None:
+        with self.exclusive():
+            self.drop_fork()
+            self.commit()
+            self.storage.rescue()
+            self.storage.use_rescued()
+            self.transaction.is_torn = True
+
+    @override
+    def read[R](self, query: Callable[[], R]) -> R:
+        self._require_match()
+        return self.storage.read_committed(query)
+
+    @override
+    def savepoint(self) -> AbstractContextManager[None]:
+        return self.storage.savepoint()
+
+    @override
+    def request_scan(self) -> None:
+        if self.present_fork is not None:
+            self.present_fork.wants_scan = True
+
+    @override
+    def open_reader(self) -> sqlite3.Connection:
+        return self.storage.open_reader()
+
+
+class _Fork(RowsFork):
+    """It has the connection from `run` to `end`, but lends it between two statements."""
+
+    def __init__(self, writer: Writer) -> None:
+        self.wants_scan = False
+        self._writer = writer
+        self._transaction = writer.transaction
+        self._recording: Recording | None = None
+        self._begins_series = True
+        self._is_migrating = False
+
+    @override
+    def abandon(self) -> None:
+        self.is_stale = True
+        recording = self._recording
+        if recording is not None:
+            recording.revoke()
+
+    @override
+    def prepare(self) -> None:
+        writer = self._writer
+        with writer.exclusive():
+            writer.catch_up()
+            if writer.mismatch:
+                self.is_stale = True
+            if not self.is_stale and writer.present_fork is not self:
+                writer.drop_fork()
+                writer.present_fork = self
+            self._begins_series = True
+            if not self.is_stale:
+                with self._stale_on_mismatch():
+                    self._transaction.hold(len(self._transaction.steps))
+
+    @contextmanager
+    def _stale_on_mismatch(self) -> Generator[None]:
+        """A step that is chosen later will differ again, and then counts."""
+        try:
+            yield
+        except MismatchError:
+            self.abandon()
+
+    def _new_recording(self, now: datetime) -> Recording:
+        self.wants_scan = False
+        self._recording = Recording(self._writer.storage.guard, now, randbits(63))
+        if self.is_stale:  # `abandon` may have missed it
+            self._recording.revoke()
+        return self._recording
+
+    @override
+    def run(self, command: Callable[[], bool], now: datetime) -> Written:
+        with self._writer.exclusive(), self._stale_on_mismatch():
+            if not self.is_stale:
+                self._transaction.open_run(begins_series=self._begins_series)
+                self._begins_series = False
+                self._new_recording(now)
+        recording = self._recording
+        if recording is None:
+            return Written()
+        try:
+            with delaying_forks():
+                is_undone = recording.run(command)
+                recording.check(is_undone=is_undone)
+            if is_undone:
+                return Written()
+            return Written(recording.changes(), wants_scan=self.wants_scan)
+        except Exception as error:  # noqa: BLE001 - the caller sorts them out
+            return Written(error=error)
+
+    @override
+    def migrate(self, first: int, last: int, now: datetime, *, is_new: bool) -> Written:
+        writer = self._writer
+        with writer.exclusive():
+            writer.commit()
+            if self.is_stale:
+                return Written()
+            writer.storage.reconnect()
+            self._transaction.marks.clear()
+            self._transaction.is_torn = True
+            self._is_migrating = True
+            recording = self._new_recording(now)
+            try:
+                scripts = [writer.storage.script(each) for each in range(first, last + 1)]
+                recording.migrate(first, scripts, is_new=is_new)
+            except ScriptError as error:
+                return Written(error=CommandError(str(error)))
+            except Exception as error:  # noqa: BLE001 - the caller sorts them out
+                return Written(error=error)
+            return Written(recording.changes())
+
+    @override
+    def used_bytes(self) -> int:
+        with self._writer.exclusive():
+            return 0 if self.is_stale else self._writer.storage.space().used
+
+    @override
+    def end(self, statements: bytes) -> None:
+        transaction = self._transaction
+        with self._writer.exclusive():
+            self._recording = None
+            was_migrating = self._is_migrating
+            self._is_migrating = False
+            if self.is_stale:
+                return
+            if not was_migrating:
+                transaction.end_run(statements)
+            elif statements:
+                transaction.steps.append(statements)
+                transaction.held = 1
+                transaction.is_torn = False
+            else:
+                transaction.hold(0)
+
+    @contextmanager
+    def set_aside(self) -> Generator[None]:
+        """Let a block undo the running command, and then restore that."""
+        recording = self._recording
+        transaction = self._transaction
+        if recording is not None and transaction.is_lost:
+            self.abandon()
+        if recording is None or self.is_stale:
+            yield
+            return
+        is_restoring = False
+        try:
+            with recording.suspended():
+                yield
+                is_restoring = True
+                transaction.open_run(begins_series=True)
+        except MismatchError, sqlite3.Error:
+            if not is_restoring:
+                raise
+            transaction.is_torn = True
+            self.abandon()
+
+
+def _stopped_by(error: BaseException) -> MachineError:
+    if isinstance(error, MachineError):
+        return error
+    return MachineError(f"the database was interrupted by {type(error).__name__}: restart the node")
