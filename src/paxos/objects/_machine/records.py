@@ -7,7 +7,7 @@ from msgspec import Struct
 from paxos.state_machine._typed.versions import Since
 
 
-class Stored(Struct, forbid_unknown_fields=True):
+class Stored(Struct, forbid_unknown_fields=True, gc=False):
     """One object."""
 
     kind: str

@@ -33,11 +33,17 @@ class Sizes:
         self.large: dict[str, None] = {}
         """The objects that have reached `LARGE_BYTES` since they were last empty."""
 
+        self.queues: dict[str, None] = {}
+        """The names of all queues, so that their metrics visit no other object."""
+
         self._journal = journal
+        journal.untrack(self.by_name)
 
     def count(self, objects: Mapping[str, Stored], leases: Iterable[LockLease]) -> None:
         """Add a whole state, which was loaded from a snapshot."""
         for name, stored in objects.items():
+            if stored.kind.startswith("queue"):
+                self.queues[name] = None
             entries = stored.entries
             contents = sum(map(len, entries)) + sum(map(len, entries.values()))
             self._change(name, contents + ENTRY_BYTES * len(entries), is_final=True)
@@ -61,6 +67,17 @@ class Sizes:
     def delete(self, name: str) -> None:
         """Record that an object was deleted."""
         self._change(name, -self.by_name.get(name, 0))
+        if name in self.queues:
+            self.set_queue(name, exists=False)
+
+    def set_queue(self, name: str, exists: bool, is_final: bool = False) -> None:
+        """Record that a queue was created or deleted."""
+        if self._journal.is_open and not is_final:
+            self._journal.undo.append((Sizes.set_queue, self, name, not exists, True))
+        if exists:
+            self.queues[name] = None
+        else:
+            self.queues.pop(name, None)
 
     def take(self, taken: Taken) -> None:
         """Record that a lease holds an item."""

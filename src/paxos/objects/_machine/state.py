@@ -31,6 +31,7 @@ from paxos.objects._machine.views import Views
 from paxos.state_machine._classes.application import TypedStateMachine
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._typed.undo import Changes
+from paxos.state_machine._typed.untracking import untracker
 from paxos.state_machine._typed.versions import Since
 
 BOUNDED: Final = 3
@@ -73,7 +74,7 @@ class RunningSuspect(NamedTuple):
     had_neighbors: bool
 
 
-class QueueMarks(Struct, forbid_unknown_fields=True):
+class QueueMarks(Struct, forbid_unknown_fields=True, gc=False):
     """The returned items of one queue, each with the token of its previous delivery."""
 
     offset: int = 0
@@ -275,8 +276,22 @@ class ObjectState(TypedStateMachine):
         store._touched = Touched()
         store._views = Views()
         store.local_clock = LocalClock()
-        store.sizes = Sizes(vars(store)[Changes.KEY].journal)
+        changes: Changes = vars(store)[Changes.KEY]
+        changes.journal.untrack = untracker()
+        for attribute in changes.settled.values():
+            if isinstance(attribute, dict | list):
+                changes.journal.untrack(attribute)
+        store.sizes = Sizes(changes.journal)
         return store
+
+    def __del__(self) -> None:
+        """Break the cycles through the journal, because the collector cannot see the state."""
+        super().__del__()
+        changes: Changes | None = vars(self).get(Changes.KEY)
+        if changes is not None:
+            changes.journal.close()
+            changes.journal.unsettled.clear()
+            changes.journal.disordered.clear()
 
     def _lookup(self, name: str, kind: str) -> Stored | None:
         """Return an object, or None. Raises `CommandError` if it has a different type."""
@@ -291,6 +306,8 @@ class ObjectState(TypedStateMachine):
             # Changes of an earlier object of this name may have been dropped by now.
             found = Stored(kind, dropped=self._dropped)
             self.objects[name] = found
+            if kind.startswith("queue"):
+                self.sizes.set_queue(name, exists=True)
         elif found.kind != kind:
             raise _wrong_type(name, found, kind)
         return found

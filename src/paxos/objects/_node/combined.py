@@ -241,9 +241,9 @@ class MachineWithObjects(StateMachine, Topics, Composite):
         """Return the topics of objects that have changed since the previous call."""
         return self.objects.take_touched()
 
-    def object_names(self) -> list[str]:
-        """Return the names of all objects, oldest first."""
-        return list(self.objects.objects)
+    def queue_names(self) -> list[str]:
+        """Return the names of all queues, oldest first."""
+        return list(self.objects.sizes.queues)
 
     def count_jobs(self, names: Iterable[str]) -> Iterator[tuple[str, dict[str, int]]]:
         """Yield each of these names that belongs to a queue, with its number of jobs by state."""

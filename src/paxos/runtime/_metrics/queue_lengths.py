@@ -11,7 +11,7 @@ MAX_QUEUES: Final = 200
 """This bounds the number of series."""
 
 _MAX_NAME_LENGTH: Final = 256
-_OBJECTS_PER_STEP: Final = 500
+_QUEUES_PER_STEP: Final = 500
 
 
 class QueueLengths(NamedTuple):
@@ -28,12 +28,12 @@ async def longest_queues(replica: Replica[Any]) -> QueueLengths:
     """Count the jobs of the longest queues, in steps. Among equals, the oldest are kept."""
     if not isinstance(replica.machine, Composite):
         return QueueLengths({}, omitted=0)
-    names = replica.machine.object_names()
+    names = replica.machine.queue_names()
     longest: list[tuple[str, dict[str, int]]] = []
     total = 0
-    for start in range(0, len(names), _OBJECTS_PER_STEP):
+    for start in range(0, len(names), _QUEUES_PER_STEP):
         machine: Composite = replica.machine  # a snapshot can replace it between two steps
-        for name, jobs in machine.count_jobs(names[start : start + _OBJECTS_PER_STEP]):
+        for name, jobs in machine.count_jobs(names[start : start + _QUEUES_PER_STEP]):
             total += 1
             if len(name) <= _MAX_NAME_LENGTH:
                 longest.append((name, jobs))

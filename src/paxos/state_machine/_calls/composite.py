@@ -81,8 +81,8 @@ class Composite:
     """The version that the leader activates automatically, or 0 if the machine needs none."""
 
     @abstractmethod
-    def object_names(self) -> list[str]:
-        """Return the names of all objects, oldest first."""
+    def queue_names(self) -> list[str]:
+        """Return the names of all queues, oldest first."""
 
     @abstractmethod
     def count_jobs(self, names: Iterable[str]) -> Iterator[tuple[str, dict[str, int]]]:

@@ -58,7 +58,7 @@ from paxos.state_machine._classes.plain_shapes import (
 from paxos.state_machine._classes.shared_state import check_state_not_shared
 from paxos.state_machine._classes.without_log import WithoutLog
 from paxos.state_machine._encoding.chunking import encode_lazily
-from paxos.state_machine._encoding.joining import Strings, decode_parts, join_parts
+from paxos.state_machine._encoding.joining import Strings, hold_parts, join_parts
 from paxos.state_machine._encoding.schemas import (
     add_effect_attributes,
     attributes_of,
@@ -339,7 +339,7 @@ class TypedStateMachine(StateMachine):
         changes = changes_of(self)
         strings: Strings = {}
         for shape, parts in self._parts(chunks):
-            values[shape.name] = shape.hold(decode_parts(shape, parts, strings), changes.journal)
+            values[shape.name] = hold_parts(shape, parts, strings, changes.journal)
         for name, value in values.items():
             setattr(self, name, value)
         changes.accept(vars(self))

@@ -8,7 +8,7 @@ from dataclasses import dataclass, fields, is_dataclass
 from functools import cache
 from itertools import chain, compress, islice
 from math import inf
-from operator import length_hint
+from operator import attrgetter, length_hint
 from typing import Any, Final
 from weakref import finalize
 
@@ -34,6 +34,9 @@ PART_BYTES: Final = 1 << 20
 
 _SCALARS: Final = frozenset({int, str, float, bytes, bytearray, bool, type(None)})
 
+_items_of: Final = dict[Any, Any].items
+"""Unlike the method of a state's dict, this logs no access."""
+
 
 def encode_lazily(
     attributes: list[tuple[Shape, Any]], version: int, journal: Journal, *, stays: bool
@@ -44,7 +47,7 @@ def encode_lazily(
     They first save the original contents in each view that is registered with the journal.
     """
     view: View = {}
-    splitter = _Splitter(view, version)
+    splitter = _Splitter(view, version, journal)
 
     def drop_view() -> None:
         journal.views = tuple(other for other in journal.views if other is not view)
@@ -96,6 +99,7 @@ class _Splitter:
 
     view: View
     version: int
+    journal: Journal
 
     def parts(self, shape: Shape, value: Any, *, is_attribute: bool = False) -> Iterator[Any]:
         """Yield copies of a large dict, list or struct in parts, and of anything else as a whole.
@@ -122,8 +126,10 @@ class _Splitter:
     ) -> Iterator[Any]:
         """Yield these items of a dict or list as one part, or as several if they are too large."""
         item_shape = shape.inside  # None if the items are immutable
-        if self._weight(item_shape, values) <= NESTED_ITEMS_PER_PART:
+        part = self._small_records(shape, keys, values)
+        if part is None and self._weight(item_shape, values) <= NESTED_ITEMS_PER_PART:
             part = shape.build(keys, values, self.view)
+        if part is not None:
             if self._size([part]) <= PART_BYTES:
                 yield part
                 return
@@ -139,6 +145,33 @@ class _Splitter:
                     yield {keys[index]: part}
             else:
                 yield shape.build(keys[index : index + 1], [value], self.view)
+
+    def _small_records(self, shape: CollectionShape, keys: list[Any], values: list[Any]) -> Any:
+        """Return what `shape.build` would, for structs with flat dicts that fit into one part.
+
+        It copies one field of all structs at a time, which is several times faster. Return None
+        for any other items.
+        """
+        record = shape.inside
+        if not shape.is_dict or not isinstance(record, RecordShape) or not _is_flat(record):
+            return None
+        if self._collection_fields(record).keys() != record.mutable.keys():
+            return None
+        copies = [value.__copy__() for value in values]
+        columns = {name: list(map(attrgetter(name), copies)) for name in record.mutable}
+        if len(values) + sum(map(len, chain(*columns.values()))) > NESTED_ITEMS_PER_PART // 2:
+            return None
+        for name, column in columns.items():
+            for struct, entries in zip(copies, column, strict=True):
+                force_setattr(struct, name, dict(_items_of(entries)) if entries else {})
+        # Check this last, because a command on another thread may have reached a struct.
+        touched = [index for index, value in enumerate(values) if id(value) in self.view]
+        weight = len(values) + self._weight(record, [values[index] for index in touched])
+        if weight > NESTED_ITEMS_PER_PART // 2:
+            return None
+        for index in touched:
+            copies[index] = record.copy(values[index], self.view)
+        return dict(zip(keys, copies, strict=True))
 
     def _split_struct(self, shape: RecordShape, value: Any) -> Iterator[Any]:
         growing = self._collection_fields(shape)
@@ -195,7 +228,7 @@ class _Splitter:
             if isinstance(value_shape, CollectionShape):
                 keys, items = value_shape.contents(value, self.view)
                 if len(items) > NESTED_ITEMS_PER_PART:  # keep this large copy for later calls
-                    self.view.setdefault(id(value), (value, (keys, items)))
+                    value_shape.save(value, (keys, items), self.view, self.journal)
                 count += self._weight(value_shape.inside, items)
             elif isinstance(value_shape, RecordShape):
                 for name, field in self._collection_fields(value_shape).items():
@@ -221,6 +254,9 @@ class _Splitter:
             keys = list(chain.from_iterable(values))
             items = list(chain.from_iterable(value.values() for value in values))
             return self._total_size([items, keys])
+        if len(types) == 1 and issubclass(struct := types.pop(), Struct):
+            columns = zip(*map(astuple, values), strict=True)
+            return self._total_size(compress(columns, _active_fields(struct, self.version)))
         return self._size_of_mixed(values)
 
     def _size_of_mixed(self, values: Any) -> int:
@@ -246,6 +282,14 @@ class _Splitter:
             if size > PART_BYTES:
                 break
         return size
+
+
+def _is_flat(record: RecordShape) -> bool:
+    """Whether this is a struct whose only mutable fields are plain dicts of immutable values."""
+    return record.is_struct and all(
+        type(field) is CollectionShape and field.is_dict and field.inside is None
+        for field in record.mutable.values()
+    )
 
 
 def _batches(values: Iterable[Any]) -> Iterator[list[Any]]:

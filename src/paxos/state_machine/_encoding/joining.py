@@ -17,9 +17,25 @@ from paxos.errors import MisuseError
 from paxos.state_machine._encoding import encoded
 from paxos.state_machine._encoding.encoded import Record, Slot
 from paxos.state_machine._typed.shapes import CollectionShape, RecordShape, Shape
+from paxos.state_machine._typed.undo import Journal
 
 Strings: TypeAlias = dict[str | bytes, str | bytes]
 """One copy of each string in the tuple keys that a restore has decoded so far."""
+
+
+def hold_parts(shape: Shape, parts: list[bytes], strings: Strings, journal: Journal) -> Any:
+    """Return the value that these parts encode, as a part of the state.
+
+    A dict is converted part by part, so that its plain values do not all exist at once.
+    """
+    if type(shape) is not CollectionShape or not shape.is_dict:
+        return shape.hold(decode_parts(shape, parts, strings), journal)
+    held = shape.hold({}, journal)
+    for part in _decoded_parts(shape, parts, strings):
+        held_part = shape.hold(part, journal)
+        dict[Any, Any].update(held, dict[Any, Any].items(held_part))  # this bypasses the journal
+    shape.check_length(held)
+    return held
 
 
 def decode_parts(shape: Shape, parts: list[bytes], strings: Strings) -> Any:
@@ -79,18 +95,24 @@ def _decode_list(shape: CollectionShape, parts: list[bytes]) -> list[Any]:
 
 def _decode_dict(shape: CollectionShape, parts: list[bytes], strings: Strings) -> dict[Any, Any]:
     entries: dict[Any, Any] = {}
+    for part in _decoded_parts(shape, parts, strings):
+        entries.update(part)
+    return entries
+
+
+def _decoded_parts(
+    shape: CollectionShape, parts: list[bytes], strings: Strings
+) -> Iterator[dict[Any, Any]]:
     for run in _runs(parts):
         if len(run) == 1:
-            entries.update(_intern_keys(shape, shape.codec.decode(run[0]), strings))
+            yield _intern_keys(shape, shape.codec.decode(run[0]), strings)
         elif shape.inside is None:
-            whole = join_parts(type_info(shape.codec.annotation), run)
-            entries.update(shape.codec.decode(whole))
+            yield shape.codec.decode(join_parts(type_info(shape.codec.annotation), run))
         else:
             encoded_key, _ = encoded.entries_of(run[0])[0]
             key = shape.decode_key(encoded_key)
             pieces = [encoded.entries_of(part)[0][1] for part in _drain(run)]
-            entries[key] = decode_parts(shape.inside, pieces, strings)
-    return entries
+            yield {key: decode_parts(shape.inside, pieces, strings)}
 
 
 def _intern_keys(shape: CollectionShape, part: dict[Any, Any], strings: Strings) -> dict[Any, Any]:

@@ -124,6 +124,7 @@ class StateDict(Logged, dict[K, V]):
         held._journal = journal
         held._shape = shape
         held._keys = None
+        journal.untrack(held)
         return held
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -165,6 +166,7 @@ class StateDict(Logged, dict[K, V]):
             keys = self._keys
             if keys is None or len(keys) > 2 * len(self) + SPARE_KEYS:
                 keys = list(self)
+                journal.untrack(keys)
                 self._keys = keys
             journal.undo.append((type(self)._rewind_keys, self, keys, len(keys)))
             journal.reduced.add(id(self))
@@ -345,6 +347,7 @@ class StateList(Logged, list[V]):
         _LIST.extend(held, items)
         held._journal = journal
         held._shape = shape
+        journal.untrack(held)
         return held
 
     def __reduce__(self) -> tuple[object, ...]:

@@ -24,6 +24,11 @@ View: TypeAlias = dict[int, tuple[Any, Any]]
 the snapshot started to its original contents. All other objects are unchanged.
 """
 
+Contents: TypeAlias = tuple[list[Any], list[Any]]
+"""The keys of a collection, if it has any, and its values. Nothing changes these lists."""
+
+_NO_CONTENTS: Final[Contents] = [], []
+
 _INVALID_VALUE_ERRORS: Final = (AttributeError, TypeError, OverflowError, *UNREADABLE)
 
 _DICT: Final[type[dict[Any, Any]]] = dict
@@ -225,22 +230,32 @@ class CollectionShape(Shape, frozen=True, kw_only=True):
 
     def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
         for view in journal.views:
-            view.setdefault(id(value), (value, self.contents(value, view)))
+            if id(value) not in view:
+                self.save(value, self.contents(value, view), view, journal)
         if journal.heaps is not None:
             journal.heaps.save(value)
         if journal.is_open:
             journal.seen[id(value)] = value, parent, place
 
-    def contents(self, value: Any, view: View) -> tuple[list[Any], list[Any]]:
+    def save(self, value: Any, contents: Contents, view: View, journal: Journal) -> None:
+        """Keep the result of `contents` for the rest of a snapshot."""
+        if not contents[1]:
+            contents = _NO_CONTENTS
+        else:
+            for container in (contents, *contents):
+                journal.untrack(container)
+        journal.save(view, value, contents)
+
+    def contents(self, value: Any, view: View) -> Contents:
         """Return a shallow copy of the keys, if any, and values as of the start of a snapshot."""
         if id(value) not in view:
             current = self._shallow_copy(value, view)
             if id(value) not in view:  # unless a command on another thread has reached it since
                 return current
-        saved: tuple[list[Any], list[Any]] = view[id(value)][1]
+        saved: Contents = view[id(value)][1]
         return saved
 
-    def _shallow_copy(self, value: Any, view: View) -> tuple[list[Any], list[Any]]:
+    def _shallow_copy(self, value: Any, view: View) -> Contents:
         """Return the current keys and values. The methods of `dict` and `list` log no access."""
         keys: list[Any] = []
         if self.is_dict:
@@ -314,7 +329,9 @@ class RecordShape(Shape, frozen=True, kw_only=True):
         if journal.views or journal.heaps is not None:
             fields_to_visit = self.mutable
             for view in journal.views:
-                view.setdefault(id(value), (value, saved_fields))
+                if id(value) not in view:
+                    journal.untrack(saved_fields)
+                    journal.save(view, value, saved_fields)
         if journal.is_open:  # a command or query is running
             # Save the record before visiting its fields, to keep outer records first.
             journal.records.append((self, value, saved_fields, saved_dict))

@@ -24,6 +24,7 @@ from paxos.errors import MisuseError
 from paxos.state_machine._errors import CommandError, MachineError, Reach, TooEarlyError, reach_of
 from paxos.state_machine._incidents import Incidents
 from paxos.state_machine._typed.item_index import ItemIndex
+from paxos.state_machine._typed.untracking import stay_tracked
 
 if TYPE_CHECKING:
     from paxos.state_machine._typed.containers import StateDict
@@ -104,6 +105,9 @@ class Journal:
         self.views: tuple[View, ...] = ()
         """The snapshots that are being encoded."""
 
+        self.untrack: Callable[[object], None] = stay_tracked
+        """Called with each container of the state, and with its copies: see `untracking`."""
+
         self.heaps: HeapGuard | None = None
         """Checks the changes that the running command makes with `heapq`, which are not logged."""
 
@@ -168,6 +172,10 @@ class Journal:
         for items in found:
             items.restore_order()
         return bool(found)
+
+    def save(self, view: View, value: object, contents: object) -> None:
+        """Keep the original contents of a value for a snapshot, unless it has them."""
+        self.untrack(view.setdefault(id(value), (value, contents)))
 
     def index_of(self, items: list[Any]) -> ItemIndex:
         """Return the index of a list of the state."""
