@@ -29,7 +29,7 @@ from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, plural, wr
 from paxos.cli.values import parse_json, value_of
 from paxos.codec._decision import UNREADABLE
 from paxos.errors import MisuseError
-from paxos.objects import CommandError, Dict, ObjectCluster, connect
+from paxos.objects import Dict, ObjectCluster, connect
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._containers.base import SharedObject
 from paxos.objects._machine.machine import Objects
@@ -85,16 +85,9 @@ async def _list(cluster: ObjectCluster, options: argparse.Namespace) -> Answer:
 
 
 async def _declared_type(cluster: ObjectClient, name: str) -> str:
-    """Return an object's type, which the error of a query with a wrong type names.
-
-    Unlike `list_objects`, this takes one query however many objects there are.
-    """
-    try:
-        await Untyped(cluster, name, "?").size()
-    except CommandError as error:
-        # This text is part of the replicated state machine, so it never changes.
-        _, _, types = str(error).rpartition(" is a ")
-        return types.removesuffix(", not a ?")
+    kind = await cluster.read(Objects.kind_of.call(name))
+    if kind is not None:
+        return kind
     hint = "see `paxos objects` and `paxos locks`, or create a dict with `set --type TYPE`"
     raise MisuseError(f"there is no object {name!r}: {hint}")
 

@@ -45,6 +45,7 @@ QUERIES = [
     Objects.is_current.call({}),
     Objects.is_due.call((CALL, "timers", BOLT)),
     Objects.item.call(1, 1),
+    Objects.kind_of.call("stock"),
     Objects.last_due.call(),
     Objects.latest_change.call(),
     Objects.lifetimes.call(*STOCK, [BOLT]),

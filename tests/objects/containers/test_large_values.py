@@ -75,7 +75,7 @@ async def test_every_object_takes_a_large_value_by_default(cluster: AsyncLocalCl
     async with jobs.take() as job:
         assert job == LARGE
     with pytest.raises(MisuseError, match=r"allows 266240: write less$"):
-        await pages.set("a", bytes(266_240))
+        await pages.set("a" * 7000, LARGE)
 
 
 @on_local_nodes

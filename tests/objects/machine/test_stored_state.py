@@ -74,7 +74,9 @@ def test_commands_of_each_version_replay_to_the_same_snapshot(version: int) -> N
     assert [chunk.hex() for chunk in objects.snapshot()] == written["snapshot"]
 
 
-@pytest.mark.parametrize(("name", "version"), [("3", 3), ("4", 4), ("5", 5), ("0.7.0", 5)])
+@pytest.mark.parametrize(
+    ("name", "version"), [("3", 3), ("4", 4), ("5", 5), ("0.7.0", 5), ("9", 9)]
+)
 def test_queries_of_each_version_keep_their_results(name: str, version: int) -> None:
     written = json.loads((FIXTURES / f"queries-{name}.json").read_text())
     objects = Objects()

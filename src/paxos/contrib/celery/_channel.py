@@ -236,7 +236,7 @@ class Channel(virtual.Channel):
     def _put_in_parts(self, queue: str, name: str, message: Payload) -> None:
         content = message["body"]
         envelope = message | {"body": None}
-        if len(json.dumps(envelope)) > MAX_BYTES:
+        if len(json.dumps(envelope)) > MAX_BYTES - 1024:  # the reference needs room too
             content = message
             envelope = messages.summary_of(message)
         with self.store.uploading(queue, name, json.dumps(content).encode()) as key:

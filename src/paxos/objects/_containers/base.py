@@ -5,7 +5,7 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing
 from functools import partial
-from typing import Any, ClassVar, Final, TypeVar, cast, get_args
+from typing import Any, ClassVar, TypeVar, cast, get_args
 
 from paxos.errors import FaultError, MisuseError
 from paxos.objects._client.client import ObjectClient
@@ -20,6 +20,7 @@ from paxos.objects._machine.records import Watched
 from paxos.objects._node.combined import MARK
 from paxos.objects._transactions.driver import Attempt
 from paxos.objects._values.key_classes import why_keys_are_missed
+from paxos.objects._values.limits import HEADER_BYTES, check_name
 from paxos.objects._values.past_reads import PastReads
 from paxos.objects._values.stored_coder import StoredCoder, stored_coder_for
 from paxos.objects._waiting.reader import RETRY_DELAY, Entries, ObjectReader, Step, Steps, batches
@@ -29,9 +30,6 @@ from paxos.state_machine._values.serializers import Timeout, check_seconds
 
 R = TypeVar("R")
 Prefix = str | bytes | None
-
-HEADER_BYTES: Final = 5
-"""The most that MessagePack adds to a list or to bytes."""
 
 log = logging.getLogger("paxos.objects")
 
@@ -127,6 +125,8 @@ class SharedObject(Named, NoOperators):
         is `to_store`, call `_confirm_missing` if it is not found. With `is_checked`, the caller
         has found no reason why keys are missed.
         """
+        if to_store:
+            check_name(self._name)
         coder = self._coders[0]
         given = coder.encode(key, to_store=to_store, is_key=True)
         if coder.is_exact:
@@ -268,19 +268,20 @@ class SharedObject(Named, NoOperators):
         steps = self._reader(prefix).watch()
         step = next(steps)
         perform = self._perform_now if check_seconds(timeout) == 0 else self._perform
-        while True:
-            try:
-                if isinstance(step, Call):
-                    result = await self._cluster.waits.in_turn(partial(perform, step))
-                else:
-                    result = await perform(step)
-            except FaultError as error:
-                log.warning("%r: watch failed, retrying: %s", self, error)
-                await asyncio.sleep(RETRY_DELAY)
-                continue
-            if isinstance(step, list) and step:
-                yield (self._change(*update) for update in step)
-            step = steps.send(result)
+        with self._cluster.poller.open_watch():
+            while True:
+                try:
+                    if isinstance(step, Call):
+                        result = await self._cluster.waits.in_turn(partial(perform, step))
+                    else:
+                        result = await perform(step)
+                except FaultError as error:
+                    log.warning("%r: watch failed, retrying: %s", self, error)
+                    await asyncio.sleep(RETRY_DELAY)
+                    continue
+                if isinstance(step, list) and step:
+                    yield (self._change(*update) for update in step)
+                step = steps.send(result)
 
     def _change(self, key: bytes, value: bytes | None) -> object:
         """Return what a watch reports for a key's new value, which is None after a removal."""

@@ -11,6 +11,7 @@ from paxos.objects._containers.lifetimes import lifetime_of
 from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import ONLY
+from paxos.objects._values.limits import check_name
 from paxos.state_machine._values.serializers import Coder, Timeout
 
 
@@ -41,6 +42,7 @@ class Counter(SharedObject):
         Raises:
             CommandError: The new value would not fit into 64 bits.
         """
+        check_name(self._name)
         amount = self._number.decode(self._number.encode(amount))  # check and convert it
         call = Objects.add.call(self._name, self.kind, amount)
         if ttl is not None:

@@ -32,7 +32,7 @@ from msgspec.msgpack import encode
 from paxos.errors import MisuseError
 from paxos.objects._client.deadlines import no_change_error, one_deadline, waiting_for_change
 from paxos.objects._client.fences import SCOPES, unfenced
-from paxos.objects._containers.base import HEADER_BYTES, SharedObject, first_that_fit, paced
+from paxos.objects._containers.base import SharedObject, first_that_fit, paced
 from paxos.objects._containers.changed import Changed
 from paxos.objects._containers.lifetimes import PERMANENT, Lifetime, lifetime_of
 from paxos.objects._leases.ephemeral_keys import KeyWrite
@@ -50,6 +50,7 @@ from paxos.objects._values.decoding import (
     readable,
     report,
 )
+from paxos.objects._values.limits import HEADER_BYTES, check_name
 from paxos.objects._values.past_reads import PastRead
 from paxos.objects._values.stored_coder import StoredCoder
 from paxos.objects._values.unknown_fields import UnknownFields, differs_only_in_defaults
@@ -206,6 +207,7 @@ class Dict(SharedObject, Generic[K, V]):
     @cached_property
     def _writes_blindly(self) -> bool:
         """Whether a write needs no read of the key's stored form, or of unknown fields."""
+        check_name(self._name)
         is_plain = self._coders[0].is_exact and not self._value.classes
         return is_plain and unknown_fields_of(self._cluster) is None
 

@@ -43,6 +43,7 @@ from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import PLAIN, READ, Retry, Source, Terms
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._queues.queue_hints import QueueHints
+from paxos.objects._values.limits import check_name
 from paxos.state_machine._values.serializers import Timeout, check_seconds
 
 R = TypeVar("R")
@@ -151,6 +152,7 @@ class Locks(Holds):
         if note is None:
             note = self._owner._default_note  # pyright: ignore[reportPrivateUsage] - not for applications
         name = lock_name(lock)
+        check_name(name)
         note = stored_text("a note", note)
         # `LARGEST` stands for the lease and the claim number, which are not known yet.
         self._cluster.check_size(claim_of(name, note, terms, LARGEST, LARGEST))

@@ -58,6 +58,12 @@ class Listing(QueueAdminStore, KeyStore):
         size = self.size(name, stored.kind) if name in self.timers_of else len(stored.entries)
         return size_of(name + stored.kind, None, None), ObjectInfo(name, stored.kind, size)
 
+    @query
+    def kind_of(self, name: str) -> str | None:
+        """Return the declared type of an object, or None if it does not exist."""
+        stored = self.objects.get(name)
+        return None if stored is None else stored.kind
+
     @validates_first()
     @query
     def export(self, names: list[str]) -> list[list[Exported] | None]:

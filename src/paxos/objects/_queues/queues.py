@@ -24,6 +24,7 @@ from paxos.objects._queues.job_list import JobInfo, JobState, cancel_call, move_
 from paxos.objects._queues.popping import Popper
 from paxos.objects._transactions.driver import unknown_fields_of
 from paxos.objects._values.decoding import DecodeError, OnError, decode_item, report
+from paxos.objects._values.limits import check_name
 from paxos.state_machine._typed.cached import cached_property
 from paxos.state_machine._typed.durations import milliseconds
 from paxos.state_machine._values.serializers import Coder, Timeout, check_seconds
@@ -74,6 +75,7 @@ class Queue(SharedObject, Generic[V]):
         if max_attempts is not None or dead_letters is not None:
             if dead_letters is not None:
                 dead_letters = stored_text("`dead_letters`", dead_letters)
+                check_name(dead_letters)
             if dead_letters is None or dead_letters == self._name:
                 raise MisuseError("`max_attempts` requires `dead_letters`: name another queue")
             if type(max_attempts) is not int or not 0 < max_attempts <= LARGEST:
@@ -100,6 +102,7 @@ class Queue(SharedObject, Generic[V]):
         Raises:
             MisuseError: The item is too large, or would not be read back intact.
         """
+        check_name(self._name)
         data = self._item.encode(item)
         delay_ms = 0 if delay is None else milliseconds("delay", delay, may_be_zero=True)
         # If the item was read with fields that this code does not know, keep them.

@@ -10,6 +10,7 @@ from paxos.codec._decision import UNREADABLE
 from paxos.errors import MisuseError
 from paxos.objects._values.decode_reasons import reason_of
 from paxos.objects._values.layouts import OPAQUE, Difference, LayoutBuilder, name_of
+from paxos.objects._values.limits import MAX_DEPTH, check_stored
 from paxos.state_machine._errors import shown
 from paxos.state_machine._values.serializers import Coder, encode_in_order
 
@@ -18,6 +19,8 @@ T = TypeVar("T")
 
 class StoredCoder(Coder[T]):
     """A coder that follows `StoredAs`, and never reads a default in place of a renamed field."""
+
+    _unchecked_bytes = MAX_DEPTH  # each level takes at least a byte
 
     def __init__(self, annotation: Any) -> None:
         """Inspect the type. Raises `MisuseError` if it is not supported."""
@@ -40,6 +43,9 @@ class StoredCoder(Coder[T]):
     def encode(self, value: T, *, to_store: bool = True, is_key: bool = False) -> bytes:
         """Encode a value, with the stored names of its fields."""
         return self.with_stored_names(super().encode(value, to_store=to_store, is_key=is_key))
+
+    def _check_limits(self, data: bytes, *, is_key: bool) -> None:
+        check_stored(data, "key" if is_key else "value")
 
     def with_stored_names(self, data: bytes) -> bytes:
         """Convert a value that has been encoded with the names of its attributes."""

@@ -1,7 +1,8 @@
 """Long polls for the watchers of one client. One poll serves many watchers."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from contextlib import contextmanager
 from contextvars import Context
 from itertools import accumulate, chain
 from typing import Any, Final, TypeAlias
@@ -32,6 +33,9 @@ MAX_PREFIXES: Final = 128
 MAX_SPLIT_POLLS: Final = 200
 """While this many polls are in flight, watchers of prefixes count only with their real size."""
 
+MAX_WATCHES: Final = 100_000
+"""How many watches of objects one client may have open."""
+
 CLOSED: Final = "the cluster was closed: watch inside its block"
 
 Changes: TypeAlias = list[RawChange] | None
@@ -53,6 +57,21 @@ class ChangePoller:
         self._merge_at = -NEVER
         self._small_polls: dict[asyncio.Task[None], None] = {}
         self._watchers: dict[asyncio.Task[None], None] = {}
+        self._watches = 0
+
+    @contextmanager
+    def open_watch(self) -> Generator[None]:
+        """Count a watch while it is open. Raises `MisuseError` if there are too many."""
+        if self._watches >= MAX_WATCHES:
+            raise MisuseError(
+                f"this client has {MAX_WATCHES} open watches, which is the limit: close those that "
+                "it no longer needs, or watch one dict instead of many objects or prefixes"
+            )
+        self._watches += 1
+        try:
+            yield
+        finally:
+            self._watches -= 1
 
     def check_open(self) -> None:
         """Raise `MisuseError` after `close`."""

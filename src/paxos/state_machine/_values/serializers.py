@@ -7,6 +7,7 @@ from dataclasses import fields, is_dataclass
 from datetime import timedelta
 from functools import lru_cache
 from inspect import isfunction
+from math import inf
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 import msgspec
@@ -65,6 +66,9 @@ _encode_in_order = msgspec.msgpack.Encoder(order="deterministic", enc_hook=to_en
 class Coder(Generic[T]):
     """Encodes and decodes values of one type."""
 
+    _unchecked_bytes: float = inf
+    """Longer data goes through `_check_limits` before it is stored."""
+
     def __init__(self, annotation: Any) -> None:
         """Inspect the type. Raises `MisuseError` if msgspec does not support it."""
         try:
@@ -105,7 +109,12 @@ class Coder(Generic[T]):
                 back intact.
         """
         try:
-            return self._encode_checked(value, to_store=to_store, is_key=is_key)
+            if type(value) is self._verbatim_type:
+                data = _encode_in_order(value)
+            else:
+                data = self._encode_checked(value, to_store=to_store, is_key=is_key)
+            if len(data) > self._unchecked_bytes and to_store:
+                self._check_limits(data, is_key=is_key)
         except AlteredError as error:
             raise MisuseError(f"cannot store this as {self.kind}: {error}") from None
         except RecursionError:
@@ -116,11 +125,13 @@ class Coder(Generic[T]):
             may_be_secret = self.has_models or not isinstance(value, str | bytes | float | int)
             got = type(value).__name__ if may_be_secret and value is not None else shown(value)
             raise MisuseError(f"expected {self.kind}, got {got} ({error})") from error
+        return data
+
+    def _check_limits(self, data: bytes, *, is_key: bool) -> None:
+        """Raise `MisuseError` if this data must not be stored."""
 
     def _encode_checked(self, value: T, *, to_store: bool, is_key: bool) -> bytes:
         try:
-            if type(value) is self._verbatim_type:
-                return _encode_in_order(value)
             return self._encode_as_given(value, to_store=to_store, is_key=is_key)
         except TypeError, OverflowError, msgspec.ValidationError:
             pass
