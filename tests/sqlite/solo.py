@@ -78,7 +78,7 @@ class Solo:
 
     @property
     def guard(self):
-        return scripted_storage_of(self.machine)._guard
+        return scripted_storage_of(self.machine).guard
 
     def append(self, request):
         self.log.append(request)

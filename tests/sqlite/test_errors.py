@@ -5,7 +5,7 @@ import sqlite3
 import pytest
 
 from paxos.sqlite._constraints import record_violation, violation_in
-from paxos.state_machine import CommandError, MachineError
+from paxos.state_machine import CommandError
 from sqlite.solo import Solo, app
 
 SCHEMA = """
@@ -143,9 +143,9 @@ def test_a_replica_or_a_migrated_instance_gets_only_the_error_of_sqlite():
         "create table t(a default ({})); insert into t default values",
     ],
 )
-def test_the_first_migration_is_told_where_to_read_the_clock(script, clock):
-    with pytest.raises(MachineError, match="move this statement into a second migration"):
-        app(script.format(clock))().run("")
+def test_the_first_migration_reads_the_clock(script, clock):
+    instance = app(script.format(clock))()
+    assert instance.read("select count(date(a)) from t") == "[(1,)]"
 
 
 def test_sql_without_a_statement_does_not_repeat_the_last_error():

@@ -27,6 +27,7 @@ from paxos.state_machine import (
     encode_description,
     encode_request,
 )
+from paxos.state_machine._classes.application import command_table_of
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.storage import Place
 from paxos.state_machine._typed.versions import version_of
@@ -40,9 +41,10 @@ CALLS = [
     Orders.place.call("bug"),
     Orders.remind.call("later", 60),
 ]
+OLD_CALLS = [command_table_of(Orders()).by_position(call.payload) for call in CALLS]
 LOG = [
     Commands((encode_request(ActivateVersion(version_of(6, 1), 0)),)),
-    *[Commands((encode_request(ClientRequest(None, 0, 0, call.payload)),)) for call in CALLS],
+    *[Commands((encode_request(ClientRequest(None, 0, 0, old)),)) for old in OLD_CALLS],
 ]
 
 
@@ -81,9 +83,9 @@ def test_a_kill_before_any_statement_of_a_commit_repeats_no_command(tmp_path):
     def copy_files(_statement):
         copies.append(shutil.copytree(tmp_path / "node", tmp_path / str(len(copies))))
 
-    receipts.storage._guard.connection.set_trace_callback(copy_files)
+    receipts.storage.guard.connection.set_trace_callback(copy_files)
     receipts.commit()
-    receipts.storage._guard.connection.set_trace_callback(None)
+    receipts.storage.guard.connection.set_trace_callback(None)
     assert copies
     for directory in copies:
         second = replica_at(directory)
@@ -302,8 +304,8 @@ def test_a_forked_child_does_not_close_the_connection(tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(os, "getpid", lambda: 0)
         storage.close()
-    assert storage._guard.connection.in_transaction
-    storage._guard.close()
+    assert storage.guard.connection.in_transaction
+    storage.guard.close()
 
 
 def test_format_1_of_the_database_and_of_a_partial_snapshot_opens(tmp_path):

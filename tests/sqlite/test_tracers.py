@@ -32,7 +32,7 @@ def solo(monkeypatch, tmp_path):
     monkeypatch.setattr(sqlite3.dbapi2, "connect", connect)
     solo = Solo(TABLE, "create index i on t(at)", directory=tmp_path / STORAGE_DIR)
     solo.run("insert into t default values")
-    scripted_storage_of(solo.machine)._context.commit()
+    scripted_storage_of(solo.machine).context.commit()
     return solo
 
 

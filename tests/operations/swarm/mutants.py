@@ -119,7 +119,7 @@ def skips_commands():
 
     def commit(storage, progress, receipts):
         if receipts:
-            storage._guard.execute("delete from events where id = (select max(id) from events)")
+            storage.guard.execute("delete from events where id = (select max(id) from events)")
         real_commit(storage, progress, receipts)
 
     return patch.object(_storage.SQLiteStorage, "commit", commit)

@@ -147,5 +147,5 @@ async def change_layout_of_index(operator):
     storage = scripted_storage_of(node.server.replica.machine)
     for table in "ordinary", "external", "contentless":
         optimize = f"insert into {table}({table}) values ('optimize')"  # noqa: S608 - fixed names
-        storage._guard.execute(optimize)
+        storage.guard.execute(optimize)
     await operator.clients.order("basic")

@@ -21,6 +21,7 @@ from paxos._engine.storage.storage_upkeep import is_partial
 from paxos.heartbeat import NEVER
 from paxos.log.events import Append
 from paxos.log.log_node import LogMachine
+from paxos.state_machine._disk.stored import rows_of
 from paxos.store._disk_tasks import DiskTask
 
 if TYPE_CHECKING:
@@ -170,7 +171,9 @@ class SnapshotSchedule:
         self._free = free
         self._settled_below = -1
         self._measured_at = now
-        self._measured_below = self._requests.replica.applied_below
+        rows = rows_of(self._requests.replica.machine)
+        is_outdated = rows is not None and rows.uncommitted > 0  # its size is that of its commit
+        self._measured_below = -1 if is_outdated else self._requests.replica.applied_below
         self._measured_log_bytes = self._store.log_bytes
         self._measured_snapshot = self._store.snapshot
         headroom = self.headroom_with(free)
