@@ -15,10 +15,13 @@ from weakref import ref
 from paxos.errors import MisuseError
 from paxos.sqlite._changes import Row
 from paxos.sqlite._functions import Routine
-from paxos.sqlite._guard import Guard, Role, RowFactory
+from paxos.sqlite._guard import Guard
+from paxos.sqlite._owned_connection import Role
 from paxos.sqlite._parameters import adapts_plain_types, bound, shielded
 from paxos.sqlite._rules import ATOMIC_SAVEPOINT
 from paxos.sqlite._sql import all_names_in, statements_in
+
+type RowFactory = Callable[[sqlite3.Cursor, Any], object] | None
 
 _ENDED: Final = (
     "this command or query has ended, so its database and cursors cannot be used: read the rows "
@@ -33,7 +36,7 @@ _ROWCOUNT: Final[Callable[[sqlite3.Cursor], int]] = vars(_PLAIN)["rowcount"].__g
 
 
 class Call(ABC):
-    """`with call:` surrounds each use of the connection, and never the user's own code."""
+    """It holds the guard's lock during each `use` of the connection, and never in between."""
 
     role: Role
 
@@ -52,25 +55,23 @@ class Call(ABC):
         self._interrupt_lock = _thread.RLock()
         """Keeps `revoke` from interrupting a statement of the next call."""
 
-    def __enter__(self) -> None:
-        if self._is_over:  # the lock may be busy for long
-            self.raise_ended()
-        self._acquire()
+    def use[R](self, function: Callable[..., R], *arguments: object) -> R:
+        """Call a function that uses the connection, and that does not wait for the user's code.
 
-    def _acquire(self) -> None:
-        self.guard.lock.acquire()
-        self._depth += 1
-        if self._is_over:
-            self.__exit__()
-            self.raise_ended()
-
-    def __exit__(self, *_: object) -> None:
-        try:
-            self._depth -= 1
-            if self._is_over:
-                self.settle()
-        finally:
-            self.guard.lock.release()
+        This is no context manager, because an abandoned thread can get an exception at any line.
+        """
+        if not self._is_over:  # or else the lock may be busy for long
+            with self.guard.lock:
+                depth = self._depth
+                try:
+                    self._depth = depth + 1
+                    if not self._is_over:
+                        return function(*arguments)
+                finally:
+                    self._depth = depth
+                    if self._is_over:
+                        self.settle()
+        self.raise_ended()
 
     def raise_ended(self) -> NoReturn:
         """Tell the user's code why it has lost the database."""
@@ -119,16 +120,17 @@ class Call(ABC):
 
     def cursor(self) -> sqlite3.Cursor:
         """Return a new cursor."""
-        with self:
-            if self.guard.failure is not None:
-                raise self.guard.failure
-            # Only this method makes a connection drop its references to earlier cursors.
-            return self.guard.connection.cursor(partial(Cursor, self))
+        return self.use(self._new_cursor)
+
+    def _new_cursor(self) -> Cursor:
+        if self.guard.failure is not None:
+            self.guard.raise_hidden()
+        # Only this method makes a connection drop its references to earlier cursors.
+        return self.guard.connection.cursor(partial(Cursor, self))
 
     def define(self, routine: Routine, target: Callable[..., Any] | None, *, is_pure: bool) -> None:
         """Let the rest of this call use a function, an aggregate or a collation."""
-        with self:
-            self.guard.functions.define(routine, target, is_pure=is_pure)
+        self.use(partial(self.guard.functions.define, routine, target, is_pure=is_pure))
 
     @contextmanager
     def savepoint(self) -> Generator[None]:
@@ -139,8 +141,7 @@ class Call(ABC):
         try:
             yield
         except BaseException:
-            with self:
-                self.close_cursors(keep=earlier)  # or the rollback would read all their rows
+            self.use(self.close_cursors, earlier)  # or the rollback would read all their rows
             execute(f"rollback to {ATOMIC_SAVEPOINT}")
             raise
         finally:
@@ -148,7 +149,7 @@ class Call(ABC):
 
     @abstractmethod
     def execute(self, cursor: Cursor, sql: str, row: Row) -> None:
-        """Run one statement."""
+        """Run one statement, inside of `use`."""
 
     @abstractmethod
     def execute_many(self, cursor: Cursor, sql: str, rows: Iterable[Any]) -> None:
@@ -175,23 +176,20 @@ class Cursor(sqlite3.Cursor):
 
     @property
     def connection(self) -> NoReturn:
-        with self._call:
-            self._call.guard.refuse(
-                "a cursor's connection is refused, because it is unchecked: use self.db"
-            )
+        reason = "a cursor's connection is refused, because it is unchecked: use self.db"
+        self._call.use(self._call.guard.refuse, reason)
 
     @property
     def rowcount(self) -> int:
         return super().rowcount if self.count is None else self.count
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        self._begin(sql)
-        self._call.execute(self, sql, bound(sql, parameters))
+        call = self._call
+        call.use(call.execute, self, _checked(sql), bound(sql, parameters))
         return self
 
     def executemany(self, sql: str, rows: Iterable[Any], /) -> Self:
-        self._begin(sql)
-        self._call.execute_many(self, sql, rows)
+        self._call.execute_many(self, _checked(sql), rows)
         return self
 
     def executescript(self, script: str, /) -> Self:
@@ -200,18 +198,14 @@ class Cursor(sqlite3.Cursor):
                 pass
         return self
 
-    def _begin(self, sql: object) -> None:
-        if not isinstance(sql, str):
-            raise TypeError(f"the SQL must be str, not {type(sql).__name__}")
-        self.rest = None
-        self.count = None
-
     def start(self, text: str, row: Row) -> None:
         """Run a statement without any check."""
+        self.rest = self.count = None
         super().execute(text, shielded(row) if adapts_plain_types() else row)
 
     def start_many(self, text: str, rows: Iterable[Row]) -> None:
         """Run a statement for each row, without any check."""
+        self.rest = self.count = None
         self.count = execute_rows(self, text, rows)
 
     def read_ahead(self) -> None:
@@ -235,39 +229,50 @@ class Cursor(sqlite3.Cursor):
         return next(self, None)
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
-        size = self.arraysize if size is None else size
-        with self._call:
-            if self.rest is None or size < 0:
-                rows = self._call.guard.call(super().fetchmany, size)
-            else:
-                rows = [*map(_row_or_raise, islice(self.rest, size))]
-        return self._made(rows)
+        return self._made(
+            self._call.use(self._fetch_many, self.arraysize if size is None else size)
+        )
+
+    def _fetch_many(self, size: int) -> list[Any]:
+        if self.rest is None or size < 0:
+            return self._call.guard.call(super().fetchmany, size)
+        return [*map(_row_or_raise, islice(self.rest, size))]
 
     def fetchall(self) -> list[Any]:
-        with self._call:
-            if self.rest is None:
-                rows = self._call.guard.call(super().fetchall)
-            else:
-                rows = [*map(_row_or_raise, self.rest)]
-        return self._made(rows)
+        return self._made(self._call.use(self._fetch_all))
+
+    def _fetch_all(self) -> list[Any]:
+        if self.rest is None:
+            return self._call.guard.call(super().fetchall)
+        return [*map(_row_or_raise, self.rest)]
 
     def __next__(self) -> Any:
-        with self._call:
-            if self.rest is None:
-                row = self._call.guard.call(super().__next__)
-            else:
-                row = _row_or_raise(next(self.rest))
+        row = self._call.use(self._fetch_next)
         return row if self.row_factory is None else self.row_factory(self, row)
+
+    def _fetch_next(self) -> Any:
+        if self.rest is None:
+            return self._call.guard.call(super().__next__)
+        return _row_or_raise(next(self.rest))
 
     def _made(self, rows: list[Any]) -> list[Any]:
         factory = self.row_factory
         return rows if factory is None else [factory(self, row) for row in rows]
 
     def close(self) -> None:
-        with suppress(MisuseError), self._call:  # the end of the call has closed it
-            self.rest = None
-            self._call.cursors.discard(ref(self))
-            super().close()
+        with suppress(MisuseError):  # the end of the call has closed it
+            self._call.use(self._close)
+
+    def _close(self) -> None:
+        self.rest = None
+        self._call.cursors.discard(ref(self))
+        super().close()
+
+
+def _checked(sql: object) -> str:
+    if not isinstance(sql, str):
+        raise TypeError(f"the SQL must be str, not {type(sql).__name__}")
+    return sql
 
 
 def execute_rows(cursor: sqlite3.Cursor, text: str, rows: Iterable[Row]) -> int:

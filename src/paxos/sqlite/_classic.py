@@ -14,7 +14,9 @@ from typing import Any, NoReturn, Self
 from weakref import ref
 
 from paxos.sqlite._functions import Routine
-from paxos.sqlite._guard import READER, Guard, Role, RowFactory
+from paxos.sqlite._classic_guard import ClassicGuard
+from paxos.sqlite._owned_connection import READER, Role
+from paxos.sqlite._call import RowFactory
 from paxos.sqlite._rowids import MAX_ROWID, MAX_ROWID_REFUSED
 from paxos.sqlite._rules import ATOMIC_SAVEPOINT
 from paxos.sqlite._sql import special_verb, statements_in, uncached_if_blank
@@ -25,7 +27,7 @@ class _Cursor(sqlite3.Cursor):
 
     __slots__ = ("_guard", "_rest", "_sql")
 
-    def __init__(self, guard: Guard, connection: sqlite3.Connection) -> None:
+    def __init__(self, guard: ClassicGuard, connection: sqlite3.Connection) -> None:
         super().__init__(connection)
         self.row_factory = guard.row_factory
         self._guard = guard
@@ -159,9 +161,9 @@ class _Cursor(sqlite3.Cursor):
 
 
 class ClassicCalls:
-    """Stands in for a `Call`, in all the commands and queries that `Guard.run` runs."""
+    """Stands in for a `Call`, in all the commands and queries that `ClassicGuard.run` runs."""
 
-    def __init__(self, guard: Guard) -> None:
+    def __init__(self, guard: ClassicGuard) -> None:
         self.guard = guard
         self._new_cursor = partial(_Cursor, guard)
 

@@ -23,6 +23,8 @@ _CREATE_PROBE: Final = (
     "insert into temp._paxos_child values (0)",
 )
 
+_HAS_DEFERRED_KEYS: Final = "select 1 from sqlite_master where sql like '%initially%deferred%'"
+
 _HAS_PROBE: Final = "select 1 from sqlite_temp_master where name = '_paxos_child'"
 
 
@@ -54,15 +56,25 @@ class DeferredKeys:
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._connection = connection
+        self._is_prepared = False
         self._scans: list[object] = []
         connection.create_function(_SCAN, 1, self._scans.append, deterministic=True)
+
+    def prepare(self) -> None:
+        """Call this outside of a transaction. Inside, new tables would slow down each rollback."""
+        if self._connection.execute(_HAS_DEFERRED_KEYS).fetchall():
+            self._create_tables()
+            self._is_prepared = True
+
+    def _create_tables(self) -> None:
+        for statement in _CREATE_PROBE:
+            self._connection.execute(statement)
 
     def are_violated(self) -> bool:
         """Call this in a transaction. The answer is right if `can_probe_keys`."""
         execute = self._connection.execute
-        if not execute(_HAS_PROBE).fetchall():  # a rollback may have removed it
-            for statement in _CREATE_PROBE:
-                execute(statement)
+        if not self._is_prepared and not execute(_HAS_PROBE).fetchall():
+            self._create_tables()
         self._scans.clear()
         execute("insert into temp._paxos_parent values (0)")
         was_scanned = bool(self._scans)

@@ -7,11 +7,12 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, Self
 
-from paxos.sqlite._call import Call
+from paxos.sqlite._call import Call, RowFactory
 from paxos.sqlite._classic import ClassicCalls
 from paxos.sqlite._context import Context
 from paxos.sqlite._functions import Form, Routine
-from paxos.sqlite._guard import READER, Guard, Parameters, RowFactory
+from paxos.sqlite._classic_guard import ClassicGuard
+from paxos.sqlite._owned_connection import READER, Parameters
 from paxos.sqlite._schema import Schema
 
 _BLOCK: Final = '"with self.db"'
@@ -26,9 +27,9 @@ class Database:
 
     __slots__ = ("__weakref__", "_call")
 
-    def __init__(self, user: Call | Guard, /) -> None:
+    def __init__(self, user: Call | ClassicGuard, /) -> None:
         """Use `SQLiteStateMachine.db` instead of calling this directly."""
-        self._call = ClassicCalls(user) if isinstance(user, Guard) else user
+        self._call = ClassicCalls(user) if isinstance(user, ClassicGuard) else user
 
     @property
     def owner(self) -> Context:
@@ -48,8 +49,8 @@ class Database:
     @property
     def _schema(self) -> Schema:
         """The present definitions. This is a new object whenever they may have changed."""
-        with self._call if isinstance(self._call, Call) else nullcontext():
-            return self._call.guard.schema
+        call = self._call
+        return call.use(call.guard.load_schema) if isinstance(call, Call) else call.guard.schema
 
     def cursor(self) -> sqlite3.Cursor:
         """Return a new cursor."""

@@ -19,11 +19,13 @@ from paxos.sqlite._sql import folded, routines_in
 MAX_ROUTINES: Final = 1000
 """How many names a connection can have stand-ins for."""
 
-_MATH: Final = frozenset(
+_POLYFILLS: Final = frozenset(
     {"acos", "asin", "atan", "atan2", "ceil", "ceiling", "cos", "degrees", "exp", "floor", "ln"}
     | {"log", "mod", "pi", "pow", "power", "radians", "sign", "sin", "sqrt", "tan"}
+    | {"any_value", "cot", "lpad", "md5", "regexp", "repeat", "reverse", "rpad", "sha1", "sha256"}
+    | {"stddev_pop", "stddev_samp", "var_pop", "var_samp"}
 )
-"""ORMs define these for the builds of SQLite that lack them."""
+"""ORMs define these, which some builds of SQLite have. A built-in one then stays in force."""
 
 _COLLATIONS: Final = frozenset({"binary", "nocase", "rtrim"})
 
@@ -87,6 +89,13 @@ class Functions:
         self._builtin = builtin
         self._installed = set[Routine]()
 
+    def reset(self) -> None:
+        """Forget the running call."""
+        self.routines = {}
+        self.inputs = None
+        self.is_calling = False
+        self.error = None
+
     def define(self, routine: Routine, target: Callable[..., Any] | None, *, is_pure: bool) -> None:
         """Let the running call use a routine, or with None, stop using it."""
         routine = routine._replace(name=folded(routine.name))
@@ -95,7 +104,7 @@ class Functions:
             return
         is_collation = routine.form is Form.COLLATION
         if routine.name in _COLLATIONS if is_collation else _is_reserved(routine.name):
-            if routine.name in _MATH:
+            if routine.name in _POLYFILLS:
                 return
             raise MisuseError(
                 f"the {routine.form} {routine.name} is built in, and indexes may depend on it: "

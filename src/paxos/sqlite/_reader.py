@@ -13,7 +13,9 @@ from paxos.sqlite._context import Context
 from paxos.sqlite._current import run_as_current
 from paxos.sqlite._database import Database
 from paxos.sqlite._files import connect
-from paxos.sqlite._guard import READER, Guard, local_error, timeout_error
+from paxos.sqlite._guard import Guard
+from paxos.sqlite._owned_connection import READER
+from paxos.sqlite._failures import local_error, timeout_error
 from paxos.sqlite._sql import may_count_table
 from paxos.sqlite._timer import NativeTimer
 
@@ -32,18 +34,20 @@ class _Query(Call):
         self._left = seconds
         self._entered = 0.0
 
-    def __enter__(self) -> None:
-        super().__enter__()
-        if self._depth == 1:
-            self._entered = thread_time()
-        if self._left <= 0:
-            self.__exit__()
-            raise timeout_error(self._seconds)
+    def use[R](self, function: Callable[..., R], *arguments: object) -> R:
+        return Call.use(self, self._timed, function, arguments)
 
-    def __exit__(self, *_: object) -> None:
-        if self._depth == 1:
+    def _timed[R](self, function: Callable[..., R], arguments: tuple[object, ...]) -> R:
+        if self._left <= 0:
+            self._time_out()
+            self.guard.raise_hidden()
+        if self._depth > 1:  # one of the application's functions is the caller
+            return function(*arguments)
+        self._entered = thread_time()
+        try:
+            return function(*arguments)
+        finally:
             self._left -= thread_time() - self._entered
-        super().__exit__()
 
     def must_stop(self) -> bool:
         """Whether SQLite must interrupt the running statement."""
@@ -62,20 +66,19 @@ class _Query(Call):
 
     def execute(self, cursor: Cursor, sql: str, row: Row) -> None:
         guard = self.guard
-        with self:
-            text = guard.rewritten(sql, "")
-            # SQLite can count a whole table in one step, without calling the progress handler.
-            timer = NativeTimer(self._left, self._interrupt) if may_count_table(sql) else None
-            try:
-                guard.run_text(cursor.start, text, row, "")
-            finally:
-                if timer is not None:
-                    timer.stop()
+        text = guard.rewritten(sql, "")
+        # SQLite can count a whole table in one step, without calling the progress handler.
+        timer = NativeTimer(self._left, self._interrupt) if may_count_table(sql) else None
+        try:
+            guard.run_text(cursor.start, text, row, "")
+        finally:
+            if timer is not None:
+                timer.stop()
 
     def execute_many(self, cursor: Cursor, sql: str, rows: Iterable[Any]) -> None:
         del rows  # a write is refused, and `sqlite3` refuses anything else
-        with self:
-            self.guard.run_text(cursor.start_many, self.guard.rewritten(sql, ""), (), "")
+        guard = self.guard
+        self.use(lambda: guard.run_text(cursor.start_many, guard.rewritten(sql, ""), (), ""))
 
     def finish(self) -> None:
         """End the read transaction, and raise any error that the query has hidden."""

@@ -17,11 +17,13 @@ from paxos.sqlite._constraints import deferred_violation
 from paxos.sqlite._current import run_as_current
 from paxos.sqlite._database import Database
 from paxos.sqlite._functions import Form
-from paxos.sqlite._guard import COMMAND, MIGRATION, Guard, code_of, is_deterministic
+from paxos.sqlite._guard import Guard
+from paxos.sqlite._owned_connection import COMMAND, MIGRATION
+from paxos.sqlite._failures import CALLBACK_DEPTH, code_of, is_deterministic, use_stack
 from paxos.sqlite._inputs import LiveInputs, ReadInputs
 from paxos.sqlite._parameters import bound
 from paxos.sqlite._replay import MismatchError, count_of, replay, run_changes
-from paxos.sqlite._scripts import Batch, ScriptError, checksum_of
+from paxos.sqlite._scripts import Scripts, ScriptError, checksum_of
 from paxos.sqlite._sql import (
     SCHEMA_VERBS,
     changes_rows,
@@ -91,12 +93,11 @@ class Recording(Call):
     def run[R](self, method: Callable[[], R]) -> R:
         """Run the user's code, and leave no cursor or savepoint of it open. Then call `check`."""
         try:
-            with self:
-                self._begin()
+            self.use(self._begin)
             return run_as_current(Database(self), method)
         finally:
-            with suppress(MisuseError), self:  # unless it was revoked
-                self._finish()
+            with suppress(MisuseError):  # it was revoked
+                self.use(self._finish)
 
     def check(self, *, is_undone: bool = False) -> None:
         """Raise any error that undoes the command, although its code may have caught that.
@@ -106,7 +107,7 @@ class Recording(Call):
         guard = self.guard
         if not self.is_revoked:
             with guard.lock:
-                if guard.failure is not None:
+                if guard.failure is not None and not guard.is_closed:
                     raise guard.failure
                 if self._error is not None and not self.is_revoked:
                     raise self._error
@@ -117,9 +118,8 @@ class Recording(Call):
 
     def changes(self) -> bytes:
         """Return the statements so far for `replay`, or b"" if none of them can have written."""
-        if self._write is not None:
-            with self:
-                self._end_write()
+        if self._write is not None and not self._is_over:
+            self.use(self._end_write)
         return encode(self._kind, self._changes()) if self._has_written else b""
 
     @contextmanager
@@ -135,7 +135,8 @@ class Recording(Call):
             if not self.is_revoked and self._error is None:
                 run_changes(guard, self._changes())
             return
-        self._end_write()
+        with suppress(MisuseError):  # the guard has kept it, and raises it again
+            self._end_write()
         self._read_ahead()
         history = guard.use(history_of)
         state = guard.pause_call()
@@ -163,11 +164,11 @@ class Recording(Call):
         self.role = MIGRATION
         with guard.lock:
             try:
-                with self:
-                    try:
-                        self._migrate(first, scripts, is_new=is_new)
-                    finally:
-                        self._end()
+                try:
+                    self.use(partial(self._migrate, first, scripts, is_new=is_new))
+                finally:
+                    self._end()
+                    self.settle()
                 if self.is_revoked:
                     self.raise_ended()
             except BaseException as error:
@@ -180,11 +181,12 @@ class Recording(Call):
 
     def _migrate(self, first: int, scripts: Sequence[str], *, is_new: bool) -> None:
         guard = self.guard
-        guard.prepare()
-        batch = Batch(guard, first, scripts, Database(self), self._run_own)
+        guard.begin_call(self)
+        guard.functions.inputs = self._read_inputs
+        batch = Scripts(guard, first, scripts, Database(self), self._run_own)
         self._kind = Kind.MIGRATION_WITH_KEYS if batch.has_keys else Kind.MIGRATION_WITHOUT_KEYS
         guard.control("begin immediate")
-        self._begin()
+        guard.reset_history()
         # A later script may restore a parent.
         is_last = first + len(scripts) > guard.context.last_version
         batch.record(may_lose_rows=is_new, may_leave_orphans=is_new and not is_last)
@@ -211,8 +213,8 @@ class Recording(Call):
         guard = self.guard
         try:
             self.close_cursors()
-            guard.raise_hidden()
             self._end_write()
+            guard.raise_hidden()
             while self.savepoints:
                 self.cursor().execute(f"release {quoted(self.savepoints[0])}")
             self._tables = set(guard.written)
@@ -225,7 +227,7 @@ class Recording(Call):
 
     def _check_keys(self) -> None:
         guard = self.guard
-        if not guard.schema.has_deferred_keys:
+        if not guard.schema.has_deferred_keys and not guard.has_ever_changed_schema:
             return
         if can_probe_keys():
             is_violated = guard.use(lambda _: guard.deferred_keys.are_violated())
@@ -244,15 +246,12 @@ class Recording(Call):
     # What the cursors call.
 
     def execute(self, cursor: Cursor, sql: str, row: Row) -> None:
-        guard = self.guard
-        with self:
-            if not may_write(sql):
-                self._read(cursor.start, sql, row)
-                return
-            write = self._begin_write(sql)
-            self._run_rows(write, partial(self._run_once, cursor, write), [row])
-            self._end_write()
-            guard.check_rowids()
+        if not may_write(sql):
+            self._read(cursor.start, sql, row)
+            return
+        write = self._begin_write(sql)
+        self._run_rows(write, partial(self._run_once, cursor, write), [row])
+        self._end_write()
 
     def _run_once(self, cursor: Cursor, write: _Write, text: str, rows: Iterator[Row]) -> None:
         cursor.start(text, next(rows))
@@ -262,22 +261,26 @@ class Recording(Call):
         write.rowid = cursor.lastrowid
 
     def execute_many(self, cursor: Cursor, sql: str, rows: Iterable[Any]) -> None:
+        if not may_write(sql):  # `sqlite3` refuses it
+            self.use(self._read, cursor.start_many, sql, ())
+            return
         write = None
         total = 0
         for batch in _batches(sql, rows):  # this runs the user's code, which may use the database
-            with self:
-                if not may_write(sql):
-                    self._read(cursor.start_many, sql, batch)
-                    return
-                if write is None or write is not self._write:
-                    write = self._begin_write(sql)
-                self._run_rows(write, cursor.start_many, batch)
-                count = cursor.rowcount  # -1 for a statement that begins with WITH
-                write.rowcount = write.rowcount + count if count >= 0 else count
-                cursor.count = total = total + count if count >= 0 else count
-        with self:
-            self._end_write()
-            self.guard.check_rowids()
+            write = self.use(self._run_batch, cursor, sql, batch, write)
+            total = _sum(total, cursor.rowcount)
+            cursor.count = total
+        self.use(self._end_write)
+
+    def _run_batch(
+        self, cursor: Cursor, sql: str, batch: list[Row], write: _Write | None
+    ) -> _Write:
+        """Add the rows to the earlier ones in `write`, unless something has come between."""
+        if write is None or write is not self._write:
+            write = self._begin_write(sql)
+        self._run_rows(write, cursor.start_many, batch)
+        write.rowcount = _sum(write.rowcount, cursor.rowcount)
+        return write
 
     def _read(self, execute: Callable[[str, Any], object], sql: str, values: object) -> None:
         guard = self.guard
@@ -362,6 +365,7 @@ class Recording(Call):
             guard.refusal = error  # nobody knows how far it got
             return
         elif statement.rows or guard.compiles(write.text):
+            use_stack(2 * CALLBACK_DEPTH)  # or a function may have failed without a record of that
             statement.rows += rows
             statement.error = code_of(error) if rows else 0
         self._is_torn = False
@@ -382,8 +386,10 @@ class Recording(Call):
             write.inputs.finish()
             statement.text = self._texts.setdefault(write.text[1:], len(self._texts))
             self._statements.append(statement)
-            self._is_torn = False
         self._write = None
+        if statement.rows:
+            guard.check_rowids(write.text)
+        self._is_torn = False
 
     def _note_outcome(self, write: _Write) -> None:
         guard = self.guard
@@ -422,6 +428,11 @@ class Recording(Call):
             if (cursor := reference()) is not None:
                 with suppress(Exception):  # the guard has kept it, and raises it again
                     cursor.read_ahead()
+
+
+def _sum(total: int, rowcount: int) -> int:
+    """The `rowcount` of a statement that begins with WITH is -1."""
+    return total + rowcount if rowcount >= 0 else rowcount
 
 
 def _batches(sql: str, rows: Iterable[Any]) -> Iterator[list[Row]]:

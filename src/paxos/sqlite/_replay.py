@@ -9,7 +9,9 @@ from paxos.sqlite._call import execute_rows
 from paxos.sqlite._changes import Changes, Kind, Statement, decode
 from paxos.sqlite._connection_state import history_of, set_history
 from paxos.sqlite._functions import Form, Routine
-from paxos.sqlite._guard import READER, REPLAY, Guard, code_of, is_deterministic
+from paxos.sqlite._guard import Guard
+from paxos.sqlite._owned_connection import READER, REPLAY
+from paxos.sqlite._failures import code_of, is_deterministic, is_stale_index
 from paxos.sqlite._inputs import RecordedInputs
 from paxos.sqlite._parameters import adapts_plain_types, shielded
 from paxos.sqlite._sql import SCHEMA_VERBS, special_verb
@@ -92,7 +94,7 @@ def _run(guard: Guard, cursor: sqlite3.Cursor, text: str, statement: Statement) 
         return _compare_failure(guard, statement, error, is_last=not length_hint(remaining))
     if statement.count is not None:
         count = count_of(guard, total, rowcount)
-        if count != statement.count:
+        if count not in {statement.count, -1}:
             return f"it changes {count} rows instead of {statement.count}"
     if statement.rowid is not None:
         rowid = cursor.lastrowid if len(rows) == 1 else guard.use(history_of)[0]
@@ -116,8 +118,7 @@ def _compare_failure(
 ) -> str:
     if error is None:
         return "it succeeds instead of failing"
-    is_stale_index = getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_CORRUPT_VTAB
-    if not is_deterministic(error) and not is_stale_index:
+    if not is_deterministic(error) and not is_stale_index(error):
         guard.fail(error)
     if cause := guard.refusal or guard.functions.error:
         if isinstance(cause, MemoryError):

@@ -14,6 +14,9 @@ ATOMIC_SAVEPOINT: Final = "_paxos_atomic"
 
 _LOCAL_TABLES: Final = {
     *OWN_TABLES,
+    "_paxos_child",
+    "_paxos_history",
+    "_paxos_parent",
     "bytecode",
     "dbstat",
     "fts3tokenize",

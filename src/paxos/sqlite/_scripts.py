@@ -14,7 +14,9 @@ from typing import Final
 from paxos.errors import MisuseError
 from paxos.sqlite._children import ChildRows, check_parents
 from paxos.sqlite._database import Database
-from paxos.sqlite._guard import Guard, Role
+from paxos.sqlite._guard import Guard
+from paxos.sqlite._classic_guard import ClassicGuard
+from paxos.sqlite._owned_connection import Role
 from paxos.sqlite._schema import check_search_settings
 from paxos.sqlite._search import parse_search_table
 from paxos.sqlite._sql import folded, names_in, quoted, special_verb, statements_in, words_in
@@ -125,7 +127,7 @@ def _has_actions(sql: str) -> bool:
     )
 
 
-class Batch:
+class Scripts:
     """Migrations that run in one transaction. Their connection must be closed after its commit."""
 
     def __init__(
@@ -133,15 +135,15 @@ class Batch:
         guard: Guard,
         first: int,
         scripts: Sequence[str],
-        database: Database | None = None,
-        run_own: Callable[[str], object] | None = None,
+        database: Database,
+        run_own: Callable[[str], object],
     ) -> None:
         """Call this before the transaction begins. `first` is the version of the first script.
 
-        A recording passes its `database`, and a way to run and record the library's statements.
+        `run_own` runs a statement of the library that a replay needs too.
         """
         self._guard = guard
-        self._database = database or Database(guard)
+        self._database = database
         self._run_own = run_own
         self._scripts = dict(enumerate(scripts, start=first))
         # Without actions, the check at the end is equivalent, and can be far faster. But the first
@@ -154,7 +156,7 @@ class Batch:
     def record(self, *, may_lose_rows: bool, may_leave_orphans: bool) -> None:
         """Run the scripts for a recording, or raise `ScriptError`, after which it rolls back."""
         guard = self._guard
-        run_own = self._run_own or guard.execute
+        run_own = self._run_own
         run_own("pragma defer_foreign_keys = on")
         version = 0
         try:
@@ -170,9 +172,27 @@ class Batch:
         # This resets SQLite's count of violations, which a rebuild leaves too high.
         run_own("pragma defer_foreign_keys = off")
 
+    def _run_script(self, script: str, children: ChildRows | None) -> None:
+        guard = self._guard
+        statements = [it for it in statements_in(script) if not _is_skipped(it)]
+        run_statements(self._database, statements, children)
+        guard.inspect(partial(check_search_settings, schema=guard.schema))
+        self._changed.update(map(folded, guard.written))
+        for statement in statements:
+            self._changed.update(_relinked_by(statement))
+        _clean_up(guard, self._database, self._run_own)
+
+
+class Batch(Scripts):
+    """Migrations that every node runs by itself, as in the logs of 0.11.0."""
+
+    def __init__(self, guard: ClassicGuard, first: int, scripts: Sequence[str]) -> None:
+        super().__init__(guard, first, scripts, Database(guard), guard.execute)
+        self._classic_guard = guard
+
     def run(self, *, may_lose_rows: bool = False, may_leave_orphans: bool = False) -> None:
         """Run the scripts, or undo them and raise `ScriptError`."""
-        guard = self._guard
+        guard = self._classic_guard
         guard.execute("savepoint _paxos_migration")
         guard.execute("pragma defer_foreign_keys = on")
         version = 0
@@ -195,16 +215,6 @@ class Batch:
             # This resets SQLite's count of violations, which a rebuild leaves too high.
             guard.execute("pragma defer_foreign_keys = off")
             guard.execute("release _paxos_migration")
-
-    def _run_script(self, script: str, children: ChildRows | None) -> None:
-        guard = self._guard
-        statements = [it for it in statements_in(script) if not _is_skipped(it)]
-        run_statements(self._database, statements, children)
-        guard.inspect(partial(check_search_settings, schema=guard.schema))
-        self._changed.update(map(folded, guard.written))
-        for statement in statements:
-            self._changed.update(_relinked_by(statement))
-        _clean_up(guard, self._database, self._run_own or guard.execute)
 
 
 def _relinked_by(statement: str) -> list[str]:
@@ -239,7 +249,7 @@ def run_statements(
         children.check()
 
 
-def compile_script(guard: Guard, script: str) -> None:
+def compile_script(guard: ClassicGuard, script: str) -> None:
     """Run only the statements that change the schema, and let SQLite compile the others."""
     database = Database(guard)
     for statement in statements_in(script):

@@ -8,7 +8,8 @@ from typing import Final
 
 from paxos.sqlite._children import ChildRows
 from paxos.sqlite._database import Database
-from paxos.sqlite._guard import Guard, Role
+from paxos.sqlite._classic_guard import ClassicGuard
+from paxos.sqlite._owned_connection import Role
 from paxos.sqlite._lint import warnings_about
 from paxos.sqlite._scripts import Batch, ScriptError, batch_size, compile_script, run_statements
 from paxos.sqlite._sql import statements_in
@@ -21,7 +22,7 @@ SCHEMA_SECONDS: Final = 1.0
 _EARLIER_RULES: Final = "Pragmas, BEGIN, FTS5 and the clock need `serve_log` to get `with_objects`"
 
 
-def try_on_copy(guard: Guard, first: int, scripts: Sequence[str]) -> MigrationTrial:
+def try_on_copy(guard: ClassicGuard, first: int, scripts: Sequence[str]) -> MigrationTrial:
     """Run and commit scripts as an activation does."""
     before = guard.schema
     started = monotonic()
@@ -41,7 +42,7 @@ def try_on_copy(guard: Guard, first: int, scripts: Sequence[str]) -> MigrationTr
 
 
 def try_without_rows(
-    guard: Guard, definitions: Sequence[str], first: int, scripts: Sequence[str]
+    guard: ClassicGuard, definitions: Sequence[str], first: int, scripts: Sequence[str]
 ) -> str:
     """Give an empty database these definitions, and return why the scripts fail on it, or ""."""
     guard.execute("pragma foreign_keys = off")
@@ -53,7 +54,7 @@ def try_without_rows(
     return _first_failure(guard, Role.MIGRATION, first, steps, SCHEMA_SECONDS)
 
 
-def try_as_commands(guard: Guard, first: int, scripts: Sequence[str]) -> MigrationTrial:
+def try_as_commands(guard: ClassicGuard, first: int, scripts: Sequence[str]) -> MigrationTrial:
     """Run scripts as a log without the revised rules does."""
 
     def run(script: str) -> None:
@@ -71,7 +72,7 @@ def try_as_commands(guard: Guard, first: int, scripts: Sequence[str]) -> Migrati
 
 
 def _first_failure(
-    guard: Guard, role: Role, first: int, steps: Sequence[Callable[[], None]], seconds: float
+    guard: ClassicGuard, role: Role, first: int, steps: Sequence[Callable[[], None]], seconds: float
 ) -> str:
     deadline = monotonic() + seconds
     for version, step in enumerate(steps, start=first):
