@@ -43,7 +43,7 @@ class Call(ABC):
     def __init__(self, guard: Guard) -> None:
         self.guard = guard
         self.row_factory: RowFactory = None
-        self.cursors: set[ref[Cursor]] = set()
+        self.cursors: set[ref[CallCursor]] = set()
         """The cursors that are still in use. A `WeakSet` is several times slower."""
 
         self.savepoints: list[str] = []
@@ -60,7 +60,8 @@ class Call(ABC):
 
         This is no context manager, because an abandoned thread can get an exception at any line.
         """
-        if not self._is_over:  # or else the lock may be busy for long
+        was_over = self._is_over
+        if not was_over:  # or else the lock may be busy for long
             with self.guard.lock:
                 depth = self._depth
                 try:
@@ -109,7 +110,7 @@ class Call(ABC):
             self.close_cursors()
         self.guard.end_call()
 
-    def close_cursors(self, keep: Iterable[ref[Cursor]] = ()) -> None:
+    def close_cursors(self, keep: Iterable[ref[CallCursor]] = ()) -> None:
         """End the unfinished statements."""
         for reference in self.cursors.difference(keep):
             self.cursors.discard(reference)
@@ -122,11 +123,11 @@ class Call(ABC):
         """Return a new cursor."""
         return self.use(self._new_cursor)
 
-    def _new_cursor(self) -> Cursor:
+    def _new_cursor(self) -> CallCursor:
         if self.guard.failure is not None:
             self.guard.raise_hidden()
         # Only this method makes a connection drop its references to earlier cursors.
-        return self.guard.connection.cursor(partial(Cursor, self))
+        return self.guard.connection.cursor(partial(CallCursor, self))
 
     def define(self, routine: Routine, target: Callable[..., Any] | None, *, is_pure: bool) -> None:
         """Let the rest of this call use a function, an aggregate or a collation."""
@@ -148,15 +149,15 @@ class Call(ABC):
             execute(f"release {ATOMIC_SAVEPOINT}")
 
     @abstractmethod
-    def execute(self, cursor: Cursor, sql: str, row: Row) -> None:
+    def execute(self, cursor: CallCursor, sql: str, row: Row) -> None:
         """Run one statement, inside of `use`."""
 
     @abstractmethod
-    def execute_many(self, cursor: Cursor, sql: str, rows: Iterable[Any]) -> None:
+    def execute_many(self, cursor: CallCursor, sql: str, rows: Iterable[Any]) -> None:
         """Run one statement for each set of parameters, which are not `bound` yet."""
 
 
-class Cursor(sqlite3.Cursor):
+class CallCursor(sqlite3.Cursor):
     """A cursor that passes each step through its call, because any step can fail."""
 
     # The slot `row_factory` hides that of the base class, which would run with the lock.

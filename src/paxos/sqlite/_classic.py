@@ -13,10 +13,10 @@ from itertools import islice
 from typing import Any, NoReturn, Self
 from weakref import ref
 
-from paxos.sqlite._functions import Routine
-from paxos.sqlite._classic_guard import ClassicGuard
-from paxos.sqlite._owned_connection import READER, Role
 from paxos.sqlite._call import RowFactory
+from paxos.sqlite._classic_guard import ClassicGuard
+from paxos.sqlite._functions import Routine
+from paxos.sqlite._owned_connection import READER, Role
 from paxos.sqlite._rowids import MAX_ROWID, MAX_ROWID_REFUSED
 from paxos.sqlite._rules import ATOMIC_SAVEPOINT
 from paxos.sqlite._sql import special_verb, statements_in, uncached_if_blank

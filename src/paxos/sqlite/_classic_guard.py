@@ -260,9 +260,12 @@ class ClassicGuard(Guard):
     @override
     def _judge(self, error: sqlite3.Error | MemoryError) -> None:
         """Raise what an error stands for. Return if the user's code may handle it."""
-        if self.active is not None:
+        if self.active is None:
+            self._judge_classic(error)
+        else:
             super()._judge(error)
-            return
+
+    def _judge_classic(self, error: sqlite3.Error | MemoryError) -> None:
         if self._had_transaction and not self.connection.in_transaction:
             self.fail(error)
         code = code_of(error)

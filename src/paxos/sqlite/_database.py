@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager
 from typing import Any, Final, Self
 
 from paxos.sqlite._call import Call, RowFactory
 from paxos.sqlite._classic import ClassicCalls
+from paxos.sqlite._classic_guard import ClassicGuard
 from paxos.sqlite._context import Context
 from paxos.sqlite._functions import Form, Routine
-from paxos.sqlite._classic_guard import ClassicGuard
 from paxos.sqlite._owned_connection import READER, Parameters
 from paxos.sqlite._schema import Schema
 
@@ -33,7 +33,10 @@ class Database:
 
     @property
     def owner(self) -> Context:
-        """Identifies the machine, for the library."""
+        """Identifies the machine.
+
+        :meta private:
+        """
         return self._call.guard.context
 
     @property
@@ -83,7 +86,10 @@ class Database:
         self.execute(f"release {_BLOCK}")
 
     def savepoint(self) -> AbstractContextManager[None]:
-        """Like `with self.db:` in a command, but an exception also closes the block's cursors."""
+        """Like `with self.db:` in a command, but an exception also closes the block's cursors.
+
+        :meta private:
+        """
         return self._call.savepoint()
 
     def execute(self, sql: str, parameters: Parameters = (), /) -> sqlite3.Cursor:

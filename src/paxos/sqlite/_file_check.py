@@ -11,8 +11,8 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Final
 
-from paxos.sqlite._fork_delay import ForkDelay
 from paxos.sqlite._failures import is_damage
+from paxos.sqlite._fork_delay import ForkDelay
 from paxos.sqlite._sql import quoted
 from paxos.sqlite._timer import NativeTimer
 from paxos.state_machine._errors import MachineError

@@ -26,12 +26,9 @@ from paxos.sqlite._context import Context
 from paxos.sqlite._failures import (
     code_of,
     execute_unmasked,
-    is_busy,
-    is_damage,
     is_deterministic,
     is_disk_error,
     is_unreadable,
-    local_error,
 )
 from paxos.sqlite._functions import Functions, Routines
 from paxos.sqlite._inputs import Inputs
@@ -60,8 +57,6 @@ from paxos.state_machine._errors import CommandError
 
 if TYPE_CHECKING:
     from paxos.sqlite._call import Call
-
-__all__ = ["COMMAND", "Guard", "Role", "is_busy", "is_damage", "local_error"]
 
 MAX_STATEMENTS: Final = 1024
 """For how many statements a guard remembers, between two commands, which tables they write."""

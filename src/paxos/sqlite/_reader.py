@@ -3,19 +3,21 @@
 import sqlite3
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
+from math import inf
 from pathlib import Path
 from time import thread_time
 from typing import Any, Final
 
-from paxos.sqlite._call import Call, Cursor
+from paxos.sqlite._call import Call, CallCursor
 from paxos.sqlite._changes import Row
 from paxos.sqlite._context import Context
 from paxos.sqlite._current import run_as_current
 from paxos.sqlite._database import Database
+from paxos.sqlite._failures import local_error, timeout_error
 from paxos.sqlite._files import connect
 from paxos.sqlite._guard import Guard
 from paxos.sqlite._owned_connection import READER
-from paxos.sqlite._failures import local_error, timeout_error
 from paxos.sqlite._sql import may_count_table
 from paxos.sqlite._timer import NativeTimer
 
@@ -35,7 +37,7 @@ class _Query(Call):
         self._entered = 0.0
 
     def use[R](self, function: Callable[..., R], *arguments: object) -> R:
-        return Call.use(self, self._timed, function, arguments)
+        return Call.use(self, partial(self._timed, function, arguments))
 
     def _timed[R](self, function: Callable[..., R], arguments: tuple[object, ...]) -> R:
         if self._left <= 0:
@@ -64,7 +66,7 @@ class _Query(Call):
         self._time_out()
         self.guard.connection.interrupt()
 
-    def execute(self, cursor: Cursor, sql: str, row: Row) -> None:
+    def execute(self, cursor: CallCursor, sql: str, row: Row) -> None:
         guard = self.guard
         text = guard.rewritten(sql, "")
         # SQLite can count a whole table in one step, without calling the progress handler.
@@ -75,7 +77,7 @@ class _Query(Call):
             if timer is not None:
                 timer.stop()
 
-    def execute_many(self, cursor: Cursor, sql: str, rows: Iterable[Any]) -> None:
+    def execute_many(self, cursor: CallCursor, sql: str, rows: Iterable[Any]) -> None:
         del rows  # a write is refused, and `sqlite3` refuses anything else
         guard = self.guard
         self.use(lambda: guard.run_text(cursor.start_many, guard.rewritten(sql, ""), (), ""))
@@ -132,6 +134,12 @@ class Reader:
                 self._query = None
                 if self._is_closed:
                     self.close()
+
+    def direct(self) -> Database:
+        """Return a database without a transaction or a time limit. Do not mix this with `read`."""
+        query = self._query = self._query or _Query(self._guard, inf)
+        query.use(self._guard.begin_call, query)
+        return Database(query)
 
     def revoke(self) -> None:
         """End the running query from any thread. The reader cannot be used again."""

@@ -5,8 +5,7 @@ from pathlib import Path
 
 from paxos.sqlite._context import Context
 from paxos.sqlite._database import Database
-from paxos.sqlite._files import connect
-from paxos.sqlite._guard import Guard, is_damage
+from paxos.sqlite._failures import is_damage
 from paxos.sqlite._reader import Reader
 from paxos.state_machine._errors import MachineError
 
@@ -22,7 +21,7 @@ class Readers:
         self._context = context
         self._idle: list[Reader] = []
         self._all: set[Reader] = set()
-        self._direct: Guard | None = None
+        self._direct: Reader | None = None
         self._is_closed = False
 
     def read[R](self, query: Callable[[], R], seconds: float) -> R:
@@ -66,10 +65,8 @@ class Readers:
         """Return a database for the application's own thread, outside of any query."""
         if self._direct is None:
             self._require_files()
-            connection = connect(self._path, "ro")
-            self._direct = Guard(connection, self._path, self._context, is_read_only=True)
-        self._direct.forget_schema()
-        return Database(self._direct)
+            self._direct = Reader(self._path, self._context)
+        return self._direct.direct()
 
     def retire(self) -> None:
         """Close the connections, each as soon as its query has ended."""

@@ -9,21 +9,21 @@ from operator import length_hint
 from typing import Any, Final
 
 from paxos.errors import MisuseError
-from paxos.sqlite._call import Call, Cursor
+from paxos.sqlite._call import Call, CallCursor
 from paxos.sqlite._changes import Changes, Kind, Row, Statement, encode, is_migration
 from paxos.sqlite._children import check_parents
 from paxos.sqlite._connection_state import can_probe_keys, history_of, set_history
 from paxos.sqlite._constraints import deferred_violation
 from paxos.sqlite._current import run_as_current
 from paxos.sqlite._database import Database
+from paxos.sqlite._failures import CALLBACK_DEPTH, code_of, is_deterministic, use_stack
 from paxos.sqlite._functions import Form
 from paxos.sqlite._guard import Guard
-from paxos.sqlite._owned_connection import COMMAND, MIGRATION
-from paxos.sqlite._failures import CALLBACK_DEPTH, code_of, is_deterministic, use_stack
 from paxos.sqlite._inputs import LiveInputs, ReadInputs
+from paxos.sqlite._owned_connection import COMMAND, MIGRATION
 from paxos.sqlite._parameters import bound
 from paxos.sqlite._replay import MismatchError, count_of, replay, run_changes
-from paxos.sqlite._scripts import Scripts, ScriptError, checksum_of
+from paxos.sqlite._scripts import ScriptError, Scripts, checksum_of
 from paxos.sqlite._sql import (
     SCHEMA_VERBS,
     changes_rows,
@@ -245,7 +245,7 @@ class Recording(Call):
 
     # What the cursors call.
 
-    def execute(self, cursor: Cursor, sql: str, row: Row) -> None:
+    def execute(self, cursor: CallCursor, sql: str, row: Row) -> None:
         if not may_write(sql):
             self._read(cursor.start, sql, row)
             return
@@ -253,14 +253,14 @@ class Recording(Call):
         self._run_rows(write, partial(self._run_once, cursor, write), [row])
         self._end_write()
 
-    def _run_once(self, cursor: Cursor, write: _Write, text: str, rows: Iterator[Row]) -> None:
+    def _run_once(self, cursor: CallCursor, write: _Write, text: str, rows: Iterator[Row]) -> None:
         cursor.start(text, next(rows))
         if cursor.description:  # the outcome of RETURNING is known only after its last row
             cursor.rest = iter(sqlite3.Cursor.fetchall(cursor))
         write.rowcount = cursor.rowcount
         write.rowid = cursor.lastrowid
 
-    def execute_many(self, cursor: Cursor, sql: str, rows: Iterable[Any]) -> None:
+    def execute_many(self, cursor: CallCursor, sql: str, rows: Iterable[Any]) -> None:
         if not may_write(sql):  # `sqlite3` refuses it
             self.use(self._read, cursor.start_many, sql, ())
             return
@@ -273,7 +273,7 @@ class Recording(Call):
         self.use(self._end_write)
 
     def _run_batch(
-        self, cursor: Cursor, sql: str, batch: list[Row], write: _Write | None
+        self, cursor: CallCursor, sql: str, batch: list[Row], write: _Write | None
     ) -> _Write:
         """Add the rows to the earlier ones in `write`, unless something has come between."""
         if write is None or write is not self._write:

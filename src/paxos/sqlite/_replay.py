@@ -8,11 +8,11 @@ from paxos.errors import FaultError
 from paxos.sqlite._call import execute_rows
 from paxos.sqlite._changes import Changes, Kind, Statement, decode
 from paxos.sqlite._connection_state import history_of, set_history
+from paxos.sqlite._failures import code_of, is_deterministic, is_stale_index
 from paxos.sqlite._functions import Form, Routine
 from paxos.sqlite._guard import Guard
-from paxos.sqlite._owned_connection import READER, REPLAY
-from paxos.sqlite._failures import code_of, is_deterministic, is_stale_index
 from paxos.sqlite._inputs import RecordedInputs
+from paxos.sqlite._owned_connection import READER, REPLAY
 from paxos.sqlite._parameters import adapts_plain_types, shielded
 from paxos.sqlite._sql import SCHEMA_VERBS, special_verb
 

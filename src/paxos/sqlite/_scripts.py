@@ -13,9 +13,9 @@ from typing import Final
 
 from paxos.errors import MisuseError
 from paxos.sqlite._children import ChildRows, check_parents
+from paxos.sqlite._classic_guard import ClassicGuard
 from paxos.sqlite._database import Database
 from paxos.sqlite._guard import Guard
-from paxos.sqlite._classic_guard import ClassicGuard
 from paxos.sqlite._owned_connection import Role
 from paxos.sqlite._schema import check_search_settings
 from paxos.sqlite._search import parse_search_table

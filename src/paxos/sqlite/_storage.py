@@ -21,6 +21,7 @@ from paxos.sqlite._constraints import violation_in
 from paxos.sqlite._context import Context
 from paxos.sqlite._current import current
 from paxos.sqlite._database import Database
+from paxos.sqlite._failures import is_busy, is_damage, local_error
 from paxos.sqlite._file_check import FileCheck
 from paxos.sqlite._files import (
     CREATE_COUNTERS,
@@ -32,8 +33,8 @@ from paxos.sqlite._files import (
     sync_file,
 )
 from paxos.sqlite._fork_delay import ForkDelay, delaying_forks_in
-from paxos.sqlite._guard import COMMAND, Role, is_busy, is_damage, local_error
 from paxos.sqlite._lint import warnings_about
+from paxos.sqlite._owned_connection import COMMAND, Role
 from paxos.sqlite._readers import Readers
 from paxos.sqlite._recording import Recording
 from paxos.sqlite._rescue import OpenFiles

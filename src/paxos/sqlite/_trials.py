@@ -7,10 +7,10 @@ from time import monotonic
 from typing import Final
 
 from paxos.sqlite._children import ChildRows
-from paxos.sqlite._database import Database
 from paxos.sqlite._classic_guard import ClassicGuard
-from paxos.sqlite._owned_connection import Role
+from paxos.sqlite._database import Database
 from paxos.sqlite._lint import warnings_about
+from paxos.sqlite._owned_connection import Role
 from paxos.sqlite._scripts import Batch, ScriptError, batch_size, compile_script, run_statements
 from paxos.sqlite._sql import statements_in
 from paxos.state_machine._disk.scripted import MigrationTrial
