@@ -16,7 +16,7 @@ from weakref import ref
 import pytest
 
 from paxos import MisuseError
-from paxos.sqlite import _guard
+from paxos.sqlite import _classic_guard, _guard
 from paxos.sqlite._clock import at_time, reads_clock
 from paxos.sqlite._rules import why_refuse_call
 from paxos.state_machine import CommandError, MachineError
@@ -56,9 +56,9 @@ def test_the_clock_is_the_logs_in_statements_defaults_triggers_and_migrations(cl
     assert solo.rows("select x from t") == [(value,)] * 4
 
 
-def test_the_first_migration_has_no_clock():
+def test_the_first_migration_of_an_old_log_has_no_clock():
     with pytest.raises(MachineError, match="CURRENT_DATE is refused"):
-        app("create table t as select current_date")().read("select 1")
+        Solo("create table t as select current_date").run("select 1")
 
 
 def test_the_commands_of_a_plain_instance_have_the_clock_of_its_queries():
@@ -452,7 +452,7 @@ def test_a_full_disk_is_not_taken_for_a_lack_of_ids(other_id):
 )
 @pytest.mark.parametrize("remembered", [0, 100])
 def test_the_largest_rowid_is_found_behind_a_cached_statement(link, remembered, monkeypatch):
-    monkeypatch.setattr(_guard, "MAX_STATEMENTS", remembered)
+    monkeypatch.setattr(_classic_guard, "MAX_STATEMENTS", remembered)
     solo = Solo(TABLE)
     solo.do(lambda db: db.execute("update t set x = ?", [1]))
     solo.run(f"{link} insert into c values (1)")
@@ -575,7 +575,7 @@ def test_a_long_query_uses_the_builtin_date_functions_and_sees_all_commands(sour
         f"{NUMBERS} insert into t select 2452162 + i from n; insert into generated select * from t"
     )
     calls = []
-    monkeypatch.setattr(_guard, "why_refuse_call", lambda name, *_, **__: calls.append(name))
+    monkeypatch.setattr(_classic_guard, "why_refuse_call", lambda name, *_, **__: calls.append(name))
     assert solo.look(count) == "((2000,), 3)"
     assert len(calls) < 1000
 
@@ -621,7 +621,7 @@ def test_the_timer_of_a_count_also_interrupts_a_later_statement_with_a_date(monk
         return SimpleNamespace(stop=running.clear)
 
     running = []
-    monkeypatch.setattr(_guard, "NativeTimer", start_timer)
+    monkeypatch.setattr(_classic_guard, "NativeTimer", start_timer)
     with pytest.raises(CommandError, match="took more than"):
         Solo(TABLE).look(expire)
 
@@ -639,8 +639,8 @@ def test_the_time_limit_of_a_query_does_not_interrupt_its_commit(tmp_path, monke
             clock.monotonic = lambda: 1000
 
     clock = SimpleNamespace(monotonic=lambda: 0)
-    monkeypatch.setattr(_guard, "time", clock)
-    monkeypatch.setattr(_guard, "CLOCK_STEPS", 1)
+    monkeypatch.setattr(_classic_guard, "time", clock)
+    monkeypatch.setattr(_classic_guard, "CLOCK_STEPS", 1)
     solo = Solo(TABLE, directory=tmp_path)
     solo.run("update t set x = 1")
     solo.guard.connection.set_trace_callback(stall)
@@ -685,7 +685,7 @@ def test_a_query_keeps_its_time_limit_after_a_short_statement_with_a_date(monkey
         db.execute(f"{NUMBERS} select wait(), (select max(i) from n)")
 
     now = [0]
-    monkeypatch.setattr(_guard, "time", SimpleNamespace(monotonic=lambda: now[-1]))
+    monkeypatch.setattr(_classic_guard, "time", SimpleNamespace(monotonic=lambda: now[-1]))
     solo = Solo(TABLE)
     solo.run("delete from t")
     with pytest.raises(CommandError, match="took more than"):

@@ -87,7 +87,7 @@ def copy_of(replica):
 
 
 def raw_connection(replica):
-    return receipts_of(replica.machine).storage._guard
+    return receipts_of(replica.machine).storage.guard
 
 
 @pytest.fixture
@@ -303,7 +303,7 @@ def test_a_slow_query_fails_and_leaves_uncommitted_commands_alone():
 @pytest.mark.parametrize("count", ["select count(*) from t", "select COUNT ( ) from t"])
 def test_a_count_of_a_whole_table_is_interrupted_at_the_time_limit(replica, monkeypatch, count):
     timer = Mock()
-    monkeypatch.setattr("paxos.sqlite._guard.NativeTimer", timer)
+    monkeypatch.setattr("paxos.sqlite._classic_guard.NativeTimer", timer)
 
     def expire():
         for (_, callback), _ in timer.call_args_list:

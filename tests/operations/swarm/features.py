@@ -110,7 +110,7 @@ THRESHOLDS = {
     },
     "small_steps": {
         "state_machine._inspection.checksums.STEP_BYTES": 50,
-        "sqlite._guard.BRIEF_STEPS": 50,
+        "sqlite._classic_guard.BRIEF_STEPS": 50,
     },
     "small_headroom": {
         "_engine.capacity.headroom.SMALL_STATE": 10,

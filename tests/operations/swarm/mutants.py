@@ -31,8 +31,8 @@ from paxos.runtime._monitors.slow_queries import SlowQueries
 from paxos.runtime._net.outbound import Link
 from paxos.runtime._sockets import dial
 from paxos.runtime._try_deploy import trial_verdict
-from paxos.sqlite import _files, _guard, _lint, _rows, _storage
-from paxos.sqlite._guard import Guard
+from paxos.sqlite import _classic_guard, _files, _lint, _rows, _storage
+from paxos.sqlite._classic_guard import ClassicGuard
 from paxos.state_machine._disk.receipts import Receipts
 from paxos.state_machine._evaluation.evaluator import Evaluator
 from paxos.state_machine._inspection import checksums as _checksums
@@ -277,7 +277,9 @@ def ignores_slow_queries():
 
 @mutant("ask_endless_sql sqlite one_node", "missed refusal")
 def has_no_limit_for_sql():
-    return patch.object(Guard, "run_limited", lambda guard, role, call, _: guard.run(role, call))
+    return patch.object(
+        ClassicGuard, "run_limited", lambda guard, role, call, _: guard.run(role, call)
+    )
 
 
 @mutant("update_on_read_only_root sqlite one_node", "unable to open")
@@ -311,7 +313,7 @@ def hides_inactive_version():
 
 @mutant("use_refused_sql sqlite objects one_node", "missed refusal")
 def allows_random():
-    return _without(_guard, "why_refuse_call")
+    return _without(_classic_guard, "why_refuse_call")
 
 
 @mutant("add_refused_default sqlite idioms one_node", "a node logs")
