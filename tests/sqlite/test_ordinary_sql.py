@@ -575,7 +575,9 @@ def test_a_long_query_uses_the_builtin_date_functions_and_sees_all_commands(sour
         f"{NUMBERS} insert into t select 2452162 + i from n; insert into generated select * from t"
     )
     calls = []
-    monkeypatch.setattr(_classic_guard, "why_refuse_call", lambda name, *_, **__: calls.append(name))
+    monkeypatch.setattr(
+        _classic_guard, "why_refuse_call", lambda name, *_, **__: calls.append(name)
+    )
     assert solo.look(count) == "((2000,), 3)"
     assert len(calls) < 1000
 

@@ -26,6 +26,7 @@ from paxos.sqlite._context import Context
 from paxos.sqlite._failures import (
     code_of,
     execute_unmasked,
+    is_denial,
     is_deterministic,
     is_disk_error,
     is_unreadable,
@@ -75,6 +76,8 @@ _SELECT_DEFINITIONS: Final = """
 RESET_HISTORY: Final = "replace into _paxos_receipts values (0, null)"
 
 _MISSING_NAME: Final = re.compile(r"no such (table|column)|has no column named")
+
+_STOPPED: Final = {sqlite3.SQLITE_AUTH, sqlite3.SQLITE_INTERRUPT}
 
 _WRITES: Final = {sqlite3.SQLITE_DELETE, sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE}
 
@@ -495,7 +498,9 @@ class Guard(OwnedConnection):
     @override
     def fail(self, error: BaseException) -> NoReturn:
         call = self.active
-        if call is None or code_of(error) != sqlite3.SQLITE_INTERRUPT:
+        # An exception in a callback, as an abandoned thread gets one, also fails a statement.
+        is_stopped = code_of(error) in _STOPPED or is_denial(error)
+        if call is None or not is_stopped:
             super().fail(error)
         if call.is_revoked:
             call.raise_ended()

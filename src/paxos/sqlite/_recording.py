@@ -85,7 +85,7 @@ class Recording(Call):
 
         self._last_rowid: int | None = 0
         self._error: BaseException | None = None
-        self._tables = set[str]()
+        self._violation: sqlite3.IntegrityError | None = None
         self._read_inputs = ReadInputs(Statement(0, []), self._now, seed, -1)
 
     # What the owner of the transaction calls.
@@ -105,16 +105,14 @@ class Recording(Call):
         Unless the caller undoes the command anyway, that includes a deferred foreign key.
         """
         guard = self.guard
-        if not self.is_revoked:
-            with guard.lock:
-                if guard.failure is not None and not guard.is_closed:
-                    raise guard.failure
-                if self._error is not None and not self.is_revoked:
-                    raise self._error
-                if self._tables and not is_undone and not self.is_revoked:
-                    self._check_keys()
         if self.is_revoked:
             self.raise_ended()
+        if guard.failure is not None and not guard.is_closed:
+            raise guard.failure
+        if self._error is not None:
+            raise self._error
+        if self._violation is not None and not is_undone:
+            raise self._violation
 
     def changes(self) -> bytes:
         """Return the statements so far for `replay`, or b"" if none of them can have written."""
@@ -217,28 +215,24 @@ class Recording(Call):
             guard.raise_hidden()
             while self.savepoints:
                 self.cursor().execute(f"release {quoted(self.savepoints[0])}")
-            self._tables = set(guard.written)
             if guard.has_search or guard.has_changed_schema:
                 guard.check_written()
+            if guard.written and self._has_orphans():
+                self._violation = deferred_violation(guard.written, guard.schema)
         except Exception as error:  # noqa: BLE001 - `check` raises it
             self._error = error
         finally:
             self._end()
 
-    def _check_keys(self) -> None:
+    def _has_orphans(self) -> bool:
+        """Whether a commit would fail on a deferred foreign key."""
         guard = self.guard
-        if not guard.schema.has_deferred_keys and not guard.has_ever_changed_schema:
-            return
+        if not guard.schema.has_deferred_keys and not guard.has_changed_schema:
+            return False
         if can_probe_keys():
-            is_violated = guard.use(lambda _: guard.deferred_keys.are_violated())
-        else:
-            is_violated = guard.use(self._has_orphans)
-        if is_violated:
-            raise deferred_violation(self._tables, guard.schema)
-
-    def _has_orphans(self, connection: sqlite3.Connection) -> bool:
+            return guard.use(lambda _: guard.deferred_keys.are_violated())
         try:
-            check_parents(connection, set(map(folded, self._tables)))
+            guard.use(partial(check_parents, changed=set(map(folded, guard.written))))
         except MisuseError:
             return True
         return False

@@ -91,10 +91,11 @@ class Schema:
         names = [folded(table)]
         for name in names:  # it grows meanwhile
             for _, _, owner, sql in self.definitions:
-                words = [*map(unquoted, words_in(sql))]
-                found = {folded(owner)} if name in words else set[str]()
-                if folded(owner) == name:  # the actions of its foreign keys write it
-                    found.update(it for word, it in pairwise(words) if word == "references")
+                pairs = [*pairwise(map(unquoted, words_in(sql)))]
+                parents = {it for word, it in pairs if word == "references"}
+                found = parents if folded(owner) == name else set[str]()  # by their actions
+                if any(it == name and word != "references" for word, it in pairs):
+                    found.add(folded(owner))
                 names += sorted(found.difference(names))
         return set(names)
 
