@@ -200,7 +200,7 @@ class Dict(SharedObject, Generic[K, V]):
             await self._set_in_steps(key, value, holding, lifetime)
             return
         data = self._value.encode(value)
-        stored_key = self._coders[0].encode(key, to_store=True, is_key=True)
+        stored_key = self._key.encode(key, is_key=True)
         put = Objects.put.call(self._name, self.kind, stored_key, data)
         await self._cluster.overwrite(put, holding, [(self._name, stored_key)], removes=False)
 

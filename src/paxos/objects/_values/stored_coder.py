@@ -10,7 +10,7 @@ from paxos.codec._decision import UNREADABLE
 from paxos.errors import MisuseError
 from paxos.objects._values.decode_reasons import reason_of
 from paxos.objects._values.layouts import OPAQUE, Difference, LayoutBuilder, name_of
-from paxos.objects._values.limits import MAX_DEPTH, check_stored
+from paxos.objects._values.limits import check_stored
 from paxos.state_machine._errors import shown
 from paxos.state_machine._values.serializers import Coder, encode_in_order
 
@@ -19,8 +19,6 @@ T = TypeVar("T")
 
 class StoredCoder(Coder[T]):
     """A coder that follows `StoredAs`, and never reads a default in place of a renamed field."""
-
-    _unchecked_bytes = MAX_DEPTH  # each level takes at least a byte
 
     def __init__(self, annotation: Any) -> None:
         """Inspect the type. Raises `MisuseError` if it is not supported."""

@@ -7,7 +7,6 @@ from dataclasses import fields, is_dataclass
 from datetime import timedelta
 from functools import lru_cache
 from inspect import isfunction
-from math import inf
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 import msgspec
@@ -43,6 +42,9 @@ from paxos.state_machine._values.round_trip import AlteredError, check_round_tri
 T = TypeVar("T")
 Timeout: TypeAlias = float | timedelta | None
 
+UNCHECKED_BYTES: Final = 1000
+"""Data of this size cannot exceed a limit, even if each byte opens a container."""
+
 _SETS: Final = (inspect.SetType, inspect.FrozenSetType)
 _EXACT: Final = (
     inspect.StrType,
@@ -65,9 +67,6 @@ _encode_in_order = msgspec.msgpack.Encoder(order="deterministic", enc_hook=to_en
 
 class Coder(Generic[T]):
     """Encodes and decodes values of one type."""
-
-    _unchecked_bytes: float = inf
-    """Longer data goes through `_check_limits` before it is stored."""
 
     def __init__(self, annotation: Any) -> None:
         """Inspect the type. Raises `MisuseError` if msgspec does not support it."""
@@ -111,9 +110,11 @@ class Coder(Generic[T]):
         try:
             if type(value) is self._verbatim_type:
                 data = _encode_in_order(value)
+                if len(data) <= UNCHECKED_BYTES:  # as for most keys and values
+                    return data
             else:
                 data = self._encode_checked(value, to_store=to_store, is_key=is_key)
-            if len(data) > self._unchecked_bytes and to_store:
+            if to_store and len(data) > UNCHECKED_BYTES:
                 self._check_limits(data, is_key=is_key)
         except AlteredError as error:
             raise MisuseError(f"cannot store this as {self.kind}: {error}") from None
