@@ -465,6 +465,8 @@ def test_the_check_of_foreign_keys_does_not_grow_with_the_tables(pair):
         (f"insert into t(rowid) values ({MAX}), (null); delete from t", "rowid"),
         (f"insert into t values (1); update t set rowid = {MAX}; delete from t", "rowid"),
         (f"insert or fail into t(rowid, x) values ({MAX}, 1), (null, 1); delete from t", "rowid"),
+        (f"insert into parent(id) values (1); update parent set ID = {MAX}", "rowid"),
+        (f"insert into t(rowid) values ({MAX}); delete from t", "rowid"),
         (f"insert into parent(id) values ({MAX}), (null)", "run out of IDs"),
         ("create index i on t(date(x)); insert into t values (date('2001-01-01', 'utc'))", "utc"),
         ("create index i on t(date(x)); insert into t values (lower('NOW'))", "'now'"),

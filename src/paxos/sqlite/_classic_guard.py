@@ -305,7 +305,7 @@ class ClassicGuard(Guard):
     def _has_run_out_of_ids(self) -> bool:
         """Whether that explains `SQLITE_FULL`. If the disk may be full too, it does not."""
         with suppress(sqlite3.Error):
-            if self._has_seen_large_id or self.rowids.may_be_exhausted(self._targets):
+            if self._has_seen_large_id or self.rowids.may_be_exhausted(self._targets.tables):
                 return self._has_ample_space()
         return False
 

@@ -42,7 +42,7 @@ from paxos.sqlite._owned_connection import (
     OwnedConnection,
     Role,
 )
-from paxos.sqlite._rowids import EXHAUSTED, MAX_ROWID_REFUSED, Rowids
+from paxos.sqlite._rowids import EXHAUSTED, MAX_ROWID_REFUSED, Rowids, Targets
 from paxos.sqlite._rules import (
     CHECKED_FUNCTIONS,
     DATE_FUNCTIONS,
@@ -140,10 +140,13 @@ class Guard(OwnedConnection):
         self._schema: Schema | None = None
         self._schema_version = 0
         self._rowids: Rowids | None = None
-        self._targets_of: dict[str, set[str]] = {}
-        """The tables that each statement can write. SQLite tells them only when it compiles it."""
+        self._targets_of: dict[str, Targets] = {}
+        """SQLite tells them only when it compiles a statement."""
 
-        self._targets = set[str]()
+        self._texts: dict[tuple[Role, str], str] = {}
+        """What `rewritten` has returned for this schema."""
+
+        self._targets = Targets()
         self._is_indexing = False
         self._is_probing = False
         """These describe the running statement. In a probe, the authorizer sees no SQL of FTS5."""
@@ -198,6 +201,7 @@ class Guard(OwnedConnection):
         self._schema = None
         self._rowids = None
         self._targets_of.clear()
+        self._texts.clear()
         if self.failure is None:
             self.connection.set_authorizer(self._authorize)  # so that SQLite compiles them again
 
@@ -300,8 +304,12 @@ class Guard(OwnedConnection):
 
     def check_rowids(self, text: str) -> None:
         """Refuse a write that has used `MAX_ROWID`, before a later one can delete that row."""
-        tables = self._targets_of.get(text)
-        if tables and self._has_maximum(tables):
+        targets = self._targets_of.get(text)
+        if targets is None:  # it has changed the schema, so `check_written` reads all tables
+            return
+        if targets.with_new_rowids is None:
+            targets.with_new_rowids = self.use(lambda _: self.rowids.changed_by(targets))
+        if targets.with_new_rowids and self._has_maximum(targets.with_new_rowids):
             self.refuse(MAX_ROWID_REFUSED)
 
     def check_written(self) -> None:
@@ -332,8 +340,14 @@ class Guard(OwnedConnection):
 
     def rewritten(self, sql: str, verb: str) -> str:
         """Return the text that runs in place of the user's statement. See `special_verb`."""
-        text = confined(self.role + sql, is_revised=True, may_defer=True)
-        return self._finish_text(text, verb)
+        key = (self.role, sql)
+        text = self._texts.get(key)
+        if text is None:
+            text = confined(self.role + sql, is_revised=True, may_defer=True)
+            text = self._finish_text(text, verb)
+            if len(self._texts) < MAX_STATEMENTS and names_in(sql):  # see `uncached_if_blank`
+                self._texts[key] = text
+        return text
 
     def _finish_text(self, text: str, verb: str, *, has_clock: bool = True) -> str:
         schema = self.schema
@@ -373,17 +387,17 @@ class Guard(OwnedConnection):
     def _write(self, execute: Callable[[str, Any], object], text: str, values: Any) -> None:
         outer_targets = self._targets  # the rows of `executemany` may come from other statements
         is_new = text not in self._targets_of
-        self._targets = set[str]() if is_new else self._targets_of[text]
+        self._targets = Targets() if is_new else self._targets_of[text]
         try:
             if is_new:
                 self._check_searches(text)
                 self._targets_of[text] = self._targets
             self.call(execute_unmasked, execute, text, values)
         except sqlite3.IntegrityError as error:
-            record_violation(error, text, self._targets, self.schema)
+            record_violation(error, text, self._targets.tables, self.schema)
             raise
         finally:
-            self.written |= self._targets
+            self.written |= self._targets.tables
             self._targets = outer_targets
 
     def _check_searches(self, text: str) -> None:
@@ -478,7 +492,7 @@ class Guard(OwnedConnection):
         if self._is_read_only or (is_deterministic(error) and self.connection.in_transaction):
             self._mention_migrations(error)
             return
-        if code == sqlite3.SQLITE_FULL and self.rowids.counts_any(self._targets):
+        if code == sqlite3.SQLITE_FULL and self.rowids.counts_any(self._targets.tables):
             self.refuse(EXHAUSTED)
         self.refusal = error
 
@@ -531,7 +545,9 @@ class Guard(OwnedConnection):
             return sqlite3.SQLITE_OK
         may_write = self.role is not READER
         if may_write and action in _WRITES:
-            self._targets.add(str(first))
+            self._targets.tables.add(str(first))
+            if action != sqlite3.SQLITE_DELETE:
+                self._targets.columns.add((str(first), second))
         reason = why_refuse_action(action, first, second, schema, may_write=may_write)
         if reason:
             reason = self._reconsider(reason, action, first, second, schema)
@@ -605,4 +621,4 @@ class Guard(OwnedConnection):
         """Whether an index or a generated column may be the caller of this function."""
         if self._is_indexing:
             return name in DATE_FUNCTIONS
-        return not self._targets.isdisjoint(self.schema.indexed_calls.get(name, ()))
+        return not self._targets.tables.isdisjoint(self.schema.indexed_calls.get(name, ()))

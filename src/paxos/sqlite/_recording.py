@@ -23,6 +23,7 @@ from paxos.sqlite._inputs import LiveInputs, ReadInputs
 from paxos.sqlite._owned_connection import COMMAND, MIGRATION
 from paxos.sqlite._parameters import bound
 from paxos.sqlite._replay import MismatchError, count_of, replay, run_changes
+from paxos.sqlite._rowids import MAX_ROWID
 from paxos.sqlite._scripts import ScriptError, Scripts, checksum_of
 from paxos.sqlite._sql import (
     SCHEMA_VERBS,
@@ -381,9 +382,14 @@ class Recording(Call):
             statement.text = self._texts.setdefault(write.text[1:], len(self._texts))
             self._statements.append(statement)
         self._write = None
-        if statement.rows:
+        if statement.rows and not self._is_ordinary_insert(statement):
             guard.check_rowids(write.text)
         self._is_torn = False
+
+    def _is_ordinary_insert(self, statement: Statement) -> bool:
+        """Whether its only effect is one new row, which does not have `MAX_ROWID`."""
+        has_total = not self.guard.has_search  # see `count_of`
+        return has_total and statement.count == 1 and statement.rowid not in {None, MAX_ROWID}
 
     def _note_outcome(self, write: _Write) -> None:
         guard = self.guard

@@ -12,7 +12,7 @@ from typing import Final
 
 from paxos.sqlite._rows import rowid_of
 from paxos.sqlite._schema import Schema
-from paxos.sqlite._sql import ROWID_NAMES, quoted
+from paxos.sqlite._sql import ROWID_NAMES, folded, quoted
 
 MAX_ROWID: Final = (1 << 63) - 1
 
@@ -33,6 +33,20 @@ _SELECT_TRIGGERS: Final = """
 """
 
 
+class Targets:
+    """What one statement can write, also through triggers and foreign keys."""
+
+    __slots__ = ("columns", "tables", "with_new_rowids")
+
+    def __init__(self) -> None:
+        self.tables = set[str]()
+        self.columns = set[tuple[str, str | None]]()
+        """Those that it can update. None stands for an insert into the table."""
+
+        self.with_new_rowids: set[str] | None = None
+        """The result of `Rowids.changed_by`."""
+
+
 class Rowids:
     """Checks the rowids of the tables of one schema."""
 
@@ -44,6 +58,18 @@ class Rowids:
     def has_maximum(self, tables: Iterable[str]) -> bool:
         """Whether one of these tables has `MAX_ROWID`."""
         return MAX_ROWID in map(self._largest, tables)
+
+    def changed_by(self, targets: Targets) -> set[str]:
+        """Return the tables in which a statement can give a row a new rowid."""
+        return {
+            table
+            for table, column in targets.columns
+            if column is None or folded(column) in {*ROWID_NAMES, *map(folded, self._keys(table))}
+        }
+
+    def _keys(self, table: str) -> list[str]:
+        rows = self._connection.execute(f"pragma table_xinfo({quoted(table)})")
+        return [name for _, name, _, _, _, is_key, _ in rows if is_key]
 
     def may_be_exhausted(self, tables: set[str]) -> bool:
         """Whether one of these tables is close to its last ID."""
@@ -92,9 +118,7 @@ class Rowids:
         rowid = rowid_of(self._connection, table)
         if not rowid:
             return
-        select = "select name from pragma_table_xinfo(?) where pk"
-        keys = [quoted(name) for (name,) in self._connection.execute(select, [table])]
-        columns = ", ".join([*keys, *ROWID_NAMES])
+        columns = ", ".join([*map(quoted, self._keys(table)), *ROWID_NAMES])
         events = {"insert": "before insert", "update": f"after update of {columns}"}
         for verb, event in events.items():
             name = quoted(f"_paxos {verb} {table}")

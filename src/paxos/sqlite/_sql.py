@@ -225,6 +225,7 @@ def routines_in(sql: str) -> frozenset[str]:
     return frozenset(found)
 
 
+@lru_cache(maxsize=CACHED_STATEMENTS)
 def reads_history(sql: str) -> bool:
     """Whether SQL may depend on the connection's previous statement."""
     return not routines_in(sql).isdisjoint({"changes", "last_insert_rowid"})
