@@ -14,6 +14,7 @@ from paxos.sqlite._changes import Row
 from paxos.sqlite._context import Context
 from paxos.sqlite._current import run_as_current
 from paxos.sqlite._database import Database
+from paxos.sqlite._dbapi.scope import Scope
 from paxos.sqlite._failures import local_error, timeout_error
 from paxos.sqlite._files import connect
 from paxos.sqlite._guard import Guard
@@ -126,7 +127,7 @@ class Reader:
                     query.raise_ended()
                 guard.control("begin")
                 guard.begin_call(query)  # this reads, and so fixes what the transaction sees
-            return run_as_current(Database(query), method)
+            return run_as_current(Scope(Database(query)), method)
         finally:
             try:
                 query.finish()

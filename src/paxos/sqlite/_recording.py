@@ -16,6 +16,7 @@ from paxos.sqlite._connection_state import can_probe_keys, history_of, set_histo
 from paxos.sqlite._constraints import deferred_violation
 from paxos.sqlite._current import run_as_current
 from paxos.sqlite._database import Database
+from paxos.sqlite._dbapi.scope import Scope
 from paxos.sqlite._failures import CALLBACK_DEPTH, code_of, is_deterministic, use_stack
 from paxos.sqlite._functions import Form
 from paxos.sqlite._guard import Guard
@@ -87,16 +88,19 @@ class Recording(Call):
         self._last_rowid: int | None = 0
         self._error: BaseException | None = None
         self._violation: sqlite3.IntegrityError | None = None
+        self._orm_refusal = ""
         self._read_inputs = ReadInputs(Statement(0, []), self._now, seed, -1)
 
     # What the owner of the transaction calls.
 
     def run[R](self, method: Callable[[], R]) -> R:
         """Run the user's code, and leave no cursor or savepoint of it open. Then call `check`."""
+        scope = Scope(Database(self))
         try:
             self.use(self._begin)
-            return run_as_current(Database(self), method)
+            return run_as_current(scope, method)
         finally:
+            self._orm_refusal = scope.refusal
             with suppress(MisuseError):  # it was revoked
                 self.use(self._finish)
 
@@ -112,6 +116,8 @@ class Recording(Call):
             raise guard.failure
         if self._error is not None:
             raise self._error
+        if self._orm_refusal and not is_undone:
+            raise MisuseError(self._orm_refusal)
         if self._violation is not None and not is_undone:
             raise self._violation
 

@@ -1,0 +1,273 @@
+"""The connection and its cursors. They pass each statement to the `Database` of the call."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Iterable
+from contextlib import closing
+from copy import copy
+from functools import cache, lru_cache
+from operator import methodcaller
+from types import new_class
+from typing import Any, Self, cast
+
+from paxos.errors import MisuseError
+from paxos.sqlite._call import RowFactory
+from paxos.sqlite._current import adapt_orms, require_scope, running_scope
+from paxos.sqlite._database import Database
+from paxos.sqlite._dbapi.converters import converting, without_types
+from paxos.sqlite._dbapi.scope import Scope
+from paxos.sqlite._dbapi.statements import Kind, in_place_of_setting, kind_of
+from paxos.sqlite._sql import folded, routines_in, statements_in
+
+
+def connect(*_: object, **options: Any) -> sqlite3.Connection:
+    """Return a DB-API connection to the database of the command or query on this thread.
+
+    Give this function to an ORM, which may keep the connection for later calls. `commit` and
+    `rollback` act on a savepoint, so a command that raises is still undone as a whole.
+
+    Args:
+        *_: Ignored, such as the name of a file.
+        **options: `detect_types`, `isolation_level` and `autocommit` work as in `sqlite3`. Others
+            are ignored.
+
+    Raises:
+        MisuseError: No command or query runs on this thread. The connection then raises it too.
+    """
+    require_scope()
+    adapt_orms()  # the command itself may have imported one
+    is_autocommit = options.get("autocommit") is True
+    level = None if is_autocommit else options.get("isolation_level", "")
+    return cast("sqlite3.Connection", Connection(level, options.get("detect_types", 0)))
+
+
+class Connection:
+    """Like `sqlite3.Connection`, for whichever command or query runs on the current thread."""
+
+    __slots__ = ("_functions", "_isolation_level", "after_call", "detect_types", "row_factory")
+
+    def __init__(self, isolation_level: str | None, detect_types: int) -> None:
+        self.row_factory: RowFactory = None
+        self.detect_types = detect_types
+        self.after_call: Callable[[], object] | None = None
+        """Runs at the end of each call that has used this connection."""
+
+        self._isolation_level = isolation_level
+        self._functions: dict[str, dict[int, methodcaller]] = {}
+        """How to define each, by its name as `routines_in` reports it, and by its arity."""
+
+    def duplicate(self) -> Self:
+        """Return a connection with the same functions and settings, but its own transactions."""
+        return copy(self)
+
+    def join_call(self) -> Scope:
+        """Return the scope of the running call, which then ends with `after_call`."""
+        scope = require_scope()
+        if self.after_call is not None:
+            scope.cleanups[self] = self.after_call
+        return scope
+
+    def define_functions(self, sql: str, database: Database) -> None:
+        """Give a call the functions that a statement names. Django has too many to give it all."""
+        for mention in routines_in(sql):
+            for define in self._functions.get(mention, {}).values():
+                define(database)
+
+    @property
+    def isolation_level(self) -> str | None:
+        """Unless this is `None`, a write begins a transaction. Setting it never commits."""
+        return self._isolation_level
+
+    @isolation_level.setter
+    def isolation_level(self, level: str | None) -> None:
+        self.join_call()
+        self._isolation_level = level
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether this connection has a transaction in the running call."""
+        scope = running_scope()
+        return scope is not None and scope.has_transaction(self)
+
+    def commit(self) -> None:
+        """End the transaction. Its writes take effect if the command does."""
+        require_scope().commit(self)
+
+    def rollback(self) -> None:
+        """Undo the transaction. Pools also call this outside of a call, where there is none."""
+        scope = running_scope()
+        if scope is not None:
+            scope.rollback(self)
+
+    def close(self) -> None:
+        """Undo the transaction. The connection stays usable, because threads may share it."""
+        self.rollback()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is None:
+            self.commit()
+        else:
+            self.rollback()
+
+    def cursor(self, factory: type[sqlite3.Cursor] = sqlite3.Cursor) -> Cursor:
+        """Return a cursor, which works only in the running call."""
+        return _cursor_class(factory)(self)
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
+        """Run one statement on a new cursor."""
+        return self.cursor().execute(sql, parameters)
+
+    def executemany(self, sql: str, rows: Iterable[Any], /) -> Cursor:
+        """Run one statement for each set of parameters."""
+        return self.cursor().executemany(sql, rows)
+
+    def executescript(self, script: str, /) -> Cursor:
+        """Run several statements. Unlike in `sqlite3`, nothing commits first."""
+        return self.cursor().executescript(script)
+
+    def getlimit(self, category: int, /) -> int:
+        """Return a limit of SQLite."""
+        return _limit(category)
+
+    def create_function(self, name: str, narg: int, /, *rest: Any, **options: Any) -> None:
+        """Register a function, for this call and later ones."""
+        self._register(name, narg, methodcaller("create_function", name, narg, *rest, **options))
+
+    def create_aggregate(self, name: str, narg: int, aggregate: Any, /) -> None:
+        """Register an aggregate, for this call and later ones."""
+        self._register(name, narg, methodcaller("create_aggregate", name, narg, aggregate))
+
+    def create_collation(self, name: str, compare: Any, /) -> None:
+        """Register a collation, for this call and later ones."""
+        self._register(f"collate {name}", 2, methodcaller("create_collation", name, compare))
+
+    def _register(self, mention: str, arity: int, define: methodcaller) -> None:
+        define(self.join_call().database)
+        key = folded(mention)
+        self._functions[key] = self._functions.get(key, {}) | {arity: define}
+
+
+class Cursor(sqlite3.Cursor):
+    """Wraps a cursor of the call. It uses nothing of its base class, which Django's cursor has."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._scope = connection.join_call()
+        self._rows = self._scope.database.cursor()
+        self.arraysize = 1
+        self.row_factory = connection.row_factory
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Self:
+        """Run one statement."""
+        sql = self._prepare(sql)
+        if sql:
+            self._rows.execute(sql, parameters)
+            self._choose_row_factory(sql)
+        else:
+            self._rows = self._scope.database.cursor()  # without the previous result
+        return self
+
+    def executemany(self, sql: str, rows: Iterable[Any], /) -> Self:
+        """Run one statement for each set of parameters."""
+        self._rows.executemany(self._prepare(sql), rows)
+        return self
+
+    def executescript(self, script: str, /) -> Self:
+        """Run several statements."""
+        for statement in statements_in(script):
+            Cursor.execute(self, statement).fetchall()
+        return self
+
+    def _prepare(self, sql: str) -> str:
+        """Begin or end a transaction as a statement requires, and return the SQL left to run."""
+        scope = self._scope
+        connection = self._connection
+        if scope is not require_scope():
+            raise MisuseError("this cursor belongs to another command or query: open a new one")
+        connection.define_functions(sql, scope.database)
+        match kind_of(sql):
+            case Kind.READ:
+                return sql
+            case Kind.SAVEPOINT if scope.is_query:
+                pass
+            case Kind.WRITE | Kind.SAVEPOINT:
+                scope.prepare_write(connection, begins=connection.isolation_level is not None)
+                return sql
+            case Kind.BEGIN:
+                scope.begin(connection)
+            case Kind.COMMIT:
+                scope.commit(connection)
+            case Kind.ROLLBACK:
+                scope.rollback(connection)
+            case Kind.SETTING:
+                return in_place_of_setting(sql)
+        return ""
+
+    def _choose_row_factory(self, sql: str) -> None:
+        rows = self._rows
+        rows.row_factory = self.row_factory
+        detect_types = self._connection.detect_types
+        if detect_types and rows.description:
+            schema = self._scope.schema
+            rows.row_factory = converting(self.row_factory, sql, rows, schema, detect_types)
+
+    @property
+    def connection(self) -> sqlite3.Connection:
+        """The connection that has created this cursor."""
+        return cast("sqlite3.Connection", self._connection)
+
+    @property
+    def description(self) -> Any:
+        """The columns of the result."""
+        description = self._rows.description
+        if description and self._connection.detect_types & sqlite3.PARSE_COLNAMES:
+            return without_types(description)
+        return description
+
+    @property
+    def lastrowid(self) -> int | None:
+        """The rowid of the latest insert."""
+        return self._rows.lastrowid
+
+    @property
+    def rowcount(self) -> int:
+        """How many rows the statement has changed."""
+        return self._rows.rowcount
+
+    def fetchone(self) -> Any:
+        """Return the next row, or `None`."""
+        return self._rows.fetchone()
+
+    def fetchmany(self, size: int | None = None) -> list[Any]:
+        """Return the next rows, by default one."""
+        return self._rows.fetchmany(self.arraysize if size is None else size)
+
+    def fetchall(self) -> list[Any]:
+        """Return the remaining rows."""
+        return self._rows.fetchall()
+
+    def __next__(self) -> Any:
+        return next(self._rows)
+
+    def close(self) -> None:
+        """End the statement. The end of the call has done so, if the cursor has outlived it."""
+        if self._scope is running_scope():
+            self._rows.close()
+
+
+@lru_cache(maxsize=16)
+def _cursor_class(factory: type[sqlite3.Cursor]) -> type[Cursor]:
+    """Return a subclass of `factory` whose calls of `super()` reach `Cursor`."""
+    if factory is sqlite3.Cursor:
+        return Cursor
+    return new_class(factory.__name__, (factory, Cursor))
+
+
+@cache
+def _limit(category: int) -> int:
+    with closing(sqlite3.Connection(":memory:")) as connection:
+        return connection.getlimit(category)
