@@ -1,0 +1,1 @@
+"""`makemigrations` has written the Python files, and `sqlmigrate` the SQL."""
