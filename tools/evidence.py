@@ -171,12 +171,6 @@ SWARM = tuple(
     for first in range(FIRST_SWARM_SEED, FIRST_SWARM_SEED + SWARM_SEEDS, SLICE)
 )
 
-DEPLOY_COVER = f"operations.deploys --strength 4 --seed {FIRST_SEED} --workers 0"
-DEPLOY_PARTS = 12
-DEPLOYS = tuple(
-    f"{DEPLOY_COVER} --part {part} {DEPLOY_PARTS}" for part in range(1, DEPLOY_PARTS + 1)
-)
-
 
 def _command_of(rule: Rule) -> str | None:
     """Return the command that catches a rule's single-decree mutant, if there is one."""
@@ -585,15 +579,6 @@ that it catches known bugs, such as a database that is never synced.
 {_table(_SWEEP_HEADERS, [_sweep_row(command, list(slices.values()))])}"""
 
 
-def _deploys(parts: Results) -> str:
-    headers = "`python -m`", "runs", "seconds", "failing runs"
-    return f"""\
-Each run [deploys an edited class](simulation.md#the-enumeration-of-deploys) on real servers.
-Together, they cover each possible combination of any four choices. Run this command in `tests`.
-
-{_table(headers, [_sweep_row(DEPLOY_COVER, list(parts.values()))])}"""
-
-
 class Chapter(NamedTuple):
     """One section of the page, and how to measure it."""
 
@@ -635,7 +620,6 @@ CHAPTERS = {
     "sweeps": Chapter("Tests with more seeds", SWEEPS, _sweeps, _run_more_seeds),
     "sequences": Chapter("Operator sequences", tuple(SEQUENCES), _sequences, _run_sequences),
     "swarm": Chapter("The swarm test", SWARM, _swarm, _run_sweep),
-    "deploys": Chapter("Deploys", DEPLOYS, _deploys, _run_sweep),
     "rollbacks": Chapter("Stale data directories", ROLLBACKS, _rollbacks, _run_rollback),
 }
 

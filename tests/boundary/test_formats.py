@@ -26,7 +26,7 @@ async def check_bakery(nodes, summary, mail):
     assert await nodes.ask(Bakery.summary.call()) == summary
     machine = nodes.servers["A"].replica.machine
     assert machine.count_kept_timers() == len(mail) // 2
-    assert sorted(machine.pending_calls()) == sorted(
+    assert sorted(machine.objects.calls.values()) == sorted(
         Bakery.discard.call(kind).payload for kind in summary[2]
     )
     async with connect(nodes.cluster) as cluster:

@@ -112,7 +112,7 @@ async def test_pending_and_failed_timers_survive_reordered_parameters(old):
         await asyncio.sleep(5)
         assert (await nodes.ask(Shop.everything.call()))[2] == ["milk for bob"]
         machine = nodes.servers["A"].replica.machine
-        assert list(machine.pending_calls()) == [Shop.remind.call("ann", "tea").payload]
+        assert list(machine.objects.calls.values()) == [Shop.remind.call("ann", "tea").payload]
 
 
 @in_event_loop

@@ -50,7 +50,7 @@ COMMANDS = {
     "lock": "report --cluster {root}/log.toml",
     "backup": "new --cluster {root}/log.toml",
     "restore": "{root}/backup new --node A --cluster {root}/idle.toml",
-    "try-deploy": "{root}/stopped --with {root}/own.py:KeyValues --old {root}/own.py:KeyValues",
+    "try-deploy": "{root}/stopped --with {root}/own.py:KeyValues",
     "acknowledge": "--cluster {root}/log.toml",
     "repair": "{root}/pair-B --from A --cluster {root}/pair.toml",
     "rules": "",
@@ -89,7 +89,7 @@ def kind_of(command: str, name: str) -> Kind:
     match command, name:
         case _, "--cluster":
             return Kind({*readable, "pipe"}, COMMANDS[command].split("/")[-1])
-        case _, "--cacert" | "--cert" | "--with" | "--old":
+        case _, "--cacert" | "--cert" | "--with":
             samples = {"--cacert": "ca.pem", "--cert": "client.pem"}
             return Kind(readable, samples.get(name, "own.py"))
         case _, "--private-key":
@@ -223,7 +223,7 @@ def words_with(command: str, name: str, path: Path, site: dict[str, object]) -> 
     words = [command, *COMMANDS[command].format(**site).split()]
     if command == "grade":
         return [command, f"{path}:Mine"]
-    if command in {"call", "node", "try-deploy"} and name in {"--with", "--old"}:
+    if command in {"call", "node", "try-deploy"} and name == "--with":
         return [*words, name, f"{path}:KeyValues"]
     if name == "--with":
         if command == "backup":

@@ -3,9 +3,6 @@
 import asyncio
 from contextlib import suppress
 
-from paxos._engine.divergence.probation import PROBATION_TIME
-from paxos._engine.divergence.rewrites import ChangedReplayError
-from paxos._engine.pacing.timeouts import stretched
 from paxos.runtime import (
     LogClient,
 )
@@ -32,6 +29,7 @@ class InMemory(TypedStateMachine):
         return self.rows
 
 class InSQLite(SQLiteStateMachine):
+    runs_on_every_node = True
     migrations = [f"create table rows(row); create table padding as select zeroblob({PADDING})"]
     query_seconds = 60
 
@@ -63,9 +61,7 @@ LARGE = ("PADDING = 0", "PADDING = 3 << 20")
 RANDOM = ("str(PRICES[plan])", "str((PRICES[plan], uuid4()))")
 REWORDED = ('"done"', '"renewed"')
 REJECTS_EARLY = ("self.charges.put(plan)", "raise CommandError")
-MIGRATION = ('({PADDING})"', '({PADDING})", "create table later(row)"')
 COMMENT = ("        return", "        # a comment\n        return")
-SAFE_EDIT = ('"free": 0', '"free": 1')
 
 REWRITES = {
     "now succeeds": ('"free"', '"pro"'),
@@ -97,13 +93,3 @@ async def take_snapshots(nodes, node_ids=None):
         server = nodes.servers[node_id]
         async with LogClient(nodes.log.cluster, node_id=node_id, pinned=True) as client:
             await client.snapshot_part(0, server.replica.applied_below, 0)
-
-
-async def is_refused(nodes, node_id, machine):
-    try:
-        await nodes.start(node_id, machine)
-        await asyncio.sleep(2 * stretched(PROBATION_TIME, nodes.log.cluster.timing))
-        await nodes.stop(node_id)
-    except ChangedReplayError:
-        return True
-    return False

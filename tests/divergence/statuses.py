@@ -23,7 +23,7 @@ async def status(nodes, *, compare=False, node=None):
         return threads.run_coroutine_threadsafe(coroutine).result()
 
     output = Output()
-    output.file = StringIO()
+    output.console.file = StringIO()
     options = Namespace(watch=False, node=node, compare=compare)
     with (
         patch.object(asyncio, "run", run_on_this_loop),
@@ -31,4 +31,4 @@ async def status(nodes, *, compare=False, node=None):
         patch.object(command, "with_node_ids", lambda cluster: cluster),
     ):
         code, result = await threads.to_thread(command.status, options, output)
-    return Status(code, result.get("error", ""), output.file.getvalue(), result["nodes"])
+    return Status(code, result.get("error", ""), output.console.file.getvalue(), result["nodes"])

@@ -16,12 +16,10 @@ from support.hosts import TIMEOUT, Hosts, poll
 pytestmark = pytest.mark.long
 
 BLOCKS = blocks_of(ROOT / "docs/reference/classic-machines.md")
-TRY_WITH_OLD, TRY = BLOCKS["Try a deploy"]
-(ACCEPT,) = BLOCKS["A command no longer decodes"]
-(STOP_SERVING,) = BLOCKS["Stop a diverged node from serving"]
+(TRY,) = BLOCKS["Try a deploy"]
+ACCEPT, ACKNOWLEDGE = BLOCKS["A replay differs"]
 (REPAIR,) = BLOCKS["Repair a node"]
-(ACKNOWLEDGE,) = BLOCKS["Acknowledge a harmless difference"]
-(RECOVER,) = BLOCKS["Recover the earlier state"]
+(RECOVER,) = BLOCKS["Kept copies"]
 (SNAPSHOTS,) = BLOCKS["Retire a command"]
 
 BANK = """
@@ -82,11 +80,11 @@ def wait_for_status(hosts):
 def test_a_trial_reports_each_edit_and_changes_nothing(hosts):
     deploy(hosts, "A", BANK)
     put(hosts)
+    put(hosts)
     new = hosts.path("A", "new.py")
     new.write_text(RENAMED)
     refusal = hosts.refusal(TRY, "A")
     assert "cannot decode the command put" in refusal
-    assert "could diverge on calls of deposit" in refusal
     hosts.stop("A")
     before = hosts.run("cksum shop-A/*", "A")
     new.write_text(BANK)
@@ -97,11 +95,10 @@ def test_a_trial_reports_each_edit_and_changes_nothing(hosts):
 
     hosts.path("A", "shop-A/results").unlink()
     assert hosts.attempt(TRY, "A").returncode == 3
-    assert "the contents of cents differ" in hosts.refusal(TRY_WITH_OLD, "A")
 
 
 @pytest.mark.parametrize("hosts", ["A"], indirect=True)
-def test_the_old_code_recovers_from_an_accepted_loss(hosts):
+def test_a_loss_can_be_accepted(hosts):
     deploy(hosts, "A", BANK)
     put(hosts)
     hosts.stop("A", by=signal.SIGKILL)
@@ -116,17 +113,9 @@ def test_the_old_code_recovers_from_an_accepted_loss(hosts):
     hosts.run(ACKNOWLEDGE)
     wait_for_status(hosts)
 
-    hosts.run(RECOVER, "A")
-    hosts.stop("A")
-    hosts.configure(replace(hosts.settings, name="shop2", more=""))
-    hosts.run("paxos restore before.backup --node A shop2-A", "A")
-    deploy(hosts, "A", BANK)
-    assert balances(hosts, "A") == {"alice": 5}
-
 
 @pytest.mark.parametrize("hosts", ["ABC"], indirect=True)
 def test_a_repair_gives_all_nodes_the_state_of_the_chosen_one(hosts):
-    hosts.configure(replace(hosts.settings, more=STOP_SERVING))
     deploy(hosts, "ABC", NONDETERMINISTIC)
     put(hosts)
     chosen = balances(hosts, "A")
@@ -146,6 +135,7 @@ def test_a_repair_gives_all_nodes_the_state_of_the_chosen_one(hosts):
         deploy(hosts, name, NONDETERMINISTIC)
         assert balances(hosts, name) == chosen
     wait_for_status(hosts)
+    hosts.run(RECOVER.replace("shop-A", "shop-C"), "C")
 
     hosts.run(SNAPSHOTS)
     hosts.stop(*"ABC")

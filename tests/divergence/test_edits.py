@@ -1,7 +1,4 @@
-"""Each kind of edit and of nondeterminism either keeps the data, or is reported.
-
-These classes have no source file, and so no fingerprints. `test_rewrites` covers those that do.
-"""
+"""Each kind of edit and of nondeterminism either keeps the data, or is refused."""
 
 import sys
 from dataclasses import dataclass
@@ -11,8 +8,7 @@ from types import ModuleType
 import pytest
 
 from divergence.banks import deployment
-from paxos._engine.divergence.replay import LostCommandError
-from paxos._engine.divergence.rewrites import ChangedReplayError
+from paxos._engine.divergence.replay import ChangedReplayError, LostCommandError
 from runtime.event_loop import in_event_loop
 
 pytestmark = pytest.mark.long
@@ -51,7 +47,6 @@ class Bank(TypedStateMachine):
 
 KEPT = "kept"
 REFUSED = "refused"
-REPORTED = "reported"
 
 
 @dataclass(frozen=True)
@@ -80,33 +75,33 @@ EDITS = {
     "remove a parameter": (Code(parameters="", value="1"), REFUSED),
     "required parameter": (Code(parameters="cents: int, tip: int"), REFUSED),
     "unused parameter": (Code(parameters="cents: int, tip: int = 1"), KEPT),
-    "used parameter": (Code(parameters="cents: int, tip: int = 1", value="cents + tip"), REPORTED),
+    "used parameter": (Code(parameters="cents: int, tip: int = 1", value="cents + tip"), REFUSED),
     "tight bound": (Code(parameters="cents: Annotated[int, Meta(le=4)]"), REFUSED),
     "loose bound": (Code(parameters="cents: Annotated[int, Meta(le=9)]"), KEPT),
     "default of a parameter": (Code(parameters="cents: int = 6"), KEPT),
-    "default of an attribute": (Code(fee=1), REPORTED),
-    "body": (Code(value="2 * cents"), REPORTED),
+    "default of an attribute": (Code(fee=1), REFUSED),
+    "body": (Code(value="2 * cents"), REFUSED),
     "failing body": (Code(value="cents // 0"), REFUSED),
     "other type": (Code(parameters="cents: str"), REFUSED),
-    "wider type": (Code(parameters="cents: float"), REPORTED),
+    "wider type": (Code(parameters="cents: float"), REFUSED),
 }
 
 NONDETERMINISM = {
-    "time.time_ns()": REPORTED,
-    "datetime.datetime.now()": REPORTED,
-    "random.random()": REPORTED,
-    "uuid.uuid4()": REPORTED,
-    "secrets.token_bytes()": REPORTED,
-    "list(set(map(Name, 'abcd'))), hash(Name('a'))": REPORTED,
-    "id(serials)": REPORTED,
-    "repr(fits)": REPORTED,
-    "os.environ.get('A_SETTING_OF_THE_HOST', PROCESS)": REPORTED,
-    "fits()": REPORTED,
+    "time.time_ns()": REFUSED,
+    "datetime.datetime.now()": REFUSED,
+    "random.random()": REFUSED,
+    "uuid.uuid4()": REFUSED,
+    "secrets.token_bytes()": REFUSED,
+    "list(set(map(Name, 'abcd'))), hash(Name('a'))": REFUSED,
+    "id(serials)": REFUSED,
+    "repr(fits)": REFUSED,
+    "os.environ.get('A_SETTING_OF_THE_HOST', PROCESS)": REFUSED,
+    "fits()": REFUSED,
     "importlib.import_module('os' if PROCESS < 3 else 'not_installed').sep": REFUSED,
     "sent_mail.append(owner)": KEPT,
-    "next(serials)": REPORTED,
-    "[a + b + c for a, b, c in [sorted([0.1, 0.2, 0.3], reverse=PROCESS % 2)]]": REPORTED,
-    "round(2.5) if PROCESS < 3 else 3": REPORTED,  # an upgraded library
+    "next(serials)": REFUSED,
+    "[a + b + c for a, b, c in [sorted([0.1, 0.2, 0.3], reverse=PROCESS % 2)]]": REFUSED,
+    "round(2.5) if PROCESS < 3 else 3": REFUSED,  # an upgraded library
 }
 
 PROCEDURES = ["stop", "kill", "rolling"]
@@ -130,12 +125,11 @@ async def deploy(root, monkeypatch, old, new, procedure, returns):
             await (nodes.kill_all() if procedure == "kill" else nodes.stop(node_id))
             try:
                 await nodes.start(node_id, new.load(process, returns, monkeypatch))
+                await nodes.settle()
+                if nodes.servers[node_id].world.is_closed:  # after a kill, the refusal comes later
+                    await nodes.stop(node_id)
             except LostCommandError, ChangedReplayError:
                 return REFUSED
-            await nodes.settle()
-        if nodes.alarms():
-            assert any("diverged" in line for line in nodes.errors)
-            return REPORTED
         assert nodes.errors == []
         assert [nodes.balances(node_id) for node_id in node_ids] == [acknowledged] * len(node_ids)
         return KEPT

@@ -9,19 +9,16 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from divergence.banks import Bank
-from paxos._engine.divergence.comparison import DigestReport, FirstRun, decode_report, encode_report
+from paxos._engine.divergence.comparison import DigestReport, decode_report, encode_report
 from paxos._engine.divergence.findings import (
-    Advice,
     Difference,
     Divergence,
     Findings,
     Reading,
-    Span,
     Stage,
 )
 from paxos._engine.divergence.record import (
     Code,
-    Deploy,
     Header,
     Page,
     RecordOwner,
@@ -39,13 +36,12 @@ from paxos.state_machine import Replica
 from paxos.state_machine._calls.markers import COMPARISON
 from paxos.state_machine._calls.sessions import Outcome, Verdict
 from paxos.state_machine._disk.receipts import checksum_of_effect
-from paxos.state_machine._fingerprints.command_code import checksum_of
 from paxos.state_machine._inspection.checksums import checksums_of
 from paxos.state_machine._inspection.logged_calls import signatures_of, versions_of
 from paxos.state_machine._inspection.type_checksums import meanings_in
 from paxos.state_machine._typed.effects import CancelTimer, PutJob, SetTimer
 
-FIXTURE = Path(__file__).parent / "fixtures" / "divergence-1.json"
+FIXTURE = Path(__file__).parent / "fixtures" / "divergence-2.json"
 
 HEADER = Header(
     RecordOwner("an incarnation", "Bank"),
@@ -55,70 +51,40 @@ DIFFERENCE = Difference(3, 4, in_results=True, commands=("put",), attributes=("c
 RESULT = result_of([Outcome(None, 1, Verdict.ANSWERED, b"1"), Outcome(None, 2, Verdict.REJECTED)])
 STATES = {5: checksums_of(Bank())}
 PAGE = Page({4: RESULT}, Sample(5, STATES[5]), DIFFERENCE)
-REPORT = DigestReport(
-    7, {5: bytes(8)}, STATES, agrees_with=("B",), first_run=FirstRun(3, is_state_checked=True)
-)
+REPORT = DigestReport(7, {5: bytes(8)}, STATES, agrees_with=("B",))
 FILE = compacted(b"", HEADER, snapshot_below=0) + encode_page(PAGE)
-FINDINGS = Findings(Divergence(("A",), ("B",), DIFFERENCE), DIFFERENCE, STATES)
-
-WRITTEN = {
-    "results": FILE.hex(),
-    "report": msgpack.encode(encode_report(REPORT)).hex(),
-    "findings": msgpack.encode(FINDINGS).hex(),
-}
 
 
 def test_the_encodings_and_checksums_match_the_fixture():
-    assert json.loads(FIXTURE.read_text()) == WRITTEN
-
-
-def test_the_fields_of_a_comparison_match_their_fixture():
-    reading = Reading(7, is_wanted=True, marked_below=6, stage=Stage.RUNNING, read_bytes=100)
-    advice = Advice(groups=(("A",), ("B", "C")), sources=("B",), at_stake=("A",))
-    divergence = Divergence(("A",), ("B", "C"), DIFFERENCE, advice=advice)
-    findings = Findings(divergence, None, {}, runs_old_code=True, reading=reading, copy_bytes=200)
-    report = DigestReport(7, {}, {}, (), None, late=Span(3, 4), reading=reading)
+    divergence = Divergence(("A",), ("B", "C"), DIFFERENCE, groups=(("A",), ("B", "C")))
+    reading = Reading(7, marked_below=6, stage=Stage.RUNNING, read_bytes=100)
+    findings = Findings(divergence, DIFFERENCE, STATES, "a reason", reading, copy_bytes=200)
     written = {
-        "report": msgpack.encode(encode_report(report)).hex(),
+        "results": FILE.hex(),
+        "report": msgpack.encode(encode_report(REPORT)).hex(),
         "findings": msgpack.encode(findings).hex(),
         "marker": COMPARISON.hex(),
         "stages": [stage.value for stage in Stage],
     }
-    assert json.loads(FIXTURE.with_name("comparison-1.json").read_text()) == written
+    assert json.loads(FIXTURE.read_text()) == written
+
+
+def test_a_stored_record_ignores_what_only_earlier_releases_have_used():
+    data = bytes.fromhex(FIXTURE.with_name("results-0.11.0.hex").read_text())
+    assert decode_record(data, HEADER.owner) == RunRecord(HEADER.code, PAGE)
 
 
 def record_with_deploys():
     checksum = 0
     for effect in SetTimer("t", b"k", 5, b"call", None), CancelTimer("t", b"k"), PutJob("o", b"j"):
         checksum = checksum_of_effect(effect, checksum)
-    code = replace(HEADER.code, deploys=(Deploy(3, {"put": 7}, 1),), effects=("t",))
+    code = replace(HEADER.code, effects=("t",))
     return RunRecord(code, replace(PAGE, effects={4: checksum}, stop_state=PAGE.state))
 
 
 def test_a_stored_record_with_deploys_and_effects_keeps_its_meaning():
     data = bytes.fromhex(FIXTURE.with_name("results-with-deploys.hex").read_text())
     assert decode_record(data, HEADER.owner) == record_with_deploys()
-
-
-def test_a_first_run_with_a_checksum_of_its_code_keeps_its_encoding():
-    encoded = msgpack.encode(FirstRun(3, is_state_checked=True, code=checksum_of({"b": 2, "a": 1})))
-    assert encoded == b"\x83\xa5start\x03\xb0is_state_checked\xc3\xa4code\xce\x06\xed\x96~"
-
-
-def test_a_page_with_a_crash_keeps_its_encoding():
-    assert msgpack.encode(Page(crashes={4})) == b"\x82\xa7results\x80\xa7crashes\x91\x04"
-
-
-def test_a_page_of_a_clean_stop_keeps_its_encoding():
-    page = Page(unchecked=Difference(4, 5, commands=("put",)), stopped_below=6)
-    calls = {"first": 4, "last": 5, "in_results": False, "commands": ["put"], "attributes": []}
-    fields = msgpack.decode(msgpack.encode(page))
-    assert fields == {"results": {}, "unchecked": calls, "stopped_below": 6}
-
-
-def test_a_tolerated_difference_keeps_its_encoding():
-    code = replace(HEADER.code, tolerated=Difference(4, 5))
-    assert msgpack.decode(msgpack.encode(code))["tolerated"]["last"] == 5
 
 
 def test_a_record_reads_back():

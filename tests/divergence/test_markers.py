@@ -4,24 +4,22 @@ import asyncio
 from contextlib import asynccontextmanager
 from itertools import chain
 from threading import Lock
-from unittest.mock import patch
 from weakref import WeakKeyDictionary
 
 import pytest
 
 from divergence.banks import deployment
 from divergence.statuses import status
-from divergence.tills import PAY, Book, SkimmingBook, SkimmingTill, Till, total
+from divergence.tills import PAY, Book, SkimmingBook, SkimmingTill, Till
 from paxos._engine.divergence import markers
 from paxos._engine.divergence.findings import Reading, Stage
 from paxos._engine.divergence.markers import Next, next_for
-from paxos._engine.events import MarkerWanted
 from paxos._engine.log_service import controls_of
 from paxos._engine.storage.snapshot_taking import _Wait
+from paxos._wire.rpc import AskToCompare
 from paxos.cli._status import comparison
 from paxos.cli.output import FAILED, OK, UNKNOWN
 from paxos.log import Commands
-from paxos.runtime._recovery.checked_replay import CheckedReplay
 from paxos.state_machine import Replica, command
 from paxos.state_machine._calls.markers import COMPARISON
 from paxos.state_machine._inspection.checksums import (
@@ -150,11 +148,11 @@ def slow_down_waits(server, seconds):
     [
         ([Reading(5), Reading(5)], Next.MARKER),
         ([Reading(5), Reading(4)], Next.TIME),
-        ([Reading(5, False, 5, Stage.DONE)] * 2, Next.MARKER),
-        ([Reading(9, False, 7, Stage.DONE), Reading(6)], Next.TIME),
-        ([Reading(9, False, 7, Stage.DONE), Reading(7)], Next.MARKER),
-        ([Reading(9, False, 7, Stage.DONE), Reading(9, False, 7, Stage.RUNNING)], Next.TIME),
-        ([Reading(9, False, 7, Stage.DONE), Reading(9, False, 7, Stage.FAILED)], Next.NOTHING),
+        ([Reading(5, 5, Stage.DONE)] * 2, Next.MARKER),
+        ([Reading(9, 7, Stage.DONE), Reading(6)], Next.TIME),
+        ([Reading(9, 7, Stage.DONE), Reading(7)], Next.MARKER),
+        ([Reading(9, 7, Stage.DONE), Reading(9, 7, Stage.RUNNING)], Next.TIME),
+        ([Reading(9, 7, Stage.DONE), Reading(9, 7, Stage.FAILED)], Next.NOTHING),
     ],
     ids=["none yet", "one lags", "too old", "one is on its way", "missed", "running", "ended"],
 )
@@ -200,46 +198,6 @@ async def test_equal_states_compare_equal_under_load(tmp_path, right):
         assert (results[0].code, nodes.errors) == (OK, [])
 
 
-@in_event_loop
-async def test_plain_status_waits_for_the_comparison_after_an_edit(tmp_path):
-    async with large(tmp_path, Book) as nodes:
-        await nodes.restart("C", SkimmingBook)
-        assert (await status(nodes)).code == OK
-        await nodes.call(PAY)
-        await nodes.restart("B", SkimmingBook)
-        assert "diverged" in (await status(nodes)).error
-
-
-@in_event_loop
-async def test_an_edit_causes_one_marker_and_a_restart_none(tmp_path):
-    async with large(tmp_path, Till) as nodes:
-        counts = [slots_of(nodes)]
-        for _ in range(2):
-            await nodes.restart("C", EditedTill)
-            await nodes.settle()
-            counts.append(slots_of(nodes))
-    assert counts == [counts[0], counts[0] + 1, counts[0] + 1]
-
-
-@pytest.mark.long
-@in_event_loop
-async def test_plain_status_says_what_is_uncompared_after_ten_seconds(tmp_path, monkeypatch):
-    slow_down_reads(monkeypatch, seconds=100)
-    clock = asyncio.get_running_loop().time
-    async with large(tmp_path, Till) as nodes:
-        await nodes.restart("C", EditedTill)
-        await until(lambda: nodes.servers["C"].leader)
-        started = clock()
-        of_one = await status(nodes, node="C")
-        assert clock() - started < 1
-        of_all = await status(nodes)
-        assert 10 <= clock() - started < 12
-        assert (await status(nodes, compare=True)).code == OK
-    for result in of_one, of_all:
-        assert (result.code, result.nodes["C"]["uncompared_edit"]) == (OK, True)
-        assert "the edited commands of C are not compared yet" in result.printed
-
-
 @MACHINES
 @in_event_loop
 async def test_a_read_is_no_snapshot_and_no_sample(tmp_path, right):
@@ -257,27 +215,12 @@ async def test_a_read_is_no_snapshot_and_no_sample(tmp_path, right):
 
 
 @in_event_loop
-async def test_a_database_that_goes_straight_back_still_repairs_itself(tmp_path):
-    async with deployment(tmp_path, "ABC") as nodes:
-        await nodes.start("ABC", Book)
-        await nodes.elect("A")
-        await nodes.restart("C", SkimmingBook)
-        await nodes.settle()
-        await nodes.call(PAY)
-        await until(lambda: total(nodes, "C"))
-        await nodes.restart("C", Book)
-        await status(nodes, compare=True)
-        await nodes.settle()
-        assert (total(nodes, "C"), nodes.alarms()) == (5, "")
-
-
-@in_event_loop
 async def test_a_marker_never_precedes_the_first_entry(tmp_path):
     async with deployment(tmp_path, "ABC") as nodes:
         await nodes.start("AB", Till)
         await until(lambda: any(server.leads for server in nodes.servers.values()))
         for server in nodes.servers.values():
-            server.world.feed(MarkerWanted())
+            server._service._compare(0)
         await nodes.settle()
         await nodes.start("C", Till)
         await nodes.call(PAY)
@@ -293,7 +236,8 @@ async def test_a_node_can_end_during_its_read(tmp_path, right, way):
         step = of_c._step
         has_begun = asyncio.Event()
         of_c._step = lambda read: has_begun.set() if read.size else step(read)
-        nodes.servers["A"].world.feed(MarkerWanted())
+        async with nodes.log.client() as client:
+            await client._request(AskToCompare(0), timeout=10)
         await has_begun.wait()
         await getattr(nodes, way)("C")
         await nodes.start("C", right)
@@ -379,7 +323,6 @@ async def test_what_cannot_be_compared_is_named(tmp_path, machine, of_c, named):
         plain = await status(nodes)
     assert (compared.code, plain.code) == (UNKNOWN, OK)
     assert named in compared.error
-    assert named in plain.printed
 
 
 @in_event_loop
@@ -390,38 +333,6 @@ async def test_a_snapshot_without_chunks_differs_from_one_with_data(tmp_path):
 
 
 @in_event_loop
-async def test_a_restart_before_the_comparison_asks_for_it_again(tmp_path):
-    async with large(tmp_path, Book) as nodes:
-        await nodes.stop("C")
-        await nodes.call(PAY)
-        await nodes.start("C", SkimmingBook)
-        await until(lambda: total(nodes, "C"))
-        assert reading(nodes, "C").stage is Stage.IDLE
-        await nodes.restart("C", SkimmingBook)
-        await nodes.settle()
-        assert "diverged" in (await status(nodes)).error
-
-
-@in_event_loop
-async def test_a_crash_just_after_an_edit_is_recorded_does_not_prevent_the_comparison(tmp_path):
-    finish = CheckedReplay.finish
-
-    def finish_and_die(replay):
-        finish(replay)
-        raise InterruptedError
-
-    async with large(tmp_path, Book) as nodes:
-        await nodes.stop("C")
-        await nodes.call(PAY)
-        with patch.object(CheckedReplay, "finish", finish_and_die), pytest.raises(InterruptedError):
-            await nodes.start("C", SkimmingBook)
-        await nodes.start("C", SkimmingBook)
-        await until(lambda: total(nodes, "C"))
-        await nodes.settle()
-        assert "diverged" in (await status(nodes)).error
-
-
-@in_event_loop
 async def test_a_single_node_has_nothing_to_compare(tmp_path):
     async with deployment(tmp_path, "A") as nodes:
         await nodes.start("A", Till)
@@ -429,4 +340,3 @@ async def test_a_single_node_has_nothing_to_compare(tmp_path):
         await nodes.restart("A", EditedTill)
         await nodes.settle()
         assert (await status(nodes, compare=True)).code == OK
-        assert not reading(nodes, "A").is_wanted

@@ -1,7 +1,6 @@
 """What a node concludes from the digests and samples that its peers report."""
 
 import pytest
-from msgspec import UNSET
 from msgspec.structs import replace
 
 from paxos import Quorums
@@ -11,12 +10,10 @@ from paxos._engine.divergence.comparison import (
     Comparison,
     DigestHistory,
     DigestReport,
-    FirstRun,
 )
 from paxos._engine.divergence.findings import MAX_LISTED, MAX_NAMES, Difference, Divergence, Span
 from paxos._engine.divergence.record import Sample
-from paxos._engine.divergence.verdict import RESULTS, NodeHistory, QuorumVerdict, Run
-from paxos.messages import MAX_NUMBER
+from paxos._engine.divergence.verdict import RESULTS, QuorumVerdict
 from paxos.state_machine._calls.composite import OBJECTS
 from paxos.state_machine._inspection.checksums import Key
 
@@ -25,8 +22,6 @@ OTHER = b"another!"
 THIRD = b"a third!"
 PARTS = ("cents", "notes")
 THREE = Quorums.majority("ABC")
-FIVE = Quorums.majority("ABCDE")
-FIRST_RUN = FirstRun(0, is_state_checked=True)
 
 
 def state(**checksums):
@@ -37,8 +32,8 @@ EQUAL = state(cents=0, notes=0)
 UNEQUAL = state(cents=1, notes=0)
 
 
-def report(digests=(), states=(), agrees_with="", first_run=FIRST_RUN, epoch=0, **fields):
-    return DigestReport(epoch, dict(digests), dict(states), tuple(agrees_with), first_run, **fields)
+def report(digests=(), states=(), agrees_with="", epoch=0, **fields):
+    return DigestReport(epoch, dict(digests), dict(states), tuple(agrees_with), **fields)
 
 
 def tell(comparison, **reports):
@@ -92,10 +87,10 @@ def test_a_few_reports_narrow_a_difference_down_to_its_slot(cause):
         one.history.append(SAME)
         other.history.append(SAME if slot < cause else OTHER)
     for _ in range(3):
-        tell(one, A=other.report_to("C", None))
-        tell(other, C=one.report_to("A", None))
+        tell(one, A=other.report_to("C"))
+        tell(other, C=one.report_to("A"))
     assert difference_in(one) == Difference(cause, cause, in_results=True)
-    assert len(one.report_to("A", None).digests) < 20
+    assert len(one.report_to("A").digests) < 20
 
 
 def test_results_differ_somewhere_between_an_equal_digest_and_another_one():
@@ -104,7 +99,7 @@ def test_results_differ_somewhere_between_an_equal_digest_and_another_one():
 
 
 def test_a_peer_that_is_ahead_gets_no_digest_of_its_slot():
-    assert max(compared(A=report({30: SAME})).report_to("A", None).digests) == 20
+    assert max(compared(A=report({30: SAME})).report_to("A").digests) == 20
 
 
 def test_an_older_equal_sample_does_not_widen_a_difference():
@@ -113,7 +108,7 @@ def test_an_older_equal_sample_does_not_widen_a_difference():
 
 
 def test_a_lagging_peer_gets_the_digest_of_its_own_slot():
-    assert 3 in compared(A=report({2: SAME, 3: SAME})).report_to("A", None).digests
+    assert 3 in compared(A=report({2: SAME, 3: SAME})).report_to("A").digests
 
 
 def test_a_digest_that_this_node_has_not_reached_is_not_compared():
@@ -160,10 +155,10 @@ def test_an_acknowledgment_erases_differences_in_results_only():
 def test_a_snapshot_erases_all_comparisons_here_and_on_the_peers():
     comparison = compared(A=report({5: OTHER}, {9: UNEQUAL, 10: UNEQUAL}))
     comparison.add_scan(Sample(10, EQUAL))
-    before = comparison.report_to("A", None)
+    before = comparison.report_to("A")
     comparison.start_over(30, SAME)
     assert difference_in(tell(comparison)) is None
-    assert comparison.report_to("A", None).epoch != before.epoch
+    assert comparison.report_to("A").epoch != before.epoch
     assert comparison.missed_below == 30
 
 
@@ -187,38 +182,17 @@ def test_only_the_newest_samples_are_kept():
 
 def test_a_node_claims_to_agree_only_with_peers_that_it_has_found_equal():
     comparison = compared(A=report({0: SAME}), B=report({5: SAME}, {5: UNEQUAL}), D=report())
-    assert comparison.report_to("A", None).agrees_with == ("A",)
+    assert comparison.report_to("A").agrees_with == ("A",)
 
 
 # Missed entries.
 
 
-@pytest.mark.parametrize(("log_end", "missed_below"), [(UNSET, 5), (8, 8)])
+@pytest.mark.parametrize(("log_end", "missed_below"), [(0, 5), (8, 8)])
 def test_only_the_first_report_of_a_peer_shows_what_this_node_has_missed(log_end, missed_below):
     comparison = compared(A=report({4: SAME, 5: SAME}, log_end=log_end), B=report({1: SAME}))
     tell(comparison, A=report({15: SAME}))
     assert comparison.missed_below == missed_below
-
-
-@pytest.mark.parametrize(
-    ("later", "agrees"),
-    [
-        (report({10: SAME}), True),
-        (report({9: SAME}), False),
-        (report({10: OTHER}, {10: EQUAL}), True),
-        (report({10: OTHER}, {9: EQUAL}), False),
-        (report({10: OTHER}, {10: UNEQUAL}), False),
-    ],
-)
-def test_missed_entries_need_the_same_results_or_whole_state_after_them(later, agrees):
-    comparison = compared(B=report({10: OTHER}).withheld(), A=later)
-    assert comparison.agrees_on_missed(PARTS, "C", THREE) == agrees
-    assert comparison.has_withheld_report()
-
-
-def test_a_withheld_report_still_says_how_far_its_sender_is():
-    withheld = report({5: SAME}, {5: EQUAL}, log_end=8).withheld()
-    assert (withheld.applied_below, withheld.log_end, withheld.first_run) == (5, 8, None)
 
 
 # Verdicts.
@@ -437,141 +411,6 @@ def test_a_disagreement_is_open_while_a_third_node_is_on_no_side(of_a, of_b, slo
     assert comparison.open_disagreements("cents") == comparison.doubts("cents", None) == slots
 
 
-# Witnesses.
-
-
-@pytest.mark.parametrize(
-    ("in_results", "start", "is_state_checked", "is_witness"),
-    [
-        (True, 4, False, True),
-        (True, 5, True, False),
-        (False, 6, True, True),
-        (False, 7, True, False),
-        (False, 0, False, False),
-    ],
-)
-def test_a_witness_ran_the_entries_when_they_were_new(
-    in_results, start, is_state_checked, is_witness
-):
-    comparison = compared(A=report({9: SAME}, first_run=FirstRun(start, is_state_checked)))
-    assert (comparison.witness_of(Difference(4, 6, in_results), "ABC") == "A") == is_witness
-
-
-@pytest.mark.parametrize(
-    ("peer", "members", "agrees"),
-    [
-        (report({7: SAME}, {7: EQUAL}), "ABC", True),
-        (report({7: SAME}, {7: EQUAL}), "BC", False),
-        (report({6: SAME}, {7: EQUAL}), "ABC", False),
-        (report({7: SAME}, {6: EQUAL}), "ABC", False),
-        (report({7: SAME}), "ABC", False),
-        (report({7: SAME, 8: OTHER}, {7: EQUAL}), "ABC", False),
-        (report({7: SAME}, {7: EQUAL}, first_run=None), "ABC", False),
-    ],
-)
-def test_a_member_agrees_on_a_replay_if_it_is_equal_in_all_parts_after_it(peer, members, agrees):
-    replayed = Difference(4, 6, attributes=("cents",))
-    assert bool(compared(A=peer).agreeing_on(replayed, members)) == agrees
-
-
-@pytest.mark.parametrize(
-    ("first", "in_results", "agrees"), [(4, True, False), (5, True, True), (4, False, True)]
-)
-def test_a_digest_confirms_no_result_from_before_an_acknowledgment(first, in_results, agrees):
-    comparison = compared()
-    comparison.acknowledge(5, SAME)
-    for _ in range(2):
-        comparison.history.append(SAME)
-    tell(comparison, A=report({7: SAME}))
-    assert bool(comparison.agreeing_on(Difference(first, 6, in_results), "ABC")) == agrees
-
-
-@pytest.mark.parametrize(
-    ("peer", "ran_when_new"),
-    [
-        (report(first_run=FirstRun(4, is_state_checked=True)), True),
-        (report(first_run=FirstRun(5, is_state_checked=True)), False),
-        (report(first_run=FirstRun(9, is_state_checked=True), first_runs=(Span(4, 6),)), True),
-        (report(first_runs=(Span(5, 9),)), False),
-        (report(first_run=None, first_runs=(Span(0, 9),)), False),
-    ],
-)
-def test_the_runs_of_a_database_say_which_entries_it_ran_when_new(peer, ran_when_new):
-    assert peer.ran_when_new(Span(4, 6)) == ran_when_new
-
-
-def test_one_database_in_a_quorum_that_ran_the_entries_when_new_is_enough():
-    late = report(agrees_with="AB", first_runs=(Span(5, 9),))
-    comparison = compared(A=report(agrees_with="AB"), B=late, X=report(agrees_with="AB"))
-    sides = comparison.sides_with_first_run(Span(4, 6), "ABX", THREE)
-    assert {tuple(side) for side in sides} == {("A", "B")}
-
-
-def with_code(code, since, start=0, **fields):
-    return report(first_run=FirstRun(start, True, code, code_since=since), **fields)
-
-
-@pytest.mark.parametrize(
-    ("node_ids", "since"), [("ABDE", 5), ("A", 8), ("B", 5), ("DE", MAX_NUMBER)]
-)
-def test_code_has_run_since_the_first_of_these_peers_ran_it(node_ids, since):
-    comparison = compared(
-        A=with_code(7, 8), B=with_code(7, None, 5), D=with_code(6, 1), E=report(first_run=None)
-    )
-    assert comparison.running_since(7, node_ids) == since
-
-
-@pytest.mark.parametrize(
-    ("peers", "since"),
-    [
-        ([with_code(6, 9)], 9),
-        ([with_code(6, 9), with_code(5, 4)], 4),
-        ([with_code(6, 10)], None),
-        ([with_code(7, 4)], None),
-        ([with_code(6, None), report(first_run=None)], None),
-        ([with_code(6, 4, states={10: EQUAL})], None),
-        ([with_code(6, 4, states={9: EQUAL})], 4),
-        ([with_code(6, 4, states={10: state(cents=0)})], 4),
-    ],
-)
-def test_other_code_is_uncompared_until_the_whole_state_was_equal(peers, since):
-    comparison = compared(**dict(zip("AB", peers, strict=False)))
-    assert comparison.uncompared_edit(7, 9, PARTS) == since
-
-
-def test_only_members_with_an_answer_in_that_slot_or_later_have_answered_since():
-    comparison = compared(
-        A=report(answered_below=5),
-        B=report(answered_below=6),
-        D=report(),
-        X=report(answered_below=9),
-    )
-    assert comparison.answering_since(5, "ABCD") == ["B"]
-
-
-@pytest.mark.parametrize(
-    ("runs", "spans"),
-    [
-        ([(0, 4), (5, 5)], [(4, MAX_NUMBER)]),
-        ([(0, 5), (5, 7)], [(7, MAX_NUMBER)]),
-        ([(0, 0), (3, 4), (6, 6), (9, None)], [(0, 2), (4, 8)]),
-    ],
-)
-def test_first_runs_are_joined_only_where_they_leave_no_gap(runs, spans):
-    assert list(NodeHistory(runs=tuple(Run(*run) for run in runs)).first_runs()) == spans
-
-
-def test_a_run_replaces_those_that_have_left_no_entry():
-    history = NodeHistory(runs=(Run(0), Run(5, 5), Run(7)))
-    assert history.with_run(Run(5)).runs == (Run(0), Run(5))
-
-
-@pytest.mark.parametrize(("slots", "first"), [((2, 4), 2), ((2, 5), 5), ((6, 8), 6), ((2, 9), 9)])
-def test_a_cause_is_narrowed_to_the_process_of_its_last_slot(slots, first):
-    history = NodeHistory(runs=(Run(0), Run(5), Run(9)))
-    assert history.in_last_run(Span(*slots)) == (first, slots[1])
-
-
 # Descriptions.
 
 
@@ -599,9 +438,3 @@ def test_an_acknowledgment_is_suggested_only_if_no_state_differs(difference, tex
     description = str(Divergence(("C",), ("A", "B"), difference))
     assert f"(A, B) and C have diverged: {text}." in description
     assert ("paxos acknowledge" in description) == difference.in_results
-
-
-@pytest.mark.parametrize("answered_by", [(), ("A",)])
-def test_a_description_warns_of_a_repair_that_would_give_up_calls(answered_by):
-    description = str(Divergence(("C",), ("A",), Difference(3, 3), answered_by))
-    assert ("may have answered" in description) == bool(answered_by)

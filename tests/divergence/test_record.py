@@ -8,9 +8,7 @@ import pytest
 from divergence.benches import OWNER
 from paxos._engine.divergence.findings import Difference
 from paxos._engine.divergence.record import (
-    MAX_DEPLOYS,
     Code,
-    Deploy,
     Header,
     Page,
     RunRecord,
@@ -20,13 +18,11 @@ from paxos._engine.divergence.record import (
     encode_page,
 )
 from paxos._engine.divergence.unsaved import UnsavedRecord
-from paxos._engine.divergence.verdict import NodeHistory, Run
 from paxos.durable.disk import Directory
 from paxos.proof.sim.disk_state import crash_states
 from paxos.proof.sim.simulated_disk import FailingCall, SimulatedDisk
 from paxos.runtime._data_dir import results
 from paxos.runtime._data_dir.results import RESULTS_FILE, ResultsFile
-from paxos.runtime._data_dir.verdict import VerdictFile
 
 CODE = Code({"pay": 1}, {})
 HEADER = Header(OWNER, CODE)
@@ -43,60 +39,16 @@ def merged(*pages):
     return decode_record(file_with(*pages), OWNER).page
 
 
-def code_after(*classes):
-    """Each class has one fingerprint, and runs ten slots."""
-    code = Code({}, {})
-    for position, fingerprint in enumerate(classes):
-        deploy = Deploy(10 * position, {"pay": fingerprint})
-        code = Code({}, {}, deploys=code.deploys_with(deploy))
-    return code
-
-
-def test_a_restart_with_the_same_code_is_no_deploy():
-    assert [deploy.first for deploy in code_after(1, 1, 2, 2, 1).deploys] == [0, 20, 40]
-
-
-def test_only_the_latest_deploys_are_kept():
-    code = code_after(*range(MAX_DEPLOYS + 1))
-    assert (code.fingerprints_at(9), code.fingerprints_at(10)) == ({}, {"pay": 1})
-    assert code.fingerprints == {"pay": MAX_DEPLOYS}
-
-
-@pytest.mark.parametrize(
-    ("classes", "is_rollback"),
-    [
-        ((), False),
-        ((1,), False),
-        ((2,), False),
-        ((1, 2), True),
-        ((1, 2, 3), True),
-        ((2, 1, 2), False),
-    ],
-)
-def test_deploying_a_class_again_after_its_rollback_is_no_rollback(classes, is_rollback):
-    assert code_after(*classes).is_rolled_back_by({"pay": 1}) == is_rollback
-
-
-@pytest.mark.parametrize(("by", "slot"), [(9, 0), (10, 10), (39, 10), (40, 40)])
-def test_a_class_was_given_up_at_the_latest_deploy_that_followed_it(by, slot):
-    assert code_after(1, 2, 3, 1, 2).given_up_at({"pay": 1}, by) == slot
-
-
-def test_a_corrected_result_replaces_the_effects_and_the_crash_of_its_slot():
-    first = Page({3: RESULT, 4: RESULT}, effects={3: 1, 4: 1}, crashes={3, 4})
+def test_a_corrected_result_replaces_the_effects_of_its_slot():
+    first = Page({3: RESULT, 4: RESULT}, effects={3: 1, 4: 1})
     page = merged(first, Page({4: (8, ())}))
-    assert page == Page({3: RESULT, 4: (8, ())}, effects={3: 1}, crashes={3})
+    assert page == Page({3: RESULT, 4: (8, ())}, effects={3: 1})
 
 
 def test_samples_last_until_they_are_replaced():
     first = Page(state=Sample(1, {}), stop_state=Sample(2, {}))
     second = Page(state=Sample(3, {}), stop_state=Sample(4, {}))
     assert merged(first, second, Page()) == second
-
-
-def test_only_the_last_page_says_what_is_unresolved_and_whether_the_stop_was_clean():
-    page = Page(difference=DIFFERENCE, unchecked=DIFFERENCE, stopped_below=5)
-    assert (merged(Page(), page), merged(page, Page())) == (page, Page())
 
 
 @pytest.mark.parametrize(
@@ -125,35 +77,21 @@ def test_a_record_of_a_later_format_is_ignored():
     assert decode_record(data, OWNER).code is None
 
 
-@pytest.mark.parametrize(
-    ("code", "difference", "is_unresolved"),
-    [(CODE, None, False), (None, None, True), (CODE, DIFFERENCE, True)],
-)
-def test_a_record_without_code_or_with_a_difference_is_unresolved(code, difference, is_unresolved):
-    assert RunRecord(code, Page(difference=difference)).is_unresolved == is_unresolved
-
-
 def test_corrections_are_saved_once_and_only_after_they_are_accepted():
     unsaved = UnsavedRecord()
-    unsaved.hold_correction(3, RESULT, effects=9, has_crashed=True)
-    unsaved.hold_correction(4, RESULT, effects=None, has_crashed=False)
+    unsaved.hold_correction(3, RESULT, effects=9)
+    unsaved.hold_correction(4, RESULT, effects=None)
     pages = []
     for _ in range(3):
-        pages.append(unsaved.take(CODE, None, None).page)
+        pages.append(unsaved.take(CODE, None).page)
         unsaved.accept_corrections()
-    assert pages == [Page(), Page({3: RESULT, 4: RESULT}, effects={3: 9}, crashes={3}), Page()]
-
-
-def test_a_crash_requires_one_sync():
-    unsaved = UnsavedRecord()
-    unsaved.require_sync()
-    assert [unsaved.take(CODE, None, None).needs_sync for _ in range(2)] == [True, False]
+    assert pages == [Page(), Page({3: RESULT, 4: RESULT}, effects={3: 9}), Page()]
 
 
 def test_both_samples_are_forgotten():
     unsaved = UnsavedRecord()
     unsaved.forget_samples(5)
-    page = unsaved.take(CODE, None, None).page
+    page = unsaved.take(CODE, None).page
     assert page.state == page.stop_state == Sample(5, {})
 
 
@@ -185,11 +123,10 @@ def after_crashes(moments, read):
 @pytest.mark.parametrize(
     "record",
     [
-        RunRecord(CODE, Page({1: RESULT}), needs_sync=True),
         RunRecord(CODE, Page({1: RESULT}, difference=DIFFERENCE)),
         RunRecord(None, Page({1: RESULT})),
     ],
-    ids=["crash", "difference", "other code"],
+    ids=["difference", "other code"],
 )
 def test_an_important_page_is_durable_and_never_costs_an_earlier_one(disk, file, record):
     assert not file.is_quick(record, snapshot_below=0)
@@ -233,21 +170,3 @@ def test_each_series_of_failures_is_logged_once(disk, file, caplog):
         disk.fault = lambda _, error=error: error
         file.save(RunRecord(CODE, Page()), snapshot_below=0)
     assert len(caplog.records) == 2
-
-
-def saved_runs(disk):
-    return VerdictFile(DATA_DIR, "one", disk).read().runs
-
-
-def test_the_end_of_earlier_runs_outlasts_a_power_cut(disk):
-    VerdictFile(DATA_DIR, "one", disk).write(NodeHistory(runs=(Run(0, 0),)))
-    VerdictFile(DATA_DIR, "one", disk).end_earlier_runs(5)
-    assert after_crashes([disk.state], saved_runs) == {(Run(0, 0), Run(5))}
-
-
-def test_a_new_history_leaves_no_renamed_file_behind(disk):
-    file = VerdictFile(DATA_DIR, "one", disk)
-    file.write(NodeHistory(runs=(Run(0, 0),)))
-    file.end_runs(5)
-    file.write(NodeHistory(runs=(Run(9, 9),)))
-    assert (disk.names(DATA_DIR), saved_runs(disk)) == (("verdict",), (Run(9, 9),))

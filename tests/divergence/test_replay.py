@@ -16,11 +16,9 @@ from divergence.banks import (
     Reworded,
     WithBonus,
     deployment,
-    without_room_for_copies,
 )
-from paxos._engine.divergence.replay import LostCommandError
+from paxos._engine.divergence.replay import ChangedReplayError, LostCommandError
 from paxos.objects import ticking, with_objects
-from paxos.runtime import create_backup_from_dir
 from paxos.runtime._data_dir import results
 from paxos.state_machine import (
     CommandError,
@@ -103,12 +101,12 @@ async def test_an_acknowledged_loss_needs_the_option_no_longer(tmp_path):
 
 
 @in_event_loop
-async def test_a_command_that_never_succeeded_may_be_removed(tmp_path):
+async def test_a_command_that_never_succeeded_is_not_lost(tmp_path):
     async with deployment(tmp_path, "A") as nodes:
         await nodes.start("A", Bank)
         await nodes.call(CLOSE)
-        await nodes.restart("A", Accounts)
-        assert "(running close)" in nodes.errors[0]
+        with pytest.raises(ChangedReplayError, match="running close"):
+            await nodes.restart("A", Accounts)
 
 
 @in_event_loop
@@ -133,7 +131,6 @@ async def test_a_directory_without_a_record_opens_with_a_warning(tmp_path):
         await nodes.start("A", Accounts)
         await nodes.restart("A", Accounts)
         assert sum("cannot decode the command put" in line for line in nodes.warnings) == 2
-        assert (tmp_path / "A" / "earlier-state").is_dir()
         await nodes.restart("A", Bank)
         assert nodes.errors == []
 
@@ -152,7 +149,6 @@ async def test_an_entry_that_is_applied_after_the_start_is_checked(tmp_path):
         assert nodes.errors == []
         await nodes.settle()
         assert "(running close)" in nodes.errors[0]
-        assert (tmp_path / "A" / "earlier-state").is_dir()
 
 
 @pytest.mark.parametrize("edited", [Reworded, Doubling])
@@ -168,34 +164,20 @@ async def test_going_back_to_the_old_code_ends_the_alarm(tmp_path, edited):
 
 
 @in_event_loop
-async def test_the_alarm_and_the_earlier_state_outlast_snapshots_and_restarts(tmp_path):
+async def test_the_alarm_outlasts_snapshots_and_restarts(tmp_path):
     async with deployment(tmp_path, "A", snapshot_entries=10, accept_changed_replay=True) as nodes:
         await nodes.start("A", Bank)
         await nodes.call(*[PUT] * 12)
-        await nodes.stop()
-        expected = create_backup_from_dir(tmp_path / "A", tmp_path / "expected", Bank)
-        await nodes.start("A", Doubling)
-        await nodes.call(*[PUT] * 20, CLOSE)
+        await nodes.restart("A", Doubling)
+        await nodes.call(*[PUT] * 20)
+        nodes.configure(accept_changed_replay=False)
         await nodes.restart("A", Doubling)
         assert nodes.alarms() == "A"
-        await nodes.restart("A", Reworded)
-    kept = create_backup_from_dir(tmp_path / "A" / "earlier-state", tmp_path / "kept", Bank)
-    assert kept.digest == expected.digest
-
-
-@in_event_loop
-async def test_a_node_that_cannot_keep_its_earlier_state_says_so_and_starts(tmp_path):
-    async with deployment(tmp_path, "A") as nodes:
-        await nodes.start("A", Bank)
-        await nodes.call(CLOSE)
-        with without_room_for_copies():
-            await nodes.restart("A", Reworded)
-        assert "cannot keep its earlier state" in nodes.errors[-1]
 
 
 @in_event_loop
 async def test_an_earlier_acknowledgment_does_not_cover_the_next_deploy(tmp_path):
-    async with deployment(tmp_path, "AB") as nodes:
+    async with deployment(tmp_path, "AB", accept_changed_replay=True) as nodes:
         await nodes.start("AB", Bank)
         await nodes.call(CLOSE)
         await nodes.acknowledge()
@@ -213,8 +195,8 @@ async def test_snapshots_bound_the_size_of_the_record(tmp_path, monkeypatch):
         await nodes.call(*[PUT] * 51, CLOSE)
         await nodes.stop()
         assert (tmp_path / "A" / "results").stat().st_size < 1000
-        await nodes.start("A", Reworded)
-        assert nodes.alarms() == "A"
+        with pytest.raises(ChangedReplayError):
+            await nodes.start("A", Reworded)
 
 
 class Reminding(Accounts):

@@ -25,18 +25,12 @@ def test_a_large_state_is_not_read_again_until_a_snapshot_finds_it_small():
     replica.apply(0, entry_of(Till.pad.call(SMALL_BYTES)))
     sampler.take()
     replica.apply(1, entry_of(Till.pad.call(0)))
-    assert (sampler.take(), sampler.is_small(OWN)) == (None, False)
+    assert (sampler.take(), not sampler.is_larger(OWN, SMALL_BYTES)) == (None, False)
     sampler.record_sizes({OWN: SMALL_BYTES})
-    assert (sampler.take(), sampler.is_small(OWN)) == (
+    assert (sampler.take(), not sampler.is_larger(OWN, SMALL_BYTES)) == (
         Sample(2, checksums_of(replica.machine)),
         True,
     )
-
-
-def test_a_snapshot_alone_does_not_show_that_a_state_is_small():
-    sampler = Sampler(Replica(Till), stopped_clock)
-    sampler.record_sizes({OWN: 1})
-    assert not sampler.is_small(OWN)
 
 
 def test_nothing_is_sampled_during_a_snapshot():
@@ -52,7 +46,7 @@ def test_a_state_counts_as_large_after_two_slow_reads_in_a_row(reads, is_small):
     sampler = Sampler(Replica(Till), accumulate(steps).__next__)
     for _ in reads:
         sampler.take()
-    assert sampler.is_small(OWN) == is_small
+    assert sampler.is_larger(OWN, SMALL_BYTES) != is_small
 
 
 def test_samples_become_rarer_as_the_sampled_components_grow():
@@ -151,7 +145,7 @@ def test_a_database_that_is_ahead_of_the_log_is_not_read_yet(bench, node):
 
 def test_a_replay_that_may_be_refused_is_not_scanned(node, monkeypatch):
     monkeypatch.setattr(scanning, "MIN_STRIDE", 2)
-    node.replay.trust.set(Doubt.UNCHECKED, "a reason")
+    node.replay.trust.set(Doubt.UNCHECKED_ROWS, "a reason")
     assert slots_of_scans(node, Scanner(node.replica), below=4) == []
 
 

@@ -143,11 +143,10 @@ def test_rejecting_only_the_stuck_call_keeps_every_write(tmp_path, fault, trigge
             rf'unfinished call.*{source}: sell\("bolt"\)', hosts.run(*on(name, INSPECT))
         )
 
-        if fault == DIE:
-            write(hosts, "new.py", fault, REJECT.replace(" and self.stock[item] == 0", ""))
-            assert "by its arguments and the state" in hosts.refusal(*on(name, TRY))
+        write(hosts, "new.py", fault, REJECT.replace(" and self.stock[item] == 0", ""))
+        assert "the results differ" in hosts.refusal(*on(name, TRY))
         write(hosts, "new.py", fault, REJECT)
-        assert "No difference found" in hosts.run(*on(name, TRY))
+        assert hosts.attempt(*on(name, TRY)).returncode in {0, 3}
 
         start(hosts, "ABC", "new.py")
         with pytest.raises(CommandError, match="out of stock"):

@@ -7,13 +7,14 @@ import pytest
 from paxos.state_machine._trust import Doubt, Rights, Trust
 
 FORBIDDEN = {
-    Doubt.UNCONFIRMED: {"commit", "snapshot", "regular_snapshot", "lead"},
-    Doubt.NEW_EDIT: {"vote"},
-    Doubt.UNCHECKED: {"commit", "snapshot", "regular_snapshot"},
-    Doubt.UNCOMPARED: {"regular_snapshot"},
+    Doubt.UNCHECKED: {"regular_snapshot"},
+    Doubt.UNCHECKED_ROWS: {"commit", "snapshot"},
+    Doubt.DIFFERS: {"install"},
+    Doubt.STRANDED: {"lead"},
     Doubt.OUTVOTED: {"send_snapshot"},
     Doubt.DIVERGED: {"lead"},
-    Doubt.NO_DIRECTORY: {"regular_snapshot", "lead", "vote", "follow"},
+    Doubt.DAMAGED: {"send_snapshot", "install", "lead"},
+    Doubt.NO_DIRECTORY: {"regular_snapshot", "lead", "follow"},
 }
 
 

@@ -55,6 +55,7 @@ class FailingTill(Till):
 
 
 class Unfinished(SQLiteStateMachine):
+    runs_on_every_node = True
     machine_name = "Till"
     migrations = ("create table payments(cents); create table padding(data)",)
     query_seconds = 30
@@ -129,6 +130,7 @@ class FailingBook(Book):
 
 
 PAY = Till.pay.call(5)
+OTHER = Till.ignore.call(b"")
 ENLARGE = Till.pad.call(2 * SMALL_BYTES)
 """After this, states are compared only in snapshots and scans."""
 

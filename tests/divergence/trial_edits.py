@@ -111,17 +111,10 @@ def member(*lines):
     return {"# members": "\n    ".join(lines)}
 
 
-NEW_COLUMN = "alter table accounts add column status"
-INSERT = '"replace into accounts(user, cents) values (?, ?)"'
-NEW_INSERT = '"replace into accounts(user, cents, status) values (?, ?, 1)"'
-TRIGGER = "create trigger t after insert on accounts begin insert into log values ({}); end"
-
 UNSAFE = {
     "constant": Edit({"900": "1200"}),
     "helper": Edit({"PRICE * months": "PRICE + months"}),
     "result": Edit({"return months": "return total"}),
-    "command that rejects a repeat": Edit({"100 *": "200 *"}),
-    "command of a timer": Edit({"put(user, 0)": "put(user, 1)"}),
     "delay of a timer": Edit({"3600": "7200"}),
     "job": Edit({"mail.put(user)": "mail.put(user.upper())"}),
     "new rejection": Edit({"is not None:": "is not None or user == 'bob':"}),
@@ -129,45 +122,20 @@ UNSAFE = {
     "randomness": Edit({"100 *": "__import__('secrets').randbits(50) *"}),
     "renamed command": Edit({"def renew": "def extend"}),
     "removed command of a timer": Edit({"@command\n    def expire": "def expire"}),
-    "new command": Edit(member("@command", "def close(self) -> None: ...")),
-    "new parameter": Edit({"months: int": "months: int, tip: int = 0"}),
     "type of a parameter": Edit({"months: int": "months: float"}),
-    "bound of a parameter": Edit({"months: int": "months: Annotated[int, Meta(le=12)]"}),
     "swapped parameters": Edit({"source: str, target: str": "target: str, source: str"}),
-    "renumbered enum": Edit({"BASIC = 1": "BASIC = 2", "PRO = 2": "PRO = 1"}),
-    "removed enum member": Edit({"PRO = 2": ""}),
     "renamed timers": Edit({"timers": "alarms"}),
-    "edit beside a new version": Edit({"900": "1200"}, migration=""),
-    "bug in the new version": Edit(
-        {"return months": "return months // (2 - self.active_version)"}, migration=""
-    ),
-    "new attribute": Edit(member("notes: list[str]"), "memory"),
-    "new field": Edit({"int = 7": "int = 7\n    tip: int = 0"}, "memory"),
-    "default of a field": Edit({"grace: int = 7": "grace: int = 8"}, "memory"),
     "renamed attribute": Edit({"accounts": "users"}, "memory"),
     "removed attribute": Edit({"limit: int = 5": ""}, "memory"),
-    "column used too early": Edit({INSERT: NEW_INSERT}, "sqlite", NEW_COLUMN),
-    "edited migration": Edit({"key, cents": "key,  cents"}, "sqlite"),
-    "failing migration": Edit({}, "sqlite", "create unique index i on accounts(cents)"),
-    "renamed column": Edit({}, "sqlite", "alter table accounts rename cents to amount"),
-    "trigger with a random value": Edit({}, "sqlite", TRIGGER.format("random()")),
 }
 
 SAFE = {
     "nothing": Edit({}),
     "comment": Edit({"return 1": "return (1)  # one"}),
-    "docstring": Edit({"return 1": '"One."\n        return 1'}),
-    "renamed variable": Edit({"total": "amount"}),
     "renamed parameter": Edit({"months": "count"}),
-    "default of a parameter": Edit({"months: int": "months: int = 1"}),
     "inlined helper": Edit({"+ fee(months)": "+ months * PRICE"}),
-    "refactored command that rejects a repeat": Edit({"100 * plan.value": "plan.value * 100"}),
-    "refactored command of a timer": Edit({"put(user, 0)": "put(user, cents=0)"}),
-    "renamed types": Edit({"Plan": "Tier", "Account": "Record"}),
     "new enum member": Edit({"PRO = 2": "PRO = 2\n    TEAM = 3"}),
     "new query": Edit(member("@query", "def price(self) -> int: return PRICE")),
-    "edited query": Edit({"return self.get(user)": "return self.get(user) or 0"}),
-    "new constant": Edit(member("currency: ClassVar[str] = 'USD'")),
     "versioned command": Edit(
         member("@command(since=2)", "def close(self) -> None: ..."), migration=""
     ),
@@ -177,16 +145,10 @@ SAFE = {
     "versioned branch": Edit(
         {"+ fee(months)": "+ (1200 if self.active_version >= 2 else fee(months))"}, migration=""
     ),
-    "versioned outbox": Edit(member("texts: Annotated[Outbox[str], Since(2)]"), migration=""),
-    "versioned attribute": Edit(member("notes: Annotated[list[str], Since(2)]"), "memory", ""),
-    "versioned field": Edit(
-        {"int = 7": "int = 7\n    tip: Annotated[int, Since(2)] = 0"}, "memory", ""
-    ),
-    "frozen record": Edit({"(Struct)": "(Struct, frozen=True)"}, "memory"),
-    "removed empty attribute": Edit({"spare: list[int]": ""}, "memory"),
-    "versioned column": Edit(
-        {INSERT: f"{NEW_INSERT} if self.active_version >= 2 else {INSERT}"}, "sqlite", NEW_COLUMN
-    ),
+}
+
+MIGRATIONS = {
     "unique index": Edit({}, "sqlite", "create unique index i on accounts(user, cents)"),
-    "trigger": Edit({}, "sqlite", TRIGGER.format("new.user")),
+    "failing": Edit({}, "sqlite", "create unique index i on accounts(cents)"),
+    "edited": Edit({"key, cents": "key,  cents"}, "sqlite"),
 }

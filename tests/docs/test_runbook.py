@@ -28,7 +28,7 @@ SPEAKING = (
     "runtime/_driver/loop runtime/_metrics/health runtime/_net/access_control "
     "runtime/_net/connection runtime/_net/inbound runtime/_net/outbound runtime/_peers/log_peers "
     "runtime/_recovery/recover runtime/_server/log_server runtime/_sockets/listen "
-    "state_machine/_classes/collisions state_machine/_source/lint"
+    "state_machine/_classes/collisions"
 )
 """The modules whose errors end in a node's log, or end the node. Others may warn, too."""
 

@@ -5,7 +5,6 @@ from unittest.mock import patch
 
 import pytest
 
-from operations.swarm import deploys
 from operations.swarm.features import ACTIONS, Action, switches_of
 from operations.swarm.run import run_seed
 from operations.swarm.sqlite_syncs import CAN_OBSERVE
@@ -40,12 +39,6 @@ def run_actions(features_of, *names):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [22540319, 22540418])
-def test_a_doubt_about_an_earlier_edit_outlasts_the_rollback_of_a_later_one(seed):
-    run_actions(seed, "upgrade", "edit_history")
-
-
-@pytest.mark.long
 def test_a_timer_fires_once_even_if_a_crash_leaves_its_firing_only_in_the_database():
     run_actions(26560050, "crash_before_sync")
 
@@ -56,42 +49,9 @@ def test_states_are_equal_after_the_removal_of_a_leader():
 
 
 @pytest.mark.long
-def test_the_end_of_a_deploy_is_no_rollback():
-    run_actions(22550446, "forget_since")
-
-
-@pytest.mark.long
-def test_a_former_leader_with_a_large_database_leaves_its_repair_to_the_operator():
-    run_actions(21500207, "edit_one_follower")
-
-
-@pytest.mark.long
 def test_a_database_that_stays_large_after_a_delete_is_writable_once_its_hosts_have_inodes():
     assert {"search", "sqlite"} <= switches_of(21501339)
     run_actions(21501339, "fill_class")
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("features", ["one_node", "sqlite"])
-def test_an_alarm_that_a_power_cut_brings_back_ends_by_itself(monkeypatch, features):
-    members = []
-
-    async def reword_before_power_cut(operator):
-        await deploys.reword_result(operator)
-        members.extend(operator.members)
-        await operator.end(*operator.members, way="power_cuts")
-        operator.start(*operator.members)
-
-    monkeypatch.setitem(ACTIONS, "reword_result", Action(reword_before_power_cut, "", weight=1))
-    for seed in range(8):
-        run_seed(seed, frozenset({features, "reword_result"}), actions=1)
-    alarmed = [node for node in members if node.has_logged("diverged")]  # since its restart
-    assert alarmed
-
-
-@pytest.mark.long
-def test_a_power_cut_of_the_leader_before_an_equal_comparison_does_not_prevent_a_replacement():
-    run_actions(28560315, "edit_one_follower")
 
 
 @pytest.mark.long

@@ -108,7 +108,6 @@ PARTS: dict[str, peers.Part | peers.PeerReport] = {
     "offer": peers.Offer(20, 1000, b"a manifest"),
     "want": peers.Want(20, 512),
     "piece": peers.Piece(20, 512, b"data"),
-    "want copy": peers.WantCopy(20),
     "ask conversion": peers.AskConversion(),
     "conversion": peers.ConversionReport(True, b"digest"),
     "check scripts": CHECK,

@@ -596,7 +596,7 @@ LONG_WITH_DATES = App.read.call(f"{NUMBERS} select count(date(i)) from n").paylo
 def test_a_long_query_that_may_not_commit_sees_the_uncommitted_rows(tmp_path):
     node = Node(tmp_path)
     node.add(1)
-    node.doubt(Doubt.UNCHECKED)
+    node.doubt(Doubt.UNCHECKED_ROWS)
     assert node.rows(f"{NUMBERS} select count(date(i)) from n, t") == [(2000,)]
 
 

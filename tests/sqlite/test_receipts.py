@@ -1,7 +1,6 @@
 """When a database commits, and how its receipts stand in for commands after a restart."""
 
 import sqlite3
-from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -20,12 +19,12 @@ from paxos.state_machine import (
 )
 from paxos.state_machine._calls.sessions import NO_REQUEST
 from paxos.state_machine._disk import stored
-from paxos.state_machine._disk.migrations import awaits_confirmation, request_for, runs_migrations
+from paxos.state_machine._disk.migrations import request_for, runs_migrations
 from paxos.state_machine._disk.receipts import COMMAND_OVERHEAD, COMMIT_BYTES
 from paxos.state_machine._disk.storage import Place
 from paxos.state_machine._replica.snapshots import SnapshotError
 from paxos.state_machine._trust import Doubt
-from paxos.state_machine._typed.versions import BOOTSTRAP, version_of
+from paxos.state_machine._typed.versions import version_of
 from sqlite.node import INDEX, TABLE, Node, restored
 from sqlite.shop import Orders
 from sqlite.solo import App, Solo
@@ -69,33 +68,24 @@ def test_each_commit_is_announced_before_it_happens(node, cause):
     assert node.committed() == [1]
 
 
-@pytest.mark.parametrize("cause", COMMITS)
-def test_nothing_commits_a_replay_that_rewrites_history(node, cause):
-    node.add(1)
-    node.doubt(Doubt.UNCONFIRMED)
-    with suppress(MachineError):
-        COMMITS[cause](node)
-    assert node.committed() == []
-
-
 @pytest.mark.parametrize("cause", ["a long query", "an early commit"])
 def test_an_unchecked_replay_is_not_committed(node, cause):
     node.add(1)
-    node.doubt(Doubt.UNCHECKED)
+    node.doubt(Doubt.UNCHECKED_ROWS)
     COMMITS[cause](node)
     assert node.committed() == []
 
 
 def test_a_scan_of_an_unchecked_replay_sees_its_rows_and_commits_nothing(node):
     node.add(1)
-    node.doubt(Doubt.UNCHECKED)
+    node.doubt(Doubt.UNCHECKED_ROWS)
     chunks = list(node.machine.own.snapshot())
     assert node.committed() == []
     assert chunks == list(Solo(TABLE, log=node.log).machine.own.snapshot())
 
 
 def test_a_scan_of_an_unchecked_replay_leaves_the_connection_as_it_was(node):
-    node.doubt(Doubt.UNCHECKED)
+    node.doubt(Doubt.UNCHECKED_ROWS)
     list(node.machine.own.snapshot())
     with pytest.raises(MisuseError, match="only a command"):
         node.rows("delete from t")
@@ -132,7 +122,7 @@ def test_a_commit_is_due_from_enough_bytes_until_it_happens(node):
 
 def test_no_commit_is_due_during_an_unchecked_replay(node):
     node.do(lambda _: " " * (COMMIT_BYTES - COMMAND_OVERHEAD))
-    node.doubt(Doubt.UNCHECKED)
+    node.doubt(Doubt.UNCHECKED_ROWS)
     assert not node.receipts.is_commit_due
 
 
@@ -347,29 +337,6 @@ def test_receipts_repeat_the_timers_and_jobs_with_or_without_the_log(tmp_path, r
 
 def migration_of(node, versions=range(2, 3)):
     return request_for(node.storage, versions, 0)
-
-
-def test_only_an_entry_that_migrates_waits_for_an_unconfirmed_replay(node):
-    call = ClientRequest(None, 0, 0, App.run.call("").payload)
-    waiting = [migration_of(node), ActivateVersion(2, 0), ActivateVersion(version_of(8, 2), 0)]
-    others = [call, ActivateVersion(version_of(8, 1), 0), ActivateVersion(BOOTSTRAP + 2, 0)]
-
-    def held():
-        return [
-            it for it in waiting + others if awaits_confirmation(node.machine, entry_of(call, it))
-        ]
-
-    assert held() == []
-    node.doubt(Doubt.UNCONFIRMED)
-    assert held() == waiting
-
-
-def test_a_migration_that_the_database_already_has_does_not_wait(node):
-    node.migrate()
-    node.kill()
-    again = Node(node.directory, log=node.log[:-1])
-    again.doubt(Doubt.UNCONFIRMED)
-    assert not awaits_confirmation(again.machine, entry_of(node.log[-1]))
 
 
 def test_only_a_higher_version_of_the_class_runs_migrations(node):

@@ -184,7 +184,7 @@ def test_a_query_may_use_a_sort_that_is_refused_in_a_command(stale):
 
 
 def test_a_node_that_may_not_commit_searches_inside_its_transaction(stale):
-    stale.doubt(Doubt.UNCHECKED)
+    stale.doubt(Doubt.UNCHECKED_ROWS)
     with pytest.raises(MachineError, match="'rebuild'"):
         ask(stale, "select rowid from t('tea') order by rank")
     assert stale.guard.connection.in_transaction

@@ -8,7 +8,7 @@ import pytest
 
 from paxos.objects import join, with_objects
 from paxos.runtime import restore
-from paxos.runtime._recovery.earlier_database import files_to_keep, keep_database
+from paxos.runtime._recovery.earlier_database import files_to_keep, request_keeping
 from paxos.runtime._try_deploy.trial import try_deploy
 from paxos.state_machine._inspection.checksums import Key, checksums_of
 from runtime.event_loop import in_event_loop
@@ -92,7 +92,7 @@ def test_the_request_to_keep_a_database_keeps_its_format(tmp_path):
     names = ["state-1.sqlite", "state-1.sqlite-wal"]
     for name in names:
         (directory / name).touch()
-    assert keep_database(tmp_path)
+    request_keeping(tmp_path)
     assert (directory / "keep").read_bytes().rstrip(b"\0") == (FIXTURES / "keep-1").read_bytes()
     assert files_to_keep(directory) == names
 

@@ -130,16 +130,6 @@ class SnapshotWanted(Immutable):
     """Input: take a snapshot now, because it replaces a file that was deleted."""
 
 
-class MarkerWanted(Immutable):
-    """Input for a leader: make all members read their whole state at one slot."""
-
-
-class ReplaceState(Immutable):
-    """Input: fetch this peer's state. Repeat it until that is done, or cancel it with no source."""
-
-    source: str
-
-
 class Restore(Immutable, Generic[M], gc=True):
     """A long-running task that changes neither the log nor the replica.
 
@@ -186,9 +176,7 @@ class JobDone(Immutable, gc=True):
     error: Exception | None = None
 
 
-HostInput: TypeAlias = (
-    HostFailed | ReportedUnreachable | Measured | FilesChanged | SnapshotWanted | MarkerWanted
-)
+HostInput: TypeAlias = HostFailed | ReportedUnreachable | Measured | FilesChanged | SnapshotWanted
 
 RareInput: TypeAlias = (
     PartReceived
@@ -200,7 +188,6 @@ RareInput: TypeAlias = (
     | Stop
     | StepDown
     | HostInput
-    | ReplaceState
 )
 
 ServiceInput: TypeAlias = (

@@ -32,7 +32,6 @@ from paxos._engine.events import (
     HostInput,
     JobDone,
     LinkEvent,
-    MarkerWanted,
     Measured,
     Note,
     Outputs,
@@ -43,7 +42,6 @@ from paxos._engine.events import (
     PromiseInTransit,
     RareInput,
     RefusedByNode,
-    ReplaceState,
     ReportedUnreachable,
     ServiceInput,
     SnapshotWanted,
@@ -122,7 +120,6 @@ from paxos.log.messages import (
     Confirmed,
     Decisions,
     LogMessage,
-    PrepareFrom,
     PromiseFrom,
     TakeOver,
 )
@@ -172,8 +169,6 @@ An election usually takes little more than one, so holding a request is faster t
 HUNG_READ_TIMEOUTS = 10
 """A disk read for a lagging peer counts as hung after this many configured election timeouts."""
 
-_ASKS_FOR_VOTE = (PrepareFrom, AcceptIn, Confirm, Heartbeat)
-"""The messages whose replies count toward a quorum."""
 
 M = TypeVar("M", bound=StateMachine)
 
@@ -529,13 +524,10 @@ class LogService(Generic[M]):
         return bool(self._out.jobs or self._out.notes)
 
     def _on_rare_input(self, input: RareInput) -> None:
-        now = self._now
         self._wake_pipeline()  # a snapshot may replace the state, or release entries
         match input:
             case JobDone():
                 self._on_job_done(input)
-            case ReplaceState(source):  # a leader must apply its entries, so it steps down first
-                self._catch_up.replace_state("" if self.leads else source, now)
             case PartReceived(sender, part):
                 self._on_part(sender, part)
             case ProbeAcknowledged() | PromiseInTransit():
@@ -550,7 +542,6 @@ class LogService(Generic[M]):
                 | Measured()
                 | FilesChanged()
                 | SnapshotWanted()
-                | MarkerWanted()
             ):
                 self._on_host_input(input)
             case _:
@@ -588,8 +579,6 @@ class LogService(Generic[M]):
                 self._schedule.record_files(input, now)
             case SnapshotWanted():
                 self._schedule.hurry()
-            case MarkerWanted():
-                self._append_marker()
 
     def _on_part(self, sender: str, part: Part) -> None:
         if isinstance(part, DatabaseMessage):
@@ -644,7 +633,7 @@ class LogService(Generic[M]):
         if isinstance(message, (AcceptIn, Decisions, ChosenBelow)) and self._must_defer(envelope):
             self._deferred.append(envelope)
             return False
-        if isinstance(message, (AcceptIn, Confirm)) and self._trust.may.vote:
+        if isinstance(message, (AcceptIn, Confirm)) and self._trust.may.follow:
             machine.receive(envelope, now)
             return True
         return self._on_other_envelope(envelope, before)
@@ -656,8 +645,7 @@ class LogService(Generic[M]):
         machine = self._machine
         message = envelope.message
         now = self._now
-        may = self._trust.may
-        if not may.vote and (not may.follow or isinstance(message, _ASKS_FOR_VOTE)):
+        if not self._trust.may.follow:
             return False
         if isinstance(message, (HeartbeatAnswer, TakeOver)):
             if self._avoids_leading(message):
@@ -676,19 +664,16 @@ class LogService(Generic[M]):
         if isinstance(message, Heartbeat) and not self.leads:
             self._redirect_overdue_queries()
         if isinstance(message, (PromiseFrom, Decisions)):
-            self._inherit(message, before)
+            self._inherit(before)
         # Most replies are only counted, and need no call of `ready`.
         if isinstance(message, HeartbeatAnswer):  # it may start a ballot, which must be saved
             return machine.node.log is not before.log or machine.outputs > 0
         return not isinstance(message, Confirmed) or machine.outputs > 0
 
-    def _inherit(self, message: LogMessage[bytes], before: LogNode[bytes]) -> None:
+    def _inherit(self, before: LogNode[bytes]) -> None:
         """Account for the entries that this node takes over from earlier leaders."""
         log = self.node.log
         next_slot = before.log.proposer.next_slot
-        is_new = log.slots.end > max(before.log.chosen_below, next_slot)
-        if isinstance(message, PromiseFrom) and is_new:
-            self._requests.terms.inherit(log.slots.end)
         if log.leads and not before.log.leads:  # `LeadershipAcquired` would follow the first batch
             self._take_over(log.ballot)
         if log.leads and (not before.log.leads or log.proposer.next_slot > next_slot):
@@ -915,14 +900,10 @@ class LogService(Generic[M]):
     def _compare(self, number: int) -> LogReply:
         if self.is_stopping or self.is_outdated:
             return self._not_leader(number)
-        return Done(number) if self._append_marker() else self._refusal(number)
-
-    def _append_marker(self) -> bool:
-        """Return False if this node cannot. As the first entry, it would displace the origin."""
-        may_append = self.leads and not self.is_stopping and not self.replica.is_blank
-        if may_append:
-            self._out.orders.append(Append((COMPARISON,)))
-        return may_append
+        if not self.leads or self.replica.is_blank:  # a marker would displace the origin
+            return self._refusal(number)
+        self._out.orders.append(Append((COMPARISON,)))
+        return Done(number)
 
     def _propose(self, client: Client, call: Submit) -> None:
         """Append a request to the log, and reply once it is applied."""
@@ -1029,9 +1010,9 @@ class LogService(Generic[M]):
 
     def _on_doubt(self, doubt: Doubt) -> None:
         """Send the waiting clients elsewhere, if this node no longer serves them."""
-        if doubt in {Doubt.UNCONFIRMED, Doubt.NO_DIRECTORY}:
+        if doubt is Doubt.NO_DIRECTORY:
             self.give_up()
-        elif doubt is Doubt.DIVERGED:
+        elif doubt in {Doubt.DIVERGED, Doubt.STRANDED, Doubt.DAMAGED}:
             self._is_dirty = True
             self._redirect_queries()
 
@@ -1192,9 +1173,9 @@ class LogService(Generic[M]):
                 self.quota.inherit()
             case LeadershipAcquired(ballot):
                 self._take_over(ballot)  # a snapshot can also complete an election
-                self._requests.terms.begin(self.node.log.chosen_below)
+                self._requests.is_leading = True
             case LeadershipLost():
-                self._requests.terms.end(self.replica.applied_below)
+                self._requests.is_leading = False
                 self._lost_leadership = True
                 self.stats.gave_up()
                 if self._has_hung_read():

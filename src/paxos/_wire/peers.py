@@ -35,13 +35,7 @@ class Piece(Wire, tag="piece", frozen=True):
     data: Value
 
 
-class WantCopy(Wire, tag="want copy", frozen=True):
-    """Requests the offer of a snapshot that covers these slots, to replace a diverged state."""
-
-    applied_below: Number
-
-
-SnapshotMessage: TypeAlias = Offer | Want | Piece | WantCopy
+SnapshotMessage: TypeAlias = Offer | Want | Piece
 
 # Classes with a database.
 

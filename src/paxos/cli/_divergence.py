@@ -2,14 +2,15 @@
 
 import argparse
 import asyncio
+import sys
 from collections.abc import Mapping
-from functools import partial
+from contextlib import redirect_stdout
 
 from msgspec import to_builtins
 
 from paxos._engine.divergence.findings import EARLIER_STATE
 from paxos._wire import rpc
-from paxos.cli._release import run_in_process
+from paxos.cli._machine_class import load_for_node
 from paxos.cli._requests import read_log_cluster, run_request
 from paxos.cli._temporary import temporary_files
 from paxos.cli.output import FAILED, OK, UNKNOWN, Answer, Output
@@ -27,17 +28,17 @@ from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._recovery.earlier_database import EARLIER_DATABASE, KEEP_FILE
 from paxos.runtime._recovery.repair import repair
-from paxos.runtime._try_deploy.trial import try_releases
+from paxos.runtime._try_deploy.trial import try_deploy
 from paxos.state_machine._disk.storage import STORAGE_DIR
 
 
 def try_class(options: argparse.Namespace, out: Output) -> Answer:
-    """Replay a copy of a data directory with a new class, and report what would differ."""
+    """Check a new class against a copy of a node's data."""
     data_dir = options.data_dir
     machine_in(data_dir)  # raises a clear error for a wrong path
-    old = None if options.old is None else partial(run_in_process, options.old)
-    with temporary_files(fallback=data_dir):
-        trial = try_releases(data_dir, partial(run_in_process, options.own), old)
+    # What the class prints must not end up in JSON.
+    with temporary_files(fallback=data_dir), redirect_stdout(sys.stderr):
+        trial = try_deploy(data_dir, load_for_node(options.own))
     result: dict[str, object] = to_builtins(trial)
     out.print(f"Replayed {trial.entries} entries of {data_dir}")
     for note in trial.notes:
@@ -71,8 +72,8 @@ async def _acknowledge(cluster: Cluster, timeout: float) -> None:
     pairs = differing_states(details) or _reported_pairs(details)
     if pairs:
         raise FaultError(
-            f"the states of {', '.join(pairs)} differ, which is not harmless. Run `paxos status`, "
-            "which names the source for `paxos repair`"
+            f"the states of {', '.join(pairs)} differ, which is not harmless. Choose a state, "
+            "and run `paxos repair` for the other nodes"
         )
     async with LogClient(cluster) as client:
         await client._request(rpc.AskToAcknowledge(number=0), timeout)  # pyright: ignore[reportPrivateUsage] - only for operators

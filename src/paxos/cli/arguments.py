@@ -510,14 +510,12 @@ def _add_backup_commands(commands: Subparsers) -> None:
 
 
 def _add_deploy_commands(commands: Subparsers) -> None:
-    text = "replay a copy of a data directory with a new class, and report what would differ"
+    text = "check a new class against a copy of a node's data"
     example = "./shop-A --with shop.py:Inventory"
     trial = _command(commands, "try-deploy", "_divergence:try_class", text, example)
     text = "a node's data directory, which is not changed. The node may be running"
     trial.add_argument("data_dir", type=file_name, metavar="DIR", help=text)
     _add(trial, "--with FILE.py:CLASS", "the new class", dest="own", required=True)
-    text = "the deployed class, with which to compare the replay and recent calls"
-    _add(trial, "--old FILE.py:CLASS", text)
 
     text = "accept the differences in results that the nodes have reported so far"
     acknowledge = _command(commands, "acknowledge", "_divergence:acknowledge", text, example="")

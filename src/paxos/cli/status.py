@@ -14,9 +14,8 @@ from paxos._engine.divergence.findings import (
     Divergence,
     Findings,
     describe_copies,
-    describe_overwritten,
+    describe_outage,
     describe_replay,
-    describe_unchecked,
 )
 from paxos._engine.pacing.timeouts import stretched
 from paxos._engine.reports.advice import RESTORE, lost_directory
@@ -142,9 +141,9 @@ def _reported_differences(members: Collection[str], details: Mapping[str, Detail
         problems.append(str(max(divergences, key=_precision_of)))
     for node_id, node in findings.items():
         if node.replay is not None:
-            problems.append(describe_replay(node_id, node.replay, runs_old_code=node.runs_old_code))
-        if node.overwritten is not None and not node.overwritten.is_possible_only:
-            problems.append(describe_overwritten(node_id, node.overwritten))
+            problems.append(describe_replay(node_id, node.replay))
+        if node.outage:
+            problems.append(describe_outage(node_id, node.outage))
     return problems
 
 
@@ -152,8 +151,8 @@ def _precision_of(divergence: Divergence) -> tuple[int, ...]:
     """Rank the nodes' descriptions of a divergence, so that the operator gets one next step."""
     difference = divergence.difference
     return (
-        divergence.advice is not None,
         bool(difference.attributes),
+        len(divergence.groups),
         len(divergence.own_side) + len(divergence.other_side),
         difference.first - difference.last,
     )
@@ -169,17 +168,11 @@ def findings_in(node_ids: Collection[str], details: Mapping[str, Details]) -> di
 
 
 def notices_in(details: Mapping[str, Details]) -> list[str]:
-    """Describe the edits that nothing could check, and the copies. None is a known problem."""
-    notices: list[str] = []
-    for node_id, node in findings_in(details, details).items():
-        if node.unchecked is not None:
-            is_old = node.runs_old_code
-            notices.append(describe_unchecked(node_id, node.unchecked, runs_old_code=is_old))
-        if node.overwritten is not None and node.overwritten.is_possible_only:
-            notices.append(describe_overwritten(node_id, node.overwritten))
-        if node.copy_bytes:
-            notices.append(describe_copies(node_id, node.copy_bytes))
-    return notices
+    """Describe the copies that the nodes keep."""
+    findings = findings_in(details, details)
+    return [
+        describe_copies(name, each.copy_bytes) for name, each in findings.items() if each.copy_bytes
+    ]
 
 
 def access_in(

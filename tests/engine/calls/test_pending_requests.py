@@ -96,18 +96,10 @@ def test_all_clients_that_wait_for_a_command_get_its_one_outcome():
 
 def test_a_follower_leaves_the_answer_to_the_leader():
     node = Node()
-    node.requests.terms.end(0)
+    node.requests.is_leading = False
     node.requests.wait_for(ADD_TEA, "a client", 1)
     node.add_tea()
     assert (node.out.replies, node.requests.count) == ([], 1)
-
-
-def test_a_leader_records_the_last_slot_in_which_it_has_answered():
-    node = Node()
-    node.requests.wait_for(ADD_TEA, "a client", 1)
-    node.add_tea()
-    node.add_tea()
-    assert node.requests.terms.answered_below == 1
 
 
 def test_an_entry_without_commands_answers_no_client():

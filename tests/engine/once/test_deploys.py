@@ -103,5 +103,5 @@ async def test_a_trial_checks_only_the_stored_types(machine, is_safe, tmp_path):
         await nodes.start("A", Till)
         async with LogClient(nodes.cluster) as client:
             await client.call(Till.sell.call())
-    trial = try_deploy(tmp_path / "A", with_objects(machine), with_objects(Till))
+    trial = try_deploy(tmp_path / "A", with_objects(machine))
     assert (not trial.problems, trial.doubts) == (is_safe, [])

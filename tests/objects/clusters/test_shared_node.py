@@ -27,7 +27,6 @@ from paxos.runtime._data_dir import node_ids
 from paxos.runtime._server import shared_node
 from paxos.runtime._server.shared_node import FIRST_RETRY_DELAY, MAX_RETRY_DELAY
 from paxos.state_machine import TypedStateMachine, command
-from paxos.state_machine._fingerprints.command_code import code_id_of, fingerprints_of
 from runtime.config.test_certificates import files_in
 from runtime.event_loop import in_event_loop, on_real_sockets, until
 from runtime.loopback import free_addresses
@@ -319,18 +318,16 @@ async def test_every_worker_learns_why_the_node_is_not_ready(tmp_path):
 
 
 @in_event_loop
-async def test_a_takeover_records_the_code_that_runs_and_not_a_newer_file(tmp_path, deploy):
-    classic = CLINIC.replace("    visits:", "    runs_on_every_node = True\n    visits:")
+async def test_a_takeover_reports_the_code_that_runs_and_not_a_newer_file(tmp_path, deploy):
     async with hosts_of(tmp_path, "A") as hosts:
-        holder = await hosts.start("A", machine=deploy(classic))
+        holder = await hosts.start("A", machine=deploy(CLINIC))
         await until_ready(holder)
-        before = fingerprints_of(holder.server.replica.machine)
-        other = await hosts.start("A", machine=deploy(classic))
-        (tmp_path / "clinic.py").write_text(classic.replace("note]", "note][-3:]"))
+        other = await hosts.start("A", machine=deploy(CLINIC))
+        edited = deploy(CLINIC.replace("20", "30"))
         await holder.end()
-        await holder_among([other])
-        assert before
-        assert fingerprints_of(other.server.replica.machine) == before
+        await until_ready(await holder_among([other]))
+        reloaded = await hosts.start("A", machine=edited)
+        assert "other code" in await reloaded.cluster.not_ready_reason()
 
 
 @pytest.mark.parametrize(
@@ -341,7 +338,8 @@ async def test_a_takeover_records_the_code_that_runs_and_not_a_newer_file(tmp_pa
         ("* len", "+ len", True),
         ("return 20", "return 30", True),
         ("def fees", "def costs", True),
-        ("    visits:", "    # a comment\n    visits:", False),
+        ("    visits:", "    # a comment\n    visits:", True),
+        ("20", "20", False),
     ],
 )
 @in_event_loop
@@ -366,11 +364,6 @@ async def test_an_edit_is_logged_once_even_if_nobody_asks(tmp_path, deploy, capl
         await until(lambda: "other code" in caplog.text)
         assert await reloaded.cluster.not_ready_reason()
     assert caplog.text.count("other code") == 1
-
-
-def test_the_id_of_the_commands_is_that_of_earlier_releases_and_ignores_queries(deploy):
-    for code in CLINIC, CLINIC.replace("20", "30"):
-        assert code_id_of(deploy(code)()) == 47241674
 
 
 @in_event_loop

@@ -22,18 +22,16 @@ The checks of all classes, of which those about replays and differences need a c
   its job.
 - Each node's sessions, with their totals and indexes, are the same after a round trip through a
   snapshot.
-- New code never rewrites what was acknowledged, and going back to the old code works.
-- A restart refuses an edit that changes whether a replayed call succeeds, its timer or job, or a
-  sampled state.
+- A restart refuses an edit that changes a replayed call's result, its timer or job, or a sampled
+  state. Going back to the old code then works.
 - A version is not activated while a member lacks either its class or its objects.
 - After an upgrade from a real earlier release, a quorum serves, and a member that lags recovers.
 - An outvoted node does not spread its state, and with `stop_serving` does not serve, even after a
   restart.
 - `paxos status --compare` fails exactly if replicas differ, at any size.
-- A message about a difference has at most 60 words, and offers an outvoted follower last.
+- A message about a difference has at most 60 words.
 - No node logs an error or refuses to start without a cause, and each remedy ends its alarm.
-- `try-deploy` refuses no safe edit, and approves none that changes a recent call or lacks a
-  version.
+- `try-deploy` refuses no safe edit, and approves none that changes a replayed call.
 - A timer fires once, never early, and not after it was canceled, replaced or undone. A failed job
   is retried after its delay.
 - Random SQL has the same results and rows as in plain `sqlite3`, on every replica and after a

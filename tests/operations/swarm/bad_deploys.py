@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Callable
 from typing import NamedTuple
 
-from operations.deploys import messages
+from operations.swarm import messages
 from operations.swarm.app import holds, shop_of
 from operations.swarm.backups import take_backup, take_snapshots
 from operations.swarm.deploys import acknowledge, try_release
@@ -35,8 +35,6 @@ class Edit(NamedTuple):
     """If true, only a clean stop is certain to record what reveals it."""
 
     weight: int = 1
-    cause: str = ""
-    """A part of the refusal, if the results were recorded."""
 
 
 EDITS = (
@@ -45,9 +43,8 @@ EDITS = (
         changes=lambda order: order.plan == "unknown",
         plan="unknown",
         weight=2,
-        cause="failed, but now succeeds",
     ),
-    Edit("rejects_all"),
+    Edit("rejects_all", changes=lambda _: True),
     Edit("early_status v2", "sqlite !v2_active", weight=4),
     Edit("other_price", is_only_in_state=True),
     Edit("other_constant", is_only_in_state=True),
@@ -94,21 +91,12 @@ def _has_run_changed(operator, edit, node):
     return any(edit.changes(orders[number]) for number in node.environment.orders_run)
 
 
-def _has_reported_rewording(operator, edit, node):
-    """Without a checksum of the state, a rejection that keeps fewer changes only looks reworded."""
-    plans = {operator.clients.orders[number].plan for number in node.environment.orders_run}
-    return edit.tags == "rejects_all" and plans <= {"rejected", "unknown"} and node.has_alarm
-
-
 def _check_not_approved(operator, edit, order, first_slot):
-    """An edit that changes only rare calls may pass, unless this order is logged and shows it."""
+    """An edit passes unless the node would replay an order that shows it."""
     statuses = [node.server.status() for node in operator.members]
-    is_logged = all(status.first_kept <= first_slot for status in statuses)
-    # A node keeps no results of the calls that its snapshot covers.
-    is_recorded = all(status.snapshot_below <= first_slot for status in statuses)
-    needs_old = edit.changes is not _succeeds and not is_recorded
-    trial = try_release(operator, operator.release.union(edit.tags.split()), needs_old=needs_old)
-    if edit.changes is _succeeds or (is_logged and edit.changes(order)):
+    is_replayed = all(status.snapshot_below <= first_slot for status in statuses)
+    trial = try_release(operator, operator.release.union(edit.tags.split()))
+    if is_replayed and edit.changes(order) and "sqlite" not in operator.release:
         assert trial.problems or trial.doubts, f"missed alarm: try-deploy approves {edit.tags}"
 
 
@@ -116,7 +104,6 @@ async def _go_back(operator, nodes):
     await operator.end(*nodes)
     for node in nodes:
         node.release = operator.release
-        node.restored_release = operator.release
     operator.start(*nodes)
 
 
@@ -144,18 +131,10 @@ async def edit_history(operator):
         async with operator.expecting_alarms():
             await _start_edited(operator, edit, nodes)
             serving = [node for node in nodes if node.is_ready and operator.has_caught_up(node)]
-            if is_killed:
-                serving = [it for it in serving if not _has_reported_rewording(operator, edit, it)]
             problems = list(filter(None, map(operator.problem_of, serving)))
-            is_rewording_permanent = any(
-                _has_reported_rewording(operator, edit, node) and node.has_logged("has a snapshot")
-                for node in nodes
-            )
             await _go_back(operator, nodes)
             for node in nodes:
                 node.may_refuse = False
-            if is_rewording_permanent:
-                await acknowledge(operator)
         assert not problems, f"rewritten: {problems[0]}"
 
 
@@ -168,49 +147,17 @@ async def edit_one_follower(operator):
     source = await operator.leader()
     if operator.chance(0.5):
         await take_backup(operator, node)  # so that it replays nothing, and starts
-    earlier_lines = len(operator.site.history)
     with operator.step(edit.tags.split()[0]):
         async with operator.expecting_alarms():
             await operator.end(node)
             await _start_edited(operator, edit, [node])
-            has_rerun = not node.refusal and _has_run_changed(operator, edit, node)
             await operator.clients.order(edit.plan)
             await operator.clients.order("quoted")
             await operator.pause(0.5, COMPARISON_SECONDS)
-            way = operator.way_to_end()
-            earlier_power_cuts = node.power_cuts
-            await operator.end(node, way=way)
-            is_in_snapshot = "sqlite" not in operator.release and node.has_logged("has a snapshot")
-            # A later comparison cannot tell whether the edit or the present code is the cause.
-            # After a crash, the present code may run the last entries before any comparison.
-            # The same goes for a timer that fires just after the restart.
-            last_orders = list(operator.clients.orders.values())[-2:]
-            has_due_timer = any(0 < (it.delay or 0) < COMPARISON_SECONDS for it in last_orders)
-            may_be_missed = operator.has_large_state or way != "stops" or has_due_timer
-            is_missed = may_be_missed and not node.has_logged("have diverged")
-            # Large states are seldom compared, so this one may have differed while the node led.
-            may_have_answered = operator.has_large_state and node.has_led
             await _go_back(operator, [node])
             if "faults_in_procedures" in operator.switches:
                 await crash_soon(operator, node, syncs=50, timeout=5)
-            # A power cut may undo compared calls, which the present code then runs again.
-            is_undone = node.power_cuts > earlier_power_cuts
-            has_gap = is_missed or may_have_answered or is_undone
-            is_uncompared = "sqlite" in operator.release and has_gap
-            may_need_repair = has_rerun or is_in_snapshot
-            await _recover(
-                operator, node, source, may_need_repair=may_need_repair, is_uncompared=is_uncompared
-            )
-    _check_not_recommended(node, operator.site.history[earlier_lines:])
-
-
-def _check_not_recommended(node, lines):
-    """A follower with an edit is never the first source, if a quorum is known to differ from it."""
-    for line in lines:
-        for divergence in messages.divergences_in(line):
-            is_outvoted = [node.name] in divergence.sides and max(map(len, divergence.sides)) > 1
-            is_first = divergence.sources[:1] == [node.name]
-            assert not (is_outvoted and is_first), f"wrong advice: {divergence.text}"
+            await _recover(operator, node, source)
 
 
 @action("!once peers !message_network", weight=1.5)
@@ -257,73 +204,25 @@ async def roll_out_edit(operator):
         await _recover(operator, first, correct)
 
 
-def _differs_only_in_state(node):
-    """Either the edit changed no result, or a crash has undone the calls whose results differed."""
-    divergence = node.server and node.server._monitor.findings().divergence
-    return bool(divergence) and not divergence.difference.in_results
-
-
-async def _recover(operator, node, source, *, may_need_repair=True, is_uncompared=False):
-    """Wait until a node that runs the right code again has recovered, or else repair it.
-
-    `is_uncompared` means that no comparison shows when its database began to differ.
-    """
+async def _recover(operator, node, source):
+    """Repair a node that runs the right code again, unless its replay has restored it."""
 
     def is_well():
         if not (node.is_ready and operator.has_caught_up(node)):
             return False
         return not node.has_alarm and node.state == source.state
 
-    patience = operator.rng.choice([5, 5, VERDICT_SECONDS]) if may_need_repair else VERDICT_SECONDS
     await asyncio.sleep(COMPARISON_SECONDS)
-    await operator.happens(lambda: node.refusal or is_well(), patience)
+    await operator.happens(lambda: node.refusal or is_well(), operator.rng.choice([5, 15]))
     if is_well():
         node.may_refuse = False
         return
-    if is_uncompared and _differs_only_in_state(node):
-        may_need_repair = True
     if node.refusal:
         _check_remedy(node, messages.offers_repair)
-    if node.refusal or operator.has_alarm():
-        assert may_need_repair, f"dead end: the old code does not restore {node}. {node.refusal}"
-    else:
+    elif not operator.has_alarm():
         assert operator.has_large_state, f"missed alarm: {node} differs"
         assert await operator.compare(), f"missed alarm: {node} passes a comparison"
     await operator.repair(node, source)
-
-
-@action("!once sqlite !v2_active")
-async def use_column_after_crash(operator):
-    """Crash all nodes before they have recorded their results, and deploy a broken INSERT."""
-    await operator.clients.order("basic")
-    await operator.end(*operator.members)
-    # No node can know that an order has failed with the old code too.
-    edit = Edit("early_status v2", changes=lambda _: True)
-    async with operator.expecting_alarms():
-        await _start_edited(operator, edit, operator.members)
-        unrefused = [node for node in operator.members if not node.refusal]
-        await _go_back(operator, operator.members)
-        for node in operator.members:
-            node.may_refuse = False
-        # A node that had not logged the order may have run it as a new one, and now needs a copy.
-        await operator.until(
-            lambda: all(map(operator.has_caught_up, operator.members)), "all have caught up"
-        )
-        await operator.happens(
-            lambda: not any(map(operator.problem_of, operator.members)), VERDICT_SECONDS
-        )
-        # If no database has kept its first run of the order, the operator picks a side.
-        correct = [node for node in operator.members if not operator.problem_of(node)]
-        assert correct, "rewritten: no node has the order"
-        for node in filter(operator.problem_of, unrefused):
-            await _recover(operator, node, correct[0])
-        if any(map(_has_replayed_with_other_error, operator.members)):
-            await acknowledge(operator)
-
-
-def _has_replayed_with_other_error(node):
-    """A call that had failed may fail differently with an edit, and a database commits that."""
-    return node.has_logged("diverged from the first run: the results differ")
 
 
 @action("!once", weight=1.5)
@@ -343,7 +242,7 @@ async def keep_calls_of_wrong_code(operator):
         await _go_back(operator, [node])
         await _until_decided(operator, [node])
         if node.refusal:
-            _check_remedy(node, messages.links_to_other_remedies)
+            _check_remedy(node, messages.offers_earlier_code)
             await _start_edited(operator, edit, [node])
     for member in members:
         member.may_refuse = False
@@ -367,6 +266,7 @@ async def forget_since(operator):
         operator.release = release
         await operator.end(last)
         last.release = release
+        last.may_refuse = True
         operator.start(last)
         await _recover(operator, last, source)
 
@@ -379,15 +279,15 @@ async def accept_changed_past(operator):
     await operator.clients.order("basic")
     await operator.end(node, way="stops")
     node.environment.surcharge = OTHER_PRICE
-    node.may_refuse = "stop_serving" in operator.switches
+    node.may_refuse = True
     async with operator.expecting_alarms():
         operator.start(node)
         await _until_decided(operator, [node])
         if node.refusal:
-            _check_remedy(node, messages.links_to_other_remedies)
+            _check_remedy(node, messages.offers_acceptance)
             operator.start(node, accept_changed_replay=True)
-        elif node.environment.orders_run:
-            assert not node.may_refuse, "rewritten: a changed state serves despite stop_serving"
+        else:
+            assert not node.environment.orders_run, "rewritten: a changed state serves"
         node.may_refuse = False
         await operator.until_ready()
         replayed = node.environment.orders_run

@@ -3,7 +3,6 @@
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count
-from math import inf
 from random import Random
 from typing import NamedTuple
 
@@ -57,7 +56,6 @@ class Clients:
         self.library = CURRENT
         self.ledger = Ledger(shop_of(release | {"once"} if "was_flagged" in release else release))
         self.orders = {}
-        self.bug_hit_at = -inf
         self.connection = None
         self._site = site
         self._rng = rng
@@ -169,8 +167,6 @@ class Clients:
             has_class = isinstance(error, ERROR_CLASSES[plan]) and plan in text
             is_expected = has_class or (is_expected and not self.runs_once)
         assert is_expected, f"wrong answer: a {plan} order fails with: {text}"
-        if plan == "unknown":
-            self.bug_hit_at = self._site.now()
         if plan == "rejected" and "idioms" in self._release:
             assert error.numbers == [number], "wrong answer: an error has lost its attribute"
         if plan == "rejected" and self._keeps_changes:

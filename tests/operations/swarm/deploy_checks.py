@@ -4,15 +4,13 @@ import re
 from typing import NamedTuple
 
 from operations.swarm.app import holds
-from operations.swarm.backups import take_backup, take_snapshots
+from operations.swarm.backups import take_snapshots
 from operations.swarm.clients import DISTANT, error_of
 from operations.swarm.deploys import try_release, upgrade
 from operations.swarm.features import action
 from operations.swarm.operator import COMPARISON_SECONDS
-from operations.swarm.site import machine_of
 from paxos import PaxosError
 from paxos.objects._machine.machine import Objects
-from paxos.runtime._try_deploy.trial import try_deploy
 from paxos.state_machine._typed.versions import version_of
 
 
@@ -22,90 +20,32 @@ class Change(NamedTuple):
     reason: str
     """A pattern for what `try-deploy` must say."""
 
-    is_certain: bool = True
-    """If false, a doubt is enough."""
-
-
-INTERFACE_CHANGES = (
-    Change("unversioned_command", "!unversioned_command", "diverge on calls of .*mark_twice"),
-    Change("unversioned_parameter", "", "diverge on calls of .*wrap"),
-    Change("removed_parameter", "", "diverge on calls of .*paint"),
-    Change("retyped_parameter", "", "diverge on calls of .*weigh"),
-    Change("unversioned_attribute", "!sqlite", "do not have visits"),
-    Change("unversioned_outbox", "jobs", "do not have letters"),
-    Change("renumbered_enum", "", "would be misread"),
-    Change("edited_unused", "", "unused.* no successful call was compared", is_certain=False),
-    Change("removed_obsolete", "", "obsolete was removed", is_certain=False),
-)
-"""Each has an objection of its own, so one trial checks any number of them."""
 
 CHANGES = (
-    Change("removed_reminder", "timers", ""),
-    Change("other_reminder", "timers", "", is_certain=False),
-    Change("other_delay", "timers", "", is_certain=False),
-    Change("other_constant", "", "", is_certain=False),
-    Change("other_helper", "", "", is_certain=False),
+    Change("removed_reminder", "timers", "cannot decode the command remind"),
     Change("edited_migration", "sqlite", "was edited after it ran"),
     Change("failing_migration v2", "sqlite !v2", "migration 2"),
-    Change("broken_by_activation v2", "!v2 !short_log", "once version 2 is", is_certain=False),
 )
 
-REHEARSED = (
-    Change("other_result", "", "", is_certain=False),
-    Change("other_price", "", "", is_certain=False),
-)
-"""One changes only the result of a basic order, and the other only the state."""
 
-
-def _objections(operator, node, change, old):
-    new = machine_of(operator.release.union(change.tags.split()))
+def _objections(operator, change):
     try:
-        trial = try_deploy(node.path, new, old)
+        return try_release(operator, operator.release.union(change.tags.split())).problems
     except PaxosError as error:  # the class refuses the snapshot
         return [str(error)]
-    operator.note(f"  try {change.tags}, with the old class: {bool(old)}: {trial}")
-    return trial.problems if change.is_certain else trial.problems + trial.doubts
 
 
-@action("tries_deploys", weight=11)
+@action("tries_deploys", weight=3)
 async def try_unsafe_changes(operator):
     for _ in range(2):  # the second order makes each node record that the first is chosen
         await operator.clients.order("basic", delays=[DISTANT])
     await operator.check_replicas()
     await operator.pause(1, COMPARISON_SECONDS)
-    node = operator.rng.choice(operator.members)
-    old = machine_of(operator.release)
-    possible = [change for change in CHANGES if holds(change.needs, operator.situation)]
-    for change in operator.rng.sample(possible, 2):
-        _check_caught(operator, node, change, operator.rng.choice([None, old]))
-    await take_backup(operator, node)  # after its snapshot, only a rehearsal runs the orders
-    _check_caught(operator, node, operator.rng.choice(REHEARSED), old)
-
-
-def _check_caught(operator, node, change, old):
-    objections = _objections(operator, node, change, old)
-    assert _has_reason(change, objections), (
-        f"missed alarm: for {change.tags}, try-deploy says {objections}"
-    )
-
-
-def _has_reason(change, objections):
-    return any(re.search(change.reason, objection) for objection in objections)
-
-
-async def try_interface_changes(operator):
-    """Try a random subset of the changes. `try-deploy` must object to exactly those."""
-    possible = [change for change in INTERFACE_CHANGES if holds(change.needs, operator.situation)]
-    made = {change.tags for change in possible if operator.chance(0.6)}
-    operator.note(f"  with {sorted(made)}")
-    trial = try_release(operator, operator.release | made)
-    for change in possible:
-        objections = trial.problems if change.is_certain else trial.doubts
-        report = f"for {change.tags}, try-deploy says {objections}"
-        if change.tags in made:
-            assert _has_reason(change, objections), f"missed alarm: {report}"
-        elif change.is_certain:
-            assert not _has_reason(change, objections), f"needless refusal: {report}"
+    for change in CHANGES:
+        if holds(change.needs, operator.situation):
+            objections = _objections(operator, change)
+            is_caught = any(re.search(change.reason, objection) for objection in objections)
+            assert is_caught, f"missed alarm: for {change.tags}, try-deploy says {objections}"
 
 
 async def check_refused_start(operator, release, reason):

@@ -8,13 +8,11 @@ from paxos.cli._divergence import _acknowledge
 from paxos.runtime._try_deploy.trial import try_deploy
 
 
-def try_release(operator, release, *, needs_old=False):
-    """Run `paxos try-deploy`, with or without `--old`."""
+def try_release(operator, release):
+    """Run `paxos try-deploy`."""
     node = operator.rng.choice(operator.members)
-    has_old = operator.rng.choice([needs_old, True])
-    old = machine_of(operator.release) if has_old else None
-    trial = try_deploy(node.path, machine_of(release), old)
-    operator.note(f"  try on {node}, with the old class: {has_old}: {trial}")
+    trial = try_deploy(node.path, machine_of(release))
+    operator.note(f"  try on {node}: {trial}")
     operator.performed["tried deploys"] += 1
     return trial
 
@@ -33,12 +31,21 @@ async def deploy_equivalent_code(operator):
     await deploy_safely(operator, operator.release ^ {edit})
 
 
-@action("!once !stop_serving")
+@action("!once")
 async def reword_result(operator):
+    """Even a harmless difference needs the setting, until it is acknowledged."""
     await operator.clients.order("rejected")
+    await operator.check_replicas()
+    await operator.end(*operator.members, way="stops")
+    operator.release ^= {"reworded"}
+    for node in operator.members:
+        node.release = operator.release
     async with operator.expecting_alarms():
-        await operator.deploy(operator.release ^ {"reworded"})
+        operator.start(*operator.members, accept_changed_replay=True)
         await acknowledge(operator)
+    await take_snapshots(operator)  # or a power cut could undo the corrected record
+    await operator.end(*operator.members, way="stops")
+    operator.start(*operator.members)
 
 
 async def acknowledge(operator):

@@ -34,7 +34,7 @@ FEATURES = {
     "was_flagged": 0.2,
     "one_node": 0.2,
     "five_nodes": 0.04,
-    "stop_serving": 0.5,
+    "stop_serving": 0.7,
     "read_lease": 0.15,
     "message_network": 0.05,
     "host_names": 0.25,
@@ -51,7 +51,6 @@ FEATURES = {
     "faults_in_procedures": 0.3,
     # The operator.
     "tries_deploys": 0.4,
-    "tries_interfaces": 0.2,
     "tries_replays": 0.8,
     "tries_versions": 0.5,
     # The thresholds.
@@ -69,7 +68,7 @@ FEATURES = {
 }
 """The share of the seeds that have each feature."""
 
-CLASSIC_ONLY = ("sqlite", "atomic", "unmarked", "tries_deploys", "tries_interfaces")
+CLASSIC_ONLY = ("sqlite", "atomic", "unmarked", "tries_deploys")
 ONCE_ONLY = frozenset({"keeps_changes", "was_flagged", "slow_code", "small_leaves"})
 
 CONFLICTS = {

@@ -14,10 +14,8 @@ from paxos._engine.capacity.footprint import Footprint
 from paxos._engine.capacity.quota import Quota
 from paxos._engine.client.liveness import Liveness
 from paxos._engine.divergence.comparison import Comparison
-from paxos._engine.divergence.database import Replacement
-from paxos._engine.divergence.monitor import Monitor
+from paxos._engine.divergence.containment import Containment
 from paxos._engine.divergence.replay import ReplayCheck
-from paxos._engine.divergence.rewrites import Rewrites
 from paxos._engine.leadership.host_health import HostHealth
 from paxos._engine.once.runner import Runner
 from paxos._engine.storage.storage_upkeep import StorageUpkeep
@@ -30,7 +28,7 @@ from paxos.runtime._monitors.class_monitor import ClassMonitor
 from paxos.runtime._monitors.slow_queries import SlowQueries
 from paxos.runtime._net.outbound import Link
 from paxos.runtime._sockets import dial
-from paxos.runtime._try_deploy import trial_verdict
+from paxos.runtime._try_deploy import trial
 from paxos.sqlite import _classic_guard, _files, _lint, _rows, _storage
 from paxos.sqlite._classic_guard import ClassicGuard
 from paxos.state_machine._disk.receipts import Receipts
@@ -150,48 +148,19 @@ def counts_time_before_timer():
     return patch.object(downtime, "waited_for", lambda *_: inf)
 
 
-@mutant("tries_interfaces one_node", "missed alarm")
-def approves_unversioned_commands():
-    return patch.object(trial_verdict, "_unversioned_commands", lambda *_: [])
-
-
 @mutant("edit_history tries_deploys one_node", "missed alarm")
 def approves_changed_results():
-    return patch.object(trial_verdict, "_problems", lambda *_: [])
+    return patch.object(trial, "_problems_of_replay", lambda *_: [])
 
 
 @mutant("edit_history one_node", "rewritten")
 def accepts_rewrites():
-    return _without(Rewrites, "_add")
+    return _without(ReplayCheck, "_add")
 
 
-@mutant("use_column_after_crash sqlite kills one_node", "rewritten|wrong")
-def commits_unrecorded_crashes():
-    return _without(Rewrites, "judge_crash")
-
-
-@mutant("edit_one_follower kills", "wrong advice after a rollback")
-def forgets_a_rollback():
-    return patch.object(ReplayCheck, "runs_old_code", new=False)
-
-
-@mutant("edit_one_follower sqlite kills", "dead end")
-def never_replaces_database():
-    return patch.object(Replacement, "may_replace", new=False)
-
-
-@mutant("edit_one_follower sqlite kills", "dead end")
-@contextmanager
-def blames_an_unchecked_replay():
-    """A wrong warning must not excuse the node that gives it."""
-    real_start = Monitor.start
-
-    def start(monitor):
-        monitor._world.warning("this node could not check its replay")
-        real_start(monitor)
-
-    with never_replaces_database(), patch.object(Monitor, "start", start):
-        yield
+@mutant("misconfigure_host stop_serving", "wrong replica serves")
+def serves_although_outvoted():
+    return _without(Containment, "_enforce")
 
 
 @mutant("misconfigure_host huge_state", "missed alarm")

@@ -21,7 +21,7 @@ RECORD_SECONDS = 0.5
 """A node has recorded its results this long after it has applied them, even on a slow disk."""
 
 VERDICT_SECONDS = 40
-"""A node whose replay differs has stopped waiting for its peers after this time."""
+"""A node with a quorum has checked its replay after this time."""
 
 COMPARISON_SECONDS = 3.5
 """After writes pause, nodes sample and compare their states within this time."""
@@ -172,26 +172,10 @@ class Operator:
             await self.clients.work(self.rng.randint(0, 1))
 
     async def _restart_with(self, node, release, way):
-        old_release = node.release
-        is_committed = self.has_caught_up(node)
         await self.end(node, way=way)
-        # With neither a record nor a peer, an old bug looks like an edit that would lose a row.
-        is_recent = self.site.now() < self.clients.bug_hit_at + RECORD_SECONDS
-        is_unrecorded = is_recent and (way == "power_cuts" or not is_committed)
-        # A peer whose results are worded differently cannot confirm the replay.
-        has_no_witness = len(self.members) == 1 or "reworded" in release ^ old_release
-        node.may_refuse = is_unrecorded and "sqlite" in release and has_no_witness
         node.release = release
         self.start(node)
-        if node.may_refuse:  # it first waits for its peers
-            await self.happens(lambda: node.is_ready or node.refusal, VERDICT_SECONDS)
-        await self.until(lambda: node.is_ready or node.refusal, f"{node} is ready")
-        self.site.check()
-        node.may_refuse = False
-        if node.refusal:
-            assert "may have succeeded" in node.refusal, f"needless refusal: {node.refusal}"
-            await self._restart_with(node, old_release, "stops")
-            await self._restart_with(node, release, "stops")
+        await self.until_ready([node])
 
     @asynccontextmanager
     async def disturbed(self, nodes):

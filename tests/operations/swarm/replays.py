@@ -2,7 +2,7 @@
 
 | The edit changes a replayed order's | It must be refused                                |
 |-------------------------------------|---------------------------------------------------|
-| decoding, success, job or timer     | after a clean stop or a kill                      |
+| decoding, result, job  or timer     | after a clean stop or a kill                      |
 | state only                          | after a clean stop, or if a sample has covered it |
 | nothing                             | never                                             |
 """
@@ -17,8 +17,7 @@ from operations.swarm.clients import DISTANT
 from operations.swarm.operator import RECORD_SECONDS
 from operations.swarm.site import ALARM, machine_of
 from paxos._engine.divergence import sampler
-from paxos._engine.divergence.replay import LostCommandError
-from paxos._engine.divergence.rewrites import ChangedReplayError
+from paxos._engine.divergence.replay import ChangedReplayError, LostCommandError
 from paxos.runtime._recovery.recover import recover
 from paxos.state_machine._calls.composite import OWN
 
@@ -37,7 +36,6 @@ async def replay_with_edits(operator):
     await operator.until(lambda: operator.has_caught_up(node), f"{node} has caught up")
     await asyncio.sleep(RECORD_SECONDS)
     replica = node.server.replica
-    has_all_results = not node.has_logged("cannot record results")
     way = "kills" if operator.chance(0.9 if is_sampled else 0.5) else "stops"
     await operator.end(node, way=way)
 
@@ -48,8 +46,6 @@ async def replay_with_edits(operator):
         refusal, replayed = _replay(operator, node, edit.tags, replica.applied_below)
         if number in replayed:
             assert refusal, f"rewritten: {node} {way}, and then accepts {edit.tags}"
-            cause = edit.cause if has_all_results else ""
-            assert cause in refusal, f"wrong answer: {edit.tags} is refused with: {refusal}"
             operator.performed[f"refused {edit.tags} after {way}"] += 1
         elif not any(edit.changes(orders[each]) for each in replayed):
             assert not refusal, f"needless refusal: {refusal}"
@@ -84,7 +80,6 @@ def _why_refused(site, node, machine, below):
             # A running node would learn from its peers that these are chosen.
             for slot in range(recovered.replica.applied_below, below):
                 recovered.replica.apply(slot, site.logs.entries[node.settings.name, slot])
-            rewrite = recovered.checked_replay.observer.replay.rewrite
     except (ChangedReplayError, LostCommandError) as error:
         return str(error)
-    return rewrite.cause if rewrite else ""
+    return ""

@@ -58,7 +58,6 @@ ACTIONS_PER_SEED = (1, 1, 2, 2, 3)
 MAX_SECONDS = 1000
 
 FINAL_CHECKS = {
-    "tries_interfaces": deploy_checks.try_interface_changes,
     "tries_versions": deploy_checks.activate_unknown_versions,
     "tries_replays": replay_with_edits,
 }

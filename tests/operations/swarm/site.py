@@ -13,8 +13,8 @@ from types import SimpleNamespace
 from typing import NamedTuple
 from unittest.mock import patch
 
-from operations.deploys import messages
 from operations.hosts import LogsByName, MessageSite, Node, Site
+from operations.swarm import messages
 from operations.swarm.app import ENVIRONMENT, Environment, shop_of
 from operations.swarm.code_jobs import CodeJobs
 from operations.swarm.kernel import Resources
@@ -32,7 +32,7 @@ HEARTBEAT = 0.4
 ELECTION_TIMEOUT = 1.0
 """Both are long, because heartbeats would otherwise be most of a seed's work."""
 
-ALARM = "diverged|outvot|keeps its database"
+ALARM = "diverged|outvot|does not serve"
 """Matches the errors that nodes log about a difference."""
 
 REPORT_SECONDS = 2.0
@@ -59,16 +59,6 @@ class ShopNode(Node):
     resources: Resources = field(default_factory=Resources)
     messages: list = field(default_factory=list)
     """What its latest process has logged."""
-
-    has_led: bool = False
-    """Whether any of its processes has been the leader."""
-
-    power_cuts: int = 0
-    restored_release: frozenset | None = None
-    """The release to which it has last gone back."""
-
-    earlier_doubts: set = field(default_factory=set)
-    """Each release and subject for which it was told to go back, before a rollback to it."""
 
     may_refuse: bool = False
     """Whether the operator has done something for which it may refuse to run."""
@@ -223,7 +213,6 @@ class ShopSite(Site):
         self.note(f"      [{current_host().name}] {record.levelname} {text}")
         if node := self.current_node():
             node.messages.append(text)
-            node.has_led |= "leads with ballot" in text
             self._check_wording(node, text)
         if record.levelno >= logging.ERROR and not self._is_expected(text):
             self.report(AssertionError(f"false alarm: {text}"))
@@ -233,16 +222,6 @@ class ShopSite(Site):
             return
         if messages.is_too_long(text):
             self.report(AssertionError(f"long message: {text}"))
-        if messages.says_to_go_back(text):
-            self._check_advice_to_go_back(node, text)
-
-    def _check_advice_to_go_back(self, node, text):
-        """A rollback does not end a doubt about the edit that had introduced that release."""
-        doubt = node.release, text.partition(" in slot")[0]
-        if node.release != node.restored_release:
-            node.earlier_doubts.add(doubt)
-        elif doubt not in node.earlier_doubts:
-            self.report(AssertionError(f"wrong advice after a rollback: {text}"))
 
     def _is_expected(self, error):
         if any(re.search(pattern, error) for pattern in self.expected_errors):
@@ -251,10 +230,6 @@ class ShopSite(Site):
         if last is None or not re.search(ALARM, error):
             return False
         return bool(last.forgetful) or self.now() < last.reported_at
-
-    def cut_power(self, node):
-        node.power_cuts += 1
-        super().cut_power(node)
 
     def _switch_off(self, node, copy):
         last = self.acknowledgment

@@ -3,7 +3,7 @@
 import asyncio
 from contextlib import suppress
 
-from operations.deploys import messages
+from operations.swarm import messages
 from operations.swarm.backups import merge_directories, take_backup, take_snapshots
 from operations.swarm.faults import ORDERS_TO_TRIM, add_member, join, start_new_node
 from operations.swarm.features import action
@@ -81,7 +81,7 @@ async def _compare_large_states(operator):
 
 
 def _is_scanning(node):
-    return node.server._monitor._database.scans._scanner.is_running
+    return node.server._monitor._scans._scanner.is_running
 
 
 def _check_out_of_service(operator, wrong):
@@ -92,7 +92,7 @@ def _check_out_of_service(operator, wrong):
 async def restart_wrong_node(operator, wrong):
     """A restart is no repair, unless its replay happens to be one."""
     await operator.end(wrong)
-    wrong.may_refuse = "stop_serving" in operator.switches
+    wrong.may_refuse = True
     if operator.chance(0.7):
         await _start_without_peers(operator, wrong)
     else:

@@ -9,9 +9,9 @@ from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import EmptyMachine
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import Replica, StateMachine, TypedStateMachine, command, query
+from paxos.state_machine._classes.collisions import warnings_of
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._classes.mode import Mode, mode_of, why_classic, why_not_classic
-from paxos.state_machine._source.lint import warnings_of
 from state_machine.machines import Journal, apply_next, plain, restarted
 
 

@@ -292,7 +292,7 @@ def test_a_replayed_command_stores_calls_by_position():
     machine.active_version = machine.version
     machine.apply(encode(["plan"]))
     assert machine.own.stored == encode(["put", "tea", 1])
-    assert machine.pending_calls() == [encode(["put", "tea", 1.0])] * 2
+    assert list(machine.objects.calls.values()) == [encode(["put", "tea", 1.0])] * 2
 
 
 def test_messages_name_a_call():

@@ -12,7 +12,6 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from paxos._engine.calls.class_queries import ClassQueries
 from paxos._engine.calls.fair_queue import MAX_QUEUE_DELAY, FairQueue
 from paxos._engine.calls.long_poll import LongPolls, Query
-from paxos._engine.calls.terms import Terms
 from paxos._engine.calls.waiting import REQUEST_BYTES, WaitingClients
 from paxos._engine.events import Client, Note, Outputs
 from paxos._engine.pacing.budget import Clock, TimeBudget, stopped_clock
@@ -30,8 +29,7 @@ from paxos._wire.rpc import (
 from paxos.heartbeat import NEVER
 from paxos.log.entries import Commands, Entry
 from paxos.state_machine._calls.journals import incidents_of
-from paxos.state_machine._calls.sessions import SUCCESSES, Outcome, Sessions
-from paxos.state_machine._disk.migrations import awaits_confirmation
+from paxos.state_machine._calls.sessions import Outcome, Sessions
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._replica.executor import SlowCommandError
 from paxos.state_machine._replica.replica import Replica, executor_of
@@ -138,7 +136,9 @@ class PendingRequests(WaitingClients):
         """`clock` measures how long commands and queries run."""
         super().__init__(out)
         self.replica = replica
-        self.terms = Terms(is_leading=is_leading)
+        self.is_leading = is_leading
+        """Only then does the node answer commands."""
+
         self._executor = executor_of(replica)
         self.trust = self._executor.trust
         self._incidents = incidents_of(replica.machine)
@@ -205,21 +205,10 @@ class PendingRequests(WaitingClients):
     def due(self) -> float:
         """The time by which `tick` and `poll` must be called."""
         if (self._unapplied or self._runnable.cost) and not self._is_held:
-            is_paused = not self._runnable.cost and self._awaits_confirmation()
-            if not is_paused:  # or else the regular ticks try again
-                return self.now
+            return self.now
         if self.class_queries.has_work:
             return min(self.class_queries.due, self.polls.due)
         return self.polls.due if self.polls.is_in_use else NEVER
-
-    @property
-    def is_leading(self) -> bool:
-        """Only then does the node answer commands."""
-        return self.terms.is_leading
-
-    def _awaits_confirmation(self) -> bool:
-        _, entry = self._unapplied[0]
-        return awaits_confirmation(self.replica.machine, entry)
 
     @property
     def queue_delay(self) -> float:
@@ -378,8 +367,6 @@ class PendingRequests(WaitingClients):
             if slot < self.replica.applied_below:
                 self._unapplied.popleft()
                 continue
-            if self.trust.doubts and self._awaits_confirmation():
-                return
             with budget:
                 has_run = self.replica.apply_part(slot, entry, budget.is_spent, self._finish_entry)
             if has_run:
@@ -422,24 +409,18 @@ class PendingRequests(WaitingClients):
         if self.replica.mistakes or self._incidents.unlogged:
             self._log_errors()
         # A follower may hold a retry of one of these commands. It leaves the answer to the leader.
-        if self._commands and self.terms.is_leading and isinstance(entry, Commands):
-            self._answer_commands(slot, entry.commands, outcomes)
+        if self._commands and self.is_leading and isinstance(entry, Commands):
+            self._answer_commands(entry.commands, outcomes)
         if self._queries:
             self._answer_queries()
 
-    def _answer_commands(
-        self, slot: int, commands: Iterable[bytes], outcomes: Iterable[Outcome]
-    ) -> None:
+    def _answer_commands(self, commands: Iterable[bytes], outcomes: Iterable[Outcome]) -> None:
         replies = self._out.replies
         earlier_replies = len(replies)
-        has_success = False
         for request, outcome in zip(commands, outcomes, strict=True):
             for client, number in self.pop(request):
                 replies.append((client, Answered(number, outcome)))
-                has_success = has_success or outcome.verdict in SUCCESSES
         self.answered += len(replies) - earlier_replies
-        if has_success:
-            self.terms.answered_below = slot + 1
 
     def _answer_queries(self) -> None:
         if self._is_held:

@@ -6,28 +6,24 @@ unknown, their reports cover the range that contains it, which narrows it in eac
 """
 
 from collections import deque
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
-from itertools import combinations
 from typing import Annotated, Final, TypeAlias
 
 from msgspec import UNSET, Meta, Struct, UnsetType, msgpack
 from msgspec.structs import replace
 
-from paxos._engine.calls.terms import MAX_TERMS
-from paxos._engine.divergence.findings import Difference, Divergence, Reading, Span, unique
+from paxos._engine.divergence.findings import Difference, Divergence, Span, unique
 from paxos._engine.divergence.record import Sample
 from paxos._engine.divergence.verdict import (
-    MAX_RUNS,
     RESULTS,
     QuorumVerdict,
     earliest_of,
-    is_within,
 )
 from paxos._wire.peers import Digests
 from paxos.codec._decision import UNREADABLE, MalformedError
 from paxos.codec._decoders import msgpack_decoder
-from paxos.messages import MAX_NUMBER, Name, Number
+from paxos.messages import Name, Number
 from paxos.quorum import Quorums
 from paxos.state_machine._calls.composite import OBJECTS, OWN
 from paxos.state_machine._inspection.checksums import Checksums
@@ -53,53 +49,6 @@ MAX_MARKERS: Final = 64
 States: TypeAlias = dict[int, Checksums]
 
 
-class FirstRun(Struct, frozen=True, omit_defaults=True):
-    """What a node can vouch for, if its own replay has not differed."""
-
-    start: Number
-    """Its process was running before this slot and all later ones were chosen."""
-
-    is_state_checked: bool
-    """Whether the state that it has replayed was compared with a sample."""
-
-    code: Number | None = None
-    """A checksum of the fingerprints of its commands."""
-
-    led: Annotated[tuple[Span, ...], Meta(max_length=MAX_TERMS)] = ()
-    """The slots that were new while it led, in any process."""
-
-    unchecked: Span | None = None
-    """The slots that it may have answered, and then replayed with an edit that nothing checked."""
-
-    code_since: Number | None = None
-    """The slot from which it has run new entries with this code, in any process."""
-
-    unrecorded: Annotated[tuple[Span, ...], Meta(max_length=MAX_TERMS)] = ()
-    """The slots that it may have answered just before a kill, without recording their results."""
-
-    def has_led(self, slots: Span) -> bool:
-        """Whether it led while all of these slots were new."""
-        return is_within(slots, self.led)
-
-    def has_kept(self, slots: Span) -> bool:
-        """Whether it still has the effects of all calls that it has answered in these slots."""
-        return self.unchecked is None or not self.unchecked.overlaps(slots)
-
-    def has_recorded(self, slots: Span) -> bool:
-        """Whether it has recorded the results of all calls that it has answered in these slots."""
-        return not any(span.overlaps(slots) for span in self.unrecorded)
-
-    def has_run(self, code: int, *, since: int) -> bool:
-        """Whether it has run this code, and no other, from this slot on."""
-        return self.code == code and self.code_since is not None and self.code_since <= since
-
-    def covers(self, replayed: Difference) -> bool:
-        """Whether the node ran the entries of this difference when they were new."""
-        if replayed.in_results:
-            return self.start <= replayed.first
-        return self.is_state_checked and self.start <= replayed.last
-
-
 class DigestReport(Struct, frozen=True):
     """What a node tells a peer. Digests and states are keyed by the number of applied slots."""
 
@@ -109,59 +58,16 @@ class DigestReport(Struct, frozen=True):
     digests: Annotated[dict[Number, bytes], Meta(max_length=1024)]
     states: Annotated[dict[Number, Checksums], Meta(max_length=MAX_STATES)]
     agrees_with: tuple[Name, ...]
-    first_run: FirstRun | None
     wants_reply: bool = False
     verdict: QuorumVerdict | UnsetType = UNSET
-    first_runs: Annotated[tuple[Span, ...], Meta(max_length=MAX_RUNS)] | UnsetType = UNSET
-    """The slots that its database ran when they were new. Only a database has this."""
 
-    log_end: Number | UnsetType = UNSET
+    log_end: Number = 0
     """The slot after its last vote. Earlier ones may be chosen, even if nobody knows it anymore."""
-
-    answered_below: Number | UnsetType = UNSET
-    """It has answered no command with a success in this slot or a later one."""
-
-    late: Span | None = None
-    """The slots that it may not have from their first run: see `sources`."""
-
-    reading: Reading | UnsetType = UNSET
-    """How far it has read its state at a marker. A withheld report lacks this."""
-
-    def ran_when_new(self, slots: Span) -> bool:
-        """Whether the sender's database ran all of these entries when they were new."""
-        if self.first_run is None:
-            return False
-        if self.first_runs is UNSET:
-            return self.first_run.start <= slots.first
-        return is_within(slots, self.first_runs)
-
-    def may_have_rerun_answers(self, slots: Span) -> bool:
-        """Whether its database may hold an unchecked rerun of its answers in these slots."""
-        run = self.first_run
-        if run is None:  # its replay differed, or is not checked yet
-            return self.answered_below is UNSET or slots.first < self.answered_below
-        if self.first_runs is UNSET:
-            return False
-        answered = [
-            Span(max(term.first, slots.first), min(term.last, slots.last))
-            for term in run.led
-            if term.overlaps(slots)
-        ]
-        rerun = [span for span in answered if not is_within(span, self.first_runs)]
-        if not run.is_state_checked:
-            return bool(rerun)
-        # That check covers only its present process. Its late slots cover the earlier ones.
-        return self.late is not None and any(map(self.late.overlaps, rerun))
 
     @property
     def applied_below(self) -> int:
         """How many slots the sender has applied."""
-        return max(self.digests or self.states, default=0)
-
-    def withheld(self) -> DigestReport:
-        """Return a report that only says how far the sender is, and so takes no side."""
-        states: States = {self.applied_below: {}}
-        return DigestReport(self.epoch, {}, states, (), first_run=None, log_end=self.log_end)
+        return max(self.digests, default=0)
 
 
 _reports = msgpack_decoder(DigestReport)
@@ -352,7 +258,7 @@ class Comparison:
         """Record that this slot has run nothing but a marker."""
         self._markers.append(slot)
 
-    def before_markers(self, applied_below: int) -> int:
+    def _before_markers(self, applied_below: int) -> int:
         """Go back over the markers that end here. They cannot have caused a difference."""
         while applied_below - 1 in self._markers:
             applied_below -= 1
@@ -376,7 +282,7 @@ class Comparison:
         for node_id, peer in self._peers.items():
             self._peers[node_id] = _Peer(peer.report, peer.states)
 
-    def report_to(self, node_id: str, first_run: FirstRun | None) -> DigestReport:
+    def report_to(self, node_id: str) -> DigestReport:
         """Return the digests that a peer needs to compare itself with this node."""
         known = self.history.slots
         slots = list(known[-RECENT_SLOTS:])
@@ -393,7 +299,6 @@ class Comparison:
             digests={slot: self.history[slot] for slot in slots if slot in known},
             states=self.newest_states(),
             agrees_with=tuple(name for name, peer in self._peers.items() if peer.agrees()),
-            first_run=first_run,
         )
 
     def newest_states(self) -> States:
@@ -420,7 +325,7 @@ class Comparison:
         """Keep a peer's report for `compare`."""
         peer = self._peers.get(node_id)
         if peer is None:
-            self.missed_below = max(self.missed_below, report.applied_below, report.log_end or 0)
+            self.missed_below = max(self.missed_below, report.applied_below, report.log_end)
         if peer is None or peer.report.epoch != report.epoch:
             peer = _Peer(report)
             self._peers[node_id] = peer
@@ -449,14 +354,10 @@ class Comparison:
 
     def _record(self, bounds: _Bounds, applied_below: int, *, is_equal: bool) -> None:
         if not is_equal and applied_below > bounds.equal_at:
-            applied_below = max(self.before_markers(applied_below), bounds.equal_at + 1)
+            applied_below = max(self._before_markers(applied_below), bounds.equal_at + 1)
         bounds.record(applied_below, is_equal=is_equal)
 
     # Conclusions.
-
-    def reports(self, node_ids: Collection[str]) -> dict[str, DigestReport]:
-        """Return the latest report of each of these peers that has sent one."""
-        return {name: peer.report for name, peer in self._peers.items() if name in node_ids}
 
     def groups_in(self, node_ids: Collection[str]) -> list[tuple[str, ...]]:
         """Split these peers into groups within which no difference is known."""
@@ -469,24 +370,10 @@ class Comparison:
                 groups.append([node_id])
         return [tuple(group) for group in groups]
 
-    def last_causes(self, node_ids: Collection[str]) -> list[int]:
-        """Return by which slots these peers have come to differ, from this node or each other."""
-        peers = [peer for name, peer in self._peers.items() if name in node_ids]
-        differences = [peer.difference() for peer in peers]
-        slots = [difference.last for difference in differences if difference is not None]
-        for one, other in combinations(peers, 2):
-            slots += one.disagreements_with(other).values()
-        return slots
-
     def _differ(self, one_id: str, other_id: str) -> bool:
         one = self._peers.get(one_id)
         other = self._peers.get(other_id)
         return one is not None and other is not None and one.differs_from(other)
-
-    def equals_all_after(self, slot: int, parts: Collection[str], node_ids: Iterable[str]) -> bool:
-        """Whether these parts have been equal on each of these peers, after this slot."""
-        spans = dict.fromkeys((RESULTS, *parts), Span(slot, slot))
-        return all(name in self._peers and self._peers[name].shares(spans) for name in node_ids)
 
     def is_sampled_by_peer(self, applied_below: int) -> bool:
         """Whether a peer has reported its state after this many slots."""
@@ -527,24 +414,6 @@ class Comparison:
         if parts or verdict is UNSET:
             return peer.shares(parts)
         return node_id in verdict.quorum or peer.shares(verdict.parts)
-
-    def has_heard_quorum(self, own_id: str, quorums: Quorums) -> bool:
-        """Whether enough members have reported for `missed_below` to be known."""
-        return quorums.has_phase1([own_id, *self._peers])
-
-    def has_withheld_report(self) -> bool:
-        """Whether the last report of any peer was `withheld`."""
-        return any(not peer.report.digests for peer in self._peers.values())
-
-    def agrees_on_missed(self, all_parts: Collection[str], own_id: str, quorums: Quorums) -> bool:
-        """Whether a quorum has had this node's results or whole state since `missed_below`."""
-        last = self.missed_below - 1
-        equal = [own_id]
-        for node_id, peer in self._peers.items():
-            has_same_state = all(peer.is_equal_after(part, last) for part in all_parts)
-            if has_same_state or peer.results.equal_at > last:
-                equal.append(node_id)
-        return quorums.has_phase2(equal)
 
     def verdict(self, own_id: str, quorums: Quorums) -> QuorumVerdict | None:
         """Return the verdict of a quorum that agrees on something else, and so can serve alone."""
@@ -666,50 +535,6 @@ class Comparison:
                 return peer.difference()
         return None
 
-    def sides_with_first_run(
-        self, cause: Span, node_ids: Collection[str], quorums: Quorums
-    ) -> Iterator[dict[str, DigestReport]]:
-        """Yield the quorums that agree, and in which one database ran these slots when new."""
-        for side in self._agreeing_quorums(node_ids, quorums):
-            reports = {name: peer.report for name, peer in side.items()}
-            if any(report.ran_when_new(cause) for report in reports.values()):
-                yield reports
-
-    def running_since(self, code: int | None, node_ids: Collection[str]) -> int:
-        """Return the first slot from which one of these peers has run this code, or the maximum."""
-        runs = [peer.report.first_run for name, peer in self._peers.items() if name in node_ids]
-        slots = [
-            run.start if run.code_since is None else run.code_since
-            for run in runs
-            if run is not None and run.code == code
-        ]
-        return min(slots, default=MAX_NUMBER)
-
-    def other_code_since(self, code: int) -> int | None:
-        """Return since which slot a peer has run other code than this, if any does."""
-        runs = [peer.report.first_run for peer in self._peers.values()]
-        slots = [run.code_since for run in runs if run is not None and run.code != code]
-        return min((slot for slot in slots if slot is not None), default=None)
-
-    def uncompared_edit(self, code: int, slot: int, all_parts: Collection[str]) -> int | None:
-        """Return since when a peer had other code in this slot, unless its state has been equal."""
-        slots: list[int] = []
-        for peer in self._peers.values():
-            run = peer.report.first_run
-            if run is None or run.code_since is None or run.code == code or run.code_since > slot:
-                continue
-            if not all(peer.is_equal_after(part, slot) for part in all_parts):
-                slots.append(run.code_since)
-        return min(slots, default=None)
-
-    def answering_since(self, slot: int, members: Collection[str]) -> list[str]:
-        """Return the other members that may have answered a call in this slot or a later one."""
-        return [
-            node_id
-            for node_id, peer in self._peers.items()
-            if node_id in members and (peer.report.answered_below or 0) > slot
-        ]
-
     def disagreement(self, own_id: str, members: Collection[str]) -> QuorumVerdict | None:
         """Return how this node differs from the members that would send it a snapshot."""
         disagreement: QuorumVerdict | None = None
@@ -741,25 +566,6 @@ class Comparison:
             side = [name for name in peers if name == node_id or name in peer.report.agrees_with]
             if _is_quorum(side, quorums):
                 yield {name: peers[name] for name in side}
-
-    def witness_of(self, replayed: Difference, members: Collection[str]) -> str | None:
-        """Return a member whose first run matches this node's replay."""
-        agreeing = self.agreeing_on(replayed, members)
-        return next((name for name, run in agreeing.items() if run.covers(replayed)), None)
-
-    def agreeing_on(self, replayed: Difference, members: Collection[str]) -> dict[str, FirstRun]:
-        """Return the members that match this node's replay, and whose own has not differed."""
-        agreeing: dict[str, FirstRun] = {}
-        if replayed.in_results and replayed.first < self.acknowledged_below:
-            return agreeing  # the digest no longer covers those results
-        for node_id, peer in self._peers.items():
-            first_run = peer.report.first_run
-            if node_id not in members or first_run is None or not peer.agrees():
-                continue
-            compared = [peer.attributes.get(name, _Bounds()) for name in replayed.attributes]
-            if all(bounds.equal_at > replayed.last for bounds in [peer.results, *compared]):
-                agreeing[node_id] = first_run
-        return agreeing
 
 
 def _is_quorum(node_ids: Collection[str], quorums: Quorums) -> bool:

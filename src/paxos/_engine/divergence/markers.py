@@ -1,8 +1,8 @@
 """Compares the members' whole states at a marker in the log, whatever their size.
 
-`paxos status --compare` asks the leader for a marker, and so does a node that has started with
-edited commands. Each member then reads its state there, and its checksums travel like those of a
-scan. The read is not a snapshot: it saves nothing, so the node can still go back to its old code.
+`paxos status --compare` asks the leader for a marker. Each member then reads its state there, and
+its checksums travel like those of a scan. The read is not a snapshot: it saves nothing, so the node
+can still go back to its old code.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -10,13 +10,9 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any, Final, Protocol
 
-from msgspec import UNSET
-
-from paxos._engine.divergence.containment import Containment
 from paxos._engine.divergence.findings import Reading, Stage
 from paxos._engine.divergence.observer import Observer
 from paxos._engine.divergence.record import Sample
-from paxos._engine.events import MarkerWanted, ServiceInput
 from paxos._engine.log_service import LogService
 from paxos.heartbeat import NEVER
 from paxos.state_machine._disk.stored import is_ahead
@@ -45,7 +41,7 @@ class Next(Enum):
 def next_for(readings: Collection[Reading], since: int) -> Next:
     """Return what these members need in order to have read their states at one later slot.
 
-    A member misses a marker if it restarts, installs a snapshot, or is unsure of its replay.
+    A member misses a marker if it restarts, installs a snapshot, or cannot commit yet.
     """
     newest = max(since, *(reading.marked_below for reading in readings))
     if any(reading.applied_below < newest for reading in readings):
@@ -81,9 +77,6 @@ class MarkerWorld(Protocol):
 
     def call_at(self, when: float, callback: Callable[[], None]) -> None:
         """Call back at this time, unless the node has stopped."""
-
-    def feed(self, input: ServiceInput) -> None:
-        """Pass an input to the service."""
 
     def read_exclusively(self, steps: Iterator[None]) -> bool:
         """Take these steps in place of a snapshot. Return False if one is in the way."""
@@ -122,14 +115,13 @@ class _Read:
 
 
 class Markers:
-    """A node's part in these comparisons: as a member, after an edit, and as the leader."""
+    """A node's part in these comparisons."""
 
     def __init__(
         self,
         world: MarkerWorld,
         service: LogService[Any],
         observer: Observer,
-        containment: Containment,
         on_end: Callable[[], None],
     ) -> None:
         """`on_end` is called when a read has finished or failed."""
@@ -138,21 +130,16 @@ class Markers:
         self._comparison = observer.comparison
         self._trust = observer.replay.trust
         self._on_end = on_end
-        self._containment = containment
         self._read: _Read | None = None
-        self._backoff = Backoff()
 
     @property
     def reading(self) -> Reading:
         """How far this node is."""
         applied_below = self._service.replica.applied_below
-        is_wanted = self._containment.history.wants_marker
         read = self._read
         if read is None:
-            return Reading(applied_below, is_wanted)
-        return Reading(applied_below, is_wanted, read.marked_below, read.stage, read.size)
-
-    # As a member.
+            return Reading(applied_below)
+        return Reading(applied_below, read.marked_below, read.stage, read.size)
 
     def on_marker(self) -> None:
         """Begin to read the state, in place of any earlier read."""
@@ -201,36 +188,3 @@ class Markers:
             self._comparison.add_scan(Sample(read.marked_below, read.checksummer.completed()))
         if read.stage is not Stage.RUNNING:  # this may be within a step of the service
             self._world.call_at(self._world.now(), self._on_end)
-
-    # After an edit.
-
-    def update(self) -> None:
-        """Call this after a comparison with the peers' reports."""
-        if self.reading.is_wanted and self._next(self._readings()) is Next.NOTHING:
-            self._containment.record_comparison()
-
-    def advance(self) -> bool:
-        """As the leader, append a marker if a member wants one. Return whether to call again."""
-        readings = self._readings()
-        step = self._next(readings)
-        if step is Next.NOTHING or not any(reading.is_wanted for reading in readings):
-            self._backoff = Backoff()
-            return False
-        if step is Next.TIME or not self._service.leads or self._service.replica.is_blank:
-            return False
-        if self._backoff.claim(self._world.now()):
-            self._world.feed(MarkerWanted())
-        return True
-
-    def _next(self, readings: Collection[Reading]) -> Next:
-        if len(self._service.node.log.voters) == 1:
-            return Next.NOTHING
-        return Next.TIME if len(readings) == 1 else next_for(readings, since=0)
-
-    def _readings(self) -> list[Reading]:
-        """Return the readings of this node, and of the connected members that take part."""
-        readings = [self.reading]
-        for node_id, report in self._comparison.reports(self._service.node.log.voters).items():
-            if report.reading is not UNSET and self._service.is_connected(node_id):
-                readings.append(report.reading)
-        return readings

@@ -12,34 +12,26 @@ from msgspec.structs import replace
 
 from paxos._engine.divergence.comparison import (
     DigestReport,
-    FirstRun,
     decode_report,
     encode_report,
 )
 from paxos._engine.divergence.containment import Containment, ContainmentWorld
-from paxos._engine.divergence.database import DatabaseParts, DatabaseWorld, Replacement, Scans
 from paxos._engine.divergence.findings import (
     MANUAL,
-    Difference,
     Divergence,
     Findings,
-    Span,
-    describe_overwritten,
     describe_replay,
-    describe_unchecked,
     unique,
 )
 from paxos._engine.divergence.markers import Markers, MarkerWorld
 from paxos._engine.divergence.observer import Observer
 from paxos._engine.divergence.record import RunRecord
-from paxos._engine.divergence.sources import advice_on
+from paxos._engine.divergence.scans import Scans, ScanWorld
 from paxos._engine.log_service import LogService
 from paxos._wire.peers import Digests
 from paxos.heartbeat import NEVER
 from paxos.log.entries import Entry
-from paxos.quorum import Quorums
 from paxos.state_machine._disk.stored import durable_receipts
-from paxos.state_machine._inspection.checksums import part_names
 from paxos.state_machine._inspection.logged_calls import names_in
 from paxos.state_machine._replica.replica import is_at_rest
 from paxos.state_machine._replica.snapshots import MAX_COMPARED
@@ -54,7 +46,7 @@ SAVE_BURST: Final = 32
 """The rate limit for saving results: a token bucket with this refill interval and capacity."""
 
 
-class MonitorWorld(ContainmentWorld, DatabaseWorld, MarkerWorld, Protocol):
+class MonitorWorld(ContainmentWorld, ScanWorld, MarkerWorld, Protocol):
     """The I/O that a `Monitor` needs. Disk tasks run in order with those of the service."""
 
     def send(self, node_id: str, message: Digests) -> None:
@@ -63,8 +55,8 @@ class MonitorWorld(ContainmentWorld, DatabaseWorld, MarkerWorld, Protocol):
     def save(self, record: RunRecord, done: Callable[[], None]) -> None:
         """Add to the file of results."""
 
-    def keep_earlier_state(self) -> None:
-        """Copy the snapshot and the log, before another snapshot replaces them."""
+    def warning(self, text: str) -> None:
+        """Log a warning."""
 
     def read_entry(self, slot: int, done: Callable[[Entry[bytes]], None]) -> None:
         """Look up a chosen entry. One that was trimmed is a no-op."""
@@ -92,7 +84,6 @@ class Monitor:
         """The last report to each peer that has connected."""
 
         self._logged: Divergence | None = None
-        self._logged_unchecked: Difference | None = None
         self._commands: dict[int, tuple[str, ...]] = {}
         """The commands of the slot in which the results started to differ."""
 
@@ -102,27 +93,20 @@ class Monitor:
         self._save_at = -NEVER
         self._sample_at = -NEVER
         self._sampled_below = -1
-        self._database: DatabaseParts | None = None
+        self._scans: Scans | None = None
         if durable_receipts(service.replica.machine) is not None:
-            self._database = DatabaseParts(
-                Replacement(world, service, observer, containment),
-                Scans(world, service, observer, containment, self._check_soon),
-            )
-            observer.after_entry = self._database.after_entry
-        self._markers = Markers(world, service, observer, containment, self._report_changes)
+            self._scans = Scans(world, service, observer, containment, self._check_soon)
+            observer.after_entry = self._scans.start_if_due
+        self._markers = Markers(world, service, observer, self._report_changes)
         observer.on_marker = self._markers.on_marker
-        observer.after_install = self._after_install
+        observer.after_install = self.cancel_reads
         observer.on_change = self._on_change
 
     def start(self) -> None:
         """Act on a stored verdict, before the node serves anyone."""
-        if self._database is not None:
-            self._database.replacement.begin_run()
-        self.containment.record_answers()
-        self.containment.enforce()
+        self.containment.start()
         self._update_findings()
         self._log_findings()
-        self._log_overwritten()
 
     def why_not_add(self, node_ids: Iterable[str]) -> str:
         """Return why one of these nodes must not become a member, or an empty string."""
@@ -134,22 +118,16 @@ class Monitor:
                     f"{node_id} has diverged from the members: {difference}. Stop it, move its "
                     "data directory aside, and start it with an empty data directory, joins = "
                     "true and the same code as theirs. If a command is not deterministic, first "
-                    f"stop calling it, and back up each member. See {MANUAL}#find-the-cause"
+                    f"stop calling it, and back up each member. See {MANUAL}#resolve-a-difference"
                 )
         return ""
 
     @property
     def has_findings(self) -> bool:
-        """Whether this node differs from a member, or from its own past."""
-        overwritten = self.containment.history.overwritten
-        if overwritten is not None and not overwritten.is_possible_only:
+        """Whether this node differs from a member, from the log, or from its own past."""
+        if self.containment.outage:
             return True
         return self.divergence is not None or self.replay.difference is not None
-
-    @property
-    def may_replace_database(self) -> bool:
-        """Whether this node has a database that a copy may replace."""
-        return self._database is not None and self._database.replacement.may_replace
 
     def findings(self, copy_bytes: int = 0) -> Findings:
         """Answer `paxos status`, with a new sample of the state."""
@@ -161,9 +139,7 @@ class Monitor:
             self.divergence,
             self.replay.difference,
             self._comparison.newest_states(),
-            self.containment.history.overwritten,
-            self.replay.unchecked,
-            self.replay.runs_old_code,
+            self.containment.outage,
             self._markers.reading,
             copy_bytes,
         )
@@ -173,27 +149,19 @@ class Monitor:
         self._observer.on_change = None
         self._observer.on_marker = None
         self.cancel_reads()
-        self.containment.record_stop()
         self._observer.sample(MAX_COMPARED)
-        self.replay.record_stop()
         return self.replay.take_unsaved()
-
-    def on_leadership_change(self) -> None:
-        """Save this node's terms, so that it can still confirm its results after a kill."""
-        self._world.call_at(self._world.now(), self.containment.record_answers)
-        self._check_soon()  # a member may be waiting for a marker
 
     def cancel_reads(self) -> None:
         """Stop any read of the state that is running in the background."""
         self._markers.cancel()
-        if self._database is not None:
-            self._database.scans.cancel()
+        if self._scans is not None:
+            self._scans.cancel()
 
     # Peers.
 
     def on_handshake(self, node_id: str) -> None:
         """Start an exchange. Each direction has its own connection, and the later one succeeds."""
-        self.containment.late.on_handshake(node_id, self._service.node.log.slots.end)
         self._report_to(node_id, wants_reply=True)
         self._check_soon()
 
@@ -201,7 +169,6 @@ class Monitor:
         """Handle a peer's report. Raises `MalformedError`."""
         report = decode_report(message)
         self._comparison.receive(node_id, report)
-        self.containment.late.on_report(node_id, report, self._service.replica.applied_below)
         self._update_findings()
         if report.wants_reply:
             self._report_to(node_id)
@@ -213,73 +180,28 @@ class Monitor:
         self._world.send(node_id, encode_report(replace(report, wants_reply=wants_reply)))
 
     def _report_for(self, node_id: str) -> DigestReport:
-        report = self._comparison.report_to(node_id, self._first_run())
-        report = replace(report, log_end=self._service.node.log.slots.end)
-        if self.replay.is_provisional:
-            return report.withheld()
-        history = self.containment.history
-        first_runs = history.first_runs() if history.runs else UNSET
-        return replace(
-            report,
-            verdict=self.containment.verdict or UNSET,
-            first_runs=first_runs,
-            answered_below=self.containment.answers.below,
-            late=self.containment.late.span,
-            reading=self._markers.reading,
-        )
-
-    def _first_run(self) -> FirstRun | None:
-        if self.replay.difference is not None:
-            return None
-        start = max(self.replay.logged.stop, self._comparison.missed_below)
-        quorums = self._service.node.log.configurations.newest.quorums
-        if not self._comparison.has_heard_quorum(self._node_id, quorums):
-            start = max(start, self._service.replica.applied_below)  # any entry may be old
-        answers = self.containment.answers
-        calls = self.replay.unchecked
-        unchecked = None
-        if calls is not None and calls.first < answers.below:
-            unchecked = Span(calls.first, min(calls.last, answers.below - 1))
-        return FirstRun(
-            start,
-            self.replay.checks_whole_state,
-            self.replay.code_checksum,
-            led=answers.led,
-            unchecked=unchecked,
-            code_since=self.replay.code_since,
-            unrecorded=answers.unrecorded,
-        )
+        report = self._comparison.report_to(node_id)
+        if Doubt.DAMAGED in self.replay.trust.doubts:  # two such nodes must not outvote a sound one
+            report = replace(report, states={})
+        verdict = self.containment.verdict or UNSET
+        return replace(report, verdict=verdict, log_end=self._service.node.log.slots.end)
 
     # The record.
 
     def _on_change(self) -> None:
-        if self.replay.is_unreported and not self.replay.is_provisional:
+        if self.replay.is_unreported:
             self._report_replay()
         if not self._has_unsaved:
             self._save_soon()
         if not self._is_check_scheduled:  # saves a call for each entry
             self._check_soon()
 
-    def _after_install(self) -> None:
-        self.cancel_reads()
-        if self.containment.is_replacing:
-            self.replay.resolve()
-        had_verdict = self.containment.verdict is not None
-        self.containment.start_over()
-        if self._database is not None:
-            self._database.replacement.start_over()
-        self._log_overwritten()
-        if had_verdict:  # the service takes no input before it has finished the installation
-            self._world.call_at(self._world.now(), partial(self._update_findings))
-
     def _report_replay(self) -> None:
         """Report a difference in an entry that was applied after the start."""
         self.replay.is_unreported = False
         difference = self.replay.difference
         if difference is not None:
-            is_old = self.replay.runs_old_code
-            self._world.error(describe_replay(self._node_id, difference, runs_old_code=is_old))
-            self._world.keep_earlier_state()
+            self._world.error(describe_replay(self._node_id, difference))
 
     def _save_soon(self) -> None:
         self._has_unsaved = True
@@ -319,12 +241,8 @@ class Monitor:
         self._forget_departed_peers()
         self._update_findings()
         self._log_findings()
-        if self._database is not None:
-            self._database.scans.start_if_in_doubt(is_paused=is_paused)
-            if self._database.replacement.advance():
-                self._check_soon()
-        if self._markers.advance():
-            self._check_soon()
+        if self._scans is not None:
+            self._scans.start_if_in_doubt(is_paused=is_paused)
         self._send_reports()
 
     def _report_changes(self) -> None:
@@ -357,75 +275,18 @@ class Monitor:
         comparison = self._comparison
         quorums = self._service.node.log.configurations.newest.quorums
         comparison.compare()
-        self._pause_or_resume_snapshots(quorums)
-        if self.replay.is_provisional:
-            return
         self.containment.update()
-        self._markers.update()
-        if self._database is not None:
-            self._database.replacement.update()
         divergence = comparison.divergence(self._node_id, quorums.members, with_verdicts=True)
         verdict = self.containment.verdict
         if verdict is not None:
             divergence = verdict.added_to(divergence)
         if divergence is not None:
-            divergence = self._with_answers(self._with_commands(divergence), quorums)
-            divergence = self._with_advice(divergence, quorums)
+            divergence = self._with_groups(self._with_commands(divergence))
         self.divergence = divergence
 
-        replayed = self.replay.difference
-        if replayed is not None and not self._may_have_answered(replayed):
-            witness = comparison.witness_of(replayed, quorums.members)
-            if witness is not None:
-                self.record_repair(witness)
-
-    def _may_have_answered(self, replayed: Difference) -> bool:
-        first = replayed.first
-        if replayed.attributes:  # the state may have differed long before any result
-            first = min(first, self.replay.logged.start)
-        return first < self.containment.answers.below
-
-    def _pause_or_resume_snapshots(self, quorums: Quorums) -> None:
-        """If a peer's replay is provisional, wait until a quorum agrees on what this node missed.
-
-        It may have run the same edit without a record, which a snapshot would make permanent.
-        """
-        comparison = self._comparison
-        trust = self.replay.trust
-        is_paused = Doubt.UNCOMPARED in trust.doubts
-        has_missed_entries = comparison.missed_below > self.replay.logged.stop
-        if is_paused or (has_missed_entries and comparison.has_withheld_report()):
-            parts = part_names(self._service.replica.machine)
-            agrees = comparison.agrees_on_missed(parts, self._node_id, quorums)
-            trust.set(Doubt.UNCOMPARED, "" if agrees else "a peer doubts the missed entries")
-
-    def record_repair(self, witness: str) -> None:
-        """Accept a replay that differs, because this member has the same results."""
-        if self.replay.is_unreported:
-            self._world.keep_earlier_state()
-        self.replay.resolve()
-        self._sampled_below = -1  # the record lacks a sample of the repaired state
-        self._on_change()
-        self._world.warning(
-            f"the replay has repaired {self._node_id}: it now agrees with {witness}"
-        )
-
-    def _with_answers(self, divergence: Divergence, quorums: Quorums) -> Divergence:
-        """Add the members whose repair would give up calls."""
-        first = divergence.difference.first
-        node_ids = self._comparison.answering_since(first, quorums.members)
-        if first < self.containment.answers.below:
-            node_ids.append(self._node_id)
-        return replace(divergence, answered_by=tuple(sorted(node_ids)))
-
-    def _with_advice(self, divergence: Divergence, quorums: Quorums) -> Divergence:
-        reports = self._comparison.reports(quorums.members)
-        reports[self._node_id] = self._report_for(self._node_id)
+    def _with_groups(self, divergence: Divergence) -> Divergence:
         groups = [divergence.own_side, *self._comparison.groups_in(divergence.other_side)]
-        difference = divergence.difference
-        last = max([difference.last, *self._comparison.last_causes(divergence.other_side)])
-        advice = advice_on(divergence, groups, Span(difference.first, last), reports)
-        return replace(divergence, advice=advice)
+        return replace(divergence, groups=tuple(sorted(groups)))
 
     def _with_commands(self, divergence: Divergence) -> Divergence:
         """Add the names of the commands, once the difference is narrowed down to one slot."""
@@ -442,21 +303,7 @@ class Monitor:
         self._commands = {slot: unique(names_in(entry).values())}
         self._check_soon()
 
-    def _log_overwritten(self) -> None:
-        overwritten = self.containment.history.overwritten
-        if overwritten is None:
-            return
-        if overwritten.is_possible_only:
-            self._world.warning(describe_overwritten(self._node_id, overwritten))
-        else:
-            self._world.error(describe_overwritten(self._node_id, overwritten))
-
     def _log_findings(self) -> None:
-        unchecked = self.replay.unchecked
-        if unchecked is not None and unchecked != self._logged_unchecked:
-            is_old = self.replay.runs_old_code
-            self._world.warning(describe_unchecked(self._node_id, unchecked, runs_old_code=is_old))
-        self._logged_unchecked = unchecked
         if self.divergence == self._logged:
             return
         self._logged = self.divergence

@@ -11,7 +11,7 @@ from paxos._engine.pacing.budget import Clock
 from paxos.log.entries import Commands, Entry
 from paxos.state_machine._calls.markers import ACKNOWLEDGMENT, COMPARISON
 from paxos.state_machine._calls.sessions import Outcome
-from paxos.state_machine._disk.stored import durable_receipts, has_run_commands
+from paxos.state_machine._disk.stored import durable_receipts
 from paxos.state_machine._inspection.checksums import Checksummer
 from paxos.state_machine._replica.executor import ReplicaObserver
 from paxos.state_machine._replica.replica import (
@@ -37,17 +37,11 @@ class Observer(ReplicaObserver):
         self.after_install: Callable[[], None] | None = None
         """Called before `on_change`. `after_entry` is None without a database."""
 
-        self.first_executed: int | None = None
-        """The first slot in which this process has run a command on the database."""
-
-        self._has_database = durable_receipts(replica.machine) is not None
         self._replica = replica
         executor_of(replica).observer = self
 
     def on_entry(self, slot: int, entry: Entry[bytes], outcomes: list[Outcome]) -> None:
-        """Raises `LostCommandError`."""
-        if self._has_database and self.first_executed is None:
-            self._detect_execution(slot)  # first, because the checks below may commit this entry
+        """Raises `LostCommandError` or `ChangedReplayError`."""
         applied_below = slot + 1
         self.comparison.history.append(self._replica.digest)
         if isinstance(entry, Commands) and self.replay.check_entry(slot, entry, outcomes):
@@ -76,19 +70,6 @@ class Observer(ReplicaObserver):
         if self.on_marker is not None:
             self.on_marker()
 
-    @property
-    def unchecked_from(self) -> int:
-        """The first slot that this process may run, or may have run, with a new effect."""
-        if not self._has_database:
-            return self.replay.equal_below
-        if self.first_executed is None:
-            return self._replica.applied_below
-        return max(self.first_executed, self.replay.equal_below)
-
-    def _detect_execution(self, slot: int) -> None:
-        if has_run_commands(self._replica.machine):
-            self.first_executed = slot
-
     def on_snapshot(self, applied_below: int, checksummer: Checksummer) -> None:
         self.replay.doubtful.clear()
         self.sampler.record_sizes(checksummer.sizes)
@@ -98,10 +79,8 @@ class Observer(ReplicaObserver):
 
     def on_install(self, checksummer: Checksummer) -> None:
         applied_below = self._replica.applied_below
-        self.first_executed = None
         if self.after_install is not None:  # otherwise, the node is loading its own snapshot
             self.after_install()
-            self.replay.forget_unchecked()
         self.replay.skip_to(applied_below)
         self.comparison.start_over(applied_below, self._replica.digest)
         self.on_snapshot(applied_below, checksummer)

@@ -2,13 +2,13 @@
 
 The file is a sequence of frames: a `Header`, and then `Page`s, of which later ones override earlier
 ones. Frames are appended without a sync, so reading stops at the first damaged one. A missing
-result only means that the replay of its entry is not checked.
+result only means that the replay of its entry is not checked. Earlier releases have stored more
+fields, which are ignored.
 """
 
 import struct
 from collections.abc import Iterator
 from contextlib import suppress
-from itertools import pairwise
 from operator import attrgetter, countOf
 from typing import Final, NamedTuple, TypeAlias
 from zlib import crc32
@@ -19,13 +19,10 @@ from paxos._engine.divergence.findings import Difference
 from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder
 from paxos.state_machine._calls.sessions import SUCCESSES, Outcome, Verdict
-from paxos.state_machine._fingerprints.command_code import Fingerprints
-from paxos.state_machine._fingerprints.interface import Interface
 from paxos.state_machine._inspection.checksums import Checksums
 
 VERSION: Final = 1
 
-MAX_DEPLOYS: Final = 8
 
 _FRAME = struct.Struct(">IIq")  # the CRC-32 and the length of the body, and its highest slot
 
@@ -40,68 +37,16 @@ class Sample(NamedTuple):
     checksums: Checksums
 
 
-class Deploy(NamedTuple):
-    """The code with which a node has run the entries from a slot on."""
-
-    first: int
-    fingerprints: Fingerprints
-    unrecorded: int = 0
-
-    @property
-    def rerun(self) -> range:
-        """The logged slots that had no result yet, although earlier code may have run them."""
-        return range(self.first - self.unrecorded, self.first)
-
-
 class Code(Struct, frozen=True, omit_defaults=True):
-    """The fingerprints of a class: see `signatures_of` and `meanings_of`."""
+    """The checksums of the types of a class: see `signatures_of` and `meanings_of`."""
 
     signatures: dict[str, int]
     meanings: dict[str, int]
     versions: dict[str, int] = field(default_factory=dict[str, int])
     """For each command, the version that added it or its newest parameter."""
 
-    deploys: tuple[Deploy, ...] = ()
-    """The node's latest changes of code, oldest first. The last one is this class."""
-
     effects: tuple[str, ...] | None = None
     """The names of its `Timers` and `Outbox` attributes, if they are known."""
-
-    interface: Interface = ()
-    """What `paxos try-deploy` compares a new class with."""
-
-    tolerated: Difference | None = None
-    """An unresolved difference with which the node has served under 0.8.0, which refused none."""
-
-    @property
-    def fingerprints(self) -> Fingerprints:
-        """The fingerprints of the commands of this class, as far as they are known."""
-        return self.deploys[-1].fingerprints if self.deploys else {}
-
-    def fingerprints_at(self, slot: int) -> Fingerprints:
-        """Return those of the class that first ran this slot, as far as they are known."""
-        earlier = [deploy for deploy in self.deploys if deploy.first <= slot]
-        return earlier[-1].fingerprints if earlier else {}
-
-    def is_rolled_back_by(self, fingerprints: Fingerprints) -> bool:
-        """Whether these belong to a class that the node ran before it first ran this one."""
-        history = [deploy.fingerprints for deploy in self.deploys]
-        return bool(history) and fingerprints in history[: history.index(self.fingerprints)]
-
-    def given_up_at(self, fingerprints: Fingerprints, by: int) -> int:
-        """Return the latest slot up to `by` at which another class replaced this one, or 0."""
-        slots = [
-            following.first
-            for deploy, following in pairwise(self.deploys)
-            if deploy.fingerprints == fingerprints and following.first <= by
-        ]
-        return max(slots, default=0)
-
-    def deploys_with(self, deploy: Deploy) -> tuple[Deploy, ...]:
-        """Return `deploys` after a start."""
-        if deploy.fingerprints == self.fingerprints:
-            return self.deploys
-        return (*self.deploys, deploy)[-MAX_DEPLOYS:]
 
 
 class RecordOwner(NamedTuple):
@@ -133,15 +78,6 @@ class Page(Struct, omit_defaults=True):
     stop_state: Sample | None = None
     """The state at the last clean stop, if it was too large for `state`."""
 
-    crashes: set[int] = set()
-    """The slots in `results` in which a command failed with a bug."""
-
-    unchecked: Difference | None = None
-    """The calls that a replay may have changed unnoticed. Every page repeats them."""
-
-    stopped_below: int | None = None
-    """How many slots the node had applied, if this is the last page of a clean stop."""
-
 
 class RunRecord(NamedTuple):
     """The contents of the file, or an addition to them."""
@@ -150,13 +86,6 @@ class RunRecord(NamedTuple):
     """The class that has run the entries, or None if that is unknown."""
 
     page: Page
-    needs_sync: bool = False
-    """Whether a command of a database has crashed. Unrecorded, that would look like a bad edit."""
-
-    @property
-    def is_unresolved(self) -> bool:
-        """Whether the node has yet to confirm its state, so that an earlier one must be kept."""
-        return self.code is None or self.page.difference is not None
 
 
 _encode = msgpack.Encoder().encode
@@ -199,14 +128,10 @@ def decode_record(data: bytes, owner: RecordOwner) -> RunRecord:
             merged.results.update(page.results)
             for slot in page.results:  # an older release may have corrected it
                 merged.effects.pop(slot, None)
-                merged.crashes.discard(slot)
             merged.effects.update(page.effects)
-            merged.crashes.update(page.crashes)
             merged.stop_state = page.stop_state or merged.stop_state
             merged.state = page.state or merged.state
             merged.difference = page.difference
-            merged.unchecked = page.unchecked
-            merged.stopped_below = page.stopped_below
     return RunRecord(header.code, merged)
 
 

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from paxos._engine.divergence.record import Sample
 from paxos._engine.pacing.budget import Clock
-from paxos.state_machine._calls.composite import components_of
+from paxos.state_machine._calls.composite import OBJECTS, Composite, components_of
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk.stored import disk_machine_in, is_ahead
 from paxos.state_machine._errors import MachineError
@@ -24,6 +24,9 @@ MIN_STRIDE: Final = 512
 BYTES_PER_SECOND: Final = 32 << 10
 """The same limit for a node that samples in the pauses between writes."""
 
+MEMORY_PER_BYTE: Final = 4
+"""Objects count with at least this fraction of their memory, as small ones are slow to read."""
+
 
 class Sampler:
     """Samples the user's machine and the shared objects, each for as long as it is small."""
@@ -39,9 +42,6 @@ class Sampler:
         self._clock = clock
         self._sizes: dict[str, float] = {}
         """The last known size of each component. A large one is not read until it has shrunk."""
-
-        self._measured: set[str] = set()
-        """The components that a sample has read. A database's snapshots do not show its size."""
 
         self._slow: set[str] = set()
         """The components whose last read was slow. Once may be a stall of the host."""
@@ -64,11 +64,11 @@ class Sampler:
 
     def is_larger(self, component: str, max_bytes: float) -> bool:
         """Whether a component is known to exceed this size."""
-        return self._sizes.get(component, 0) > max_bytes
-
-    def is_small(self, component: str) -> bool:
-        """Whether a sample has found this component small enough for regular samples."""
-        return component in self._measured and not self.is_larger(component, SMALL_BYTES)
+        machine: object = self._replica.machine
+        size = self._sizes.get(component, 0)
+        if component == OBJECTS and isinstance(machine, Composite):
+            size = max(size, machine.memory_usage().data / MEMORY_PER_BYTE)
+        return size > max_bytes
 
     def record_sizes(self, sizes: Mapping[str, float]) -> None:
         """Adapt to the sizes of the components, as a snapshot has measured them."""
@@ -96,7 +96,6 @@ class Sampler:
             size = self._sizes.get(component, 0)
         else:
             size = checksummer.sizes[component]
-            self._measured.add(component)
         if self._clock() - started < SLOW:
             self._slow.discard(component)
         elif component in self._slow:

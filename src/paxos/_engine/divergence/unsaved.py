@@ -13,7 +13,6 @@ class UnsavedRecord:
     def __init__(self) -> None:
         self._page = Page()
         self._corrections = Page()
-        self._needs_sync = False
 
     @property
     def first_correction(self) -> int | None:
@@ -26,14 +25,6 @@ class UnsavedRecord:
         if effects is not None:
             self._page.effects[slot] = effects
 
-    def add_crash(self, slot: int) -> None:
-        """Note that a command has failed with a bug in the first run of this slot."""
-        self._page.crashes.add(slot)
-
-    def require_sync(self) -> None:
-        """Have the next page synced."""
-        self._needs_sync = True
-
     def add_state(self, sample: Sample) -> None:
         """Replace the sample of the state."""
         self._page.state = sample
@@ -42,22 +33,14 @@ class UnsavedRecord:
         """Replace the sample of a large state."""
         self._page.stop_state = sample
 
-    def add_stop(self, stopped_below: int) -> None:
-        """Make the next page the last one of a clean stop."""
-        self._page.stopped_below = stopped_below
-
     def forget_samples(self, applied_below: int) -> None:
         """Override the recorded samples with empty ones."""
         self._page.state = Sample(applied_below, {})
         self._page.stop_state = self._page.state
 
-    def hold_correction(
-        self, slot: int, result: Result, effects: int | None, *, has_crashed: bool
-    ) -> None:
+    def hold_correction(self, slot: int, result: Result, effects: int | None) -> None:
         """Keep the result of a replay that differs, until `accept_corrections`."""
         self._corrections.results[slot] = result
-        if has_crashed:
-            self._corrections.crashes.add(slot)
         if effects is not None:
             self._corrections.effects[slot] = effects
 
@@ -65,17 +48,11 @@ class UnsavedRecord:
         """Let the results of the replay replace the first ones."""
         self._page.results.update(self._corrections.results)
         self._page.effects.update(self._corrections.effects)
-        self._page.crashes.update(self._corrections.crashes)
         self._corrections = Page()
 
-    def take(
-        self, code: Code | None, difference: Difference | None, unchecked: Difference | None
-    ) -> RunRecord:
+    def take(self, code: Code | None, difference: Difference | None) -> RunRecord:
         """Return the page, with what every page repeats, and start the next one."""
         page = self._page
         page.difference = difference
-        page.unchecked = unchecked
-        record = RunRecord(code, page, self._needs_sync)
         self._page = Page()
-        self._needs_sync = False
-        return record
+        return RunRecord(code, page)

@@ -1,20 +1,16 @@
-"""What a node remembers across restarts: that a quorum has outvoted it, and when it ran and led."""
+"""What a node remembers across restarts: that it differs from its peers, or from the log."""
 
 from collections.abc import Container, Iterable
-from itertools import zip_longest
 from typing import Annotated, Final
 
-from msgspec import UNSET, Meta, Struct, UnsetType, field
+from msgspec import Meta, Struct, field
 from msgspec.structs import replace
 
-from paxos._engine.divergence.answers import NO_ANSWERS, Answers
-from paxos._engine.divergence.findings import Difference, Divergence, Overwritten, Span, unique
-from paxos.messages import MAX_NUMBER, Name, Number
+from paxos._engine.divergence.findings import Difference, Divergence, Span, unique
+from paxos.messages import Name
 
 RESULTS: Final = "the results"
 """The part of a verdict that is no attribute. It is stored and sent, so it never changes."""
-
-MAX_RUNS: Final = 64
 
 
 class QuorumVerdict(Struct, frozen=True, omit_defaults=True):
@@ -78,63 +74,15 @@ class QuorumVerdict(Struct, frozen=True, omit_defaults=True):
         return replace(self, parts=parts) if parts else None
 
 
-class Run(Struct, frozen=True):
-    """One process of a node with a database. It ran the entries from `start` to the next run."""
-
-    start: Number
-    new_from: Number | None = None
-    """It was running before this slot and all later ones were chosen."""
-
-
 class NodeHistory(Struct, frozen=True, omit_defaults=True):
-    """A node's verdict, the latest runs that have built its database, and its answers."""
+    """How a node is known to differ. Earlier releases have stored more fields."""
 
     verdict: QuorumVerdict | None = None
-    runs: tuple[Run, ...] = ()
-    answers: Answers = NO_ANSWERS
-    overwritten: Overwritten | None = None
     disagreement: QuorumVerdict | None = field(default=None, name="dispute")
-    """A difference from fewer members than a quorum. It only matters before a peer's snapshot."""
+    """A difference from fewer members than a quorum, while no quorum has equaled this node."""
 
-    late: Span | UnsetType | None = UNSET
-    """See `sources.LateSlots`. It is not set after a repair, or by a release before 0.11.0."""
-
-    wants_marker: bool = False
-    """Whether the node has started with edited commands, and has not been compared since."""
-
-    uncompared: Span | None = None
-    """The slots that it may have answered while a peer had other code.
-
-    A comparison with all members clears them. While the node leads, the span has no end.
-    """
-
-    def with_run(self, run: Run) -> NodeHistory:
-        """Add or update the present run. Runs that have left no entry are dropped."""
-        earlier = [each for each in self.runs if each.start < run.start]
-        return replace(self, runs=(*earlier, run)[-MAX_RUNS:])
-
-    def first_runs(self) -> tuple[Span, ...]:
-        """Return the slots that the database ran when they were new."""
-        spans: list[Span] = []
-        for run, following in zip_longest(self.runs, self.runs[1:]):
-            last = MAX_NUMBER if following is None else following.start - 1
-            first = run.new_from
-            if first is None or first > last:
-                continue
-            if spans and spans[-1].last + 1 == first:
-                first = spans.pop().first
-            spans.append(Span(first, last))
-        return tuple(spans)
-
-    def in_last_run(self, slots: Span) -> Span:
-        """Return those of these slots that ran in the same process as the last one."""
-        starts = [run.start for run in self.runs if run.start <= slots.last]
-        return Span(max([slots.first, *starts]), slots.last)
-
-
-def is_within(slots: Span, spans: Iterable[Span]) -> bool:
-    """Whether one of these spans contains all these slots."""
-    return any(first <= slots.first and slots.last <= last for first, last in spans)
+    damage: str = ""
+    """How its database has given another result than the log records."""
 
 
 def earliest_of(spans: Iterable[Span]) -> Span:

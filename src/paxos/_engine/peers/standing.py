@@ -101,12 +101,11 @@ SERVING_RULES: Final[Mapping[Condition | Doubt, ServingRule]] = {
     # These may hold another cluster's state. The operator may have to save or repair that cluster.
     Condition.DISPUTED: ServingRule(REFUSE, REFUSE, REFUSE, SERVE, SERVE),
     Condition.MISPLACED: ServingRule(REFUSE, REFUSE, REFUSE, SERVE, SERVE),
-    # Its state may never have been the cluster's.
-    Doubt.UNCONFIRMED: ServingRule(REDIRECT, REDIRECT, REDIRECT, REDIRECT, REDIRECT),
-    # Commands and other reads wait for those entries anyway.
-    Doubt.UNCHECKED: ServingRule(SERVE, SERVE, REDIRECT, REDIRECT, REDIRECT),
+    # It cannot copy its database yet.
+    Doubt.UNCHECKED_ROWS: ServingRule(SERVE, SERVE, SERVE, SERVE, REDIRECT),
     # The quorum serves instead. The operator may still pick this side, and needs its snapshot then.
     Doubt.DIVERGED: ServingRule(REDIRECT, REDIRECT, REDIRECT, SERVE, SERVE),
+    Doubt.STRANDED: ServingRule(REDIRECT, REDIRECT, REDIRECT, SERVE, SERVE),
     Doubt.DAMAGED: ServingRule(REDIRECT, REDIRECT, REDIRECT, SERVE, SERVE),
     # Its state is right, but gets old. A backup may be the only way to save it.
     Doubt.NO_DIRECTORY: ServingRule(REDIRECT, REDIRECT, SERVE, REDIRECT, SERVE),

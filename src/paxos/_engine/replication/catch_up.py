@@ -18,7 +18,7 @@ from paxos._engine.storage.classic_copy import KeepClassicState, is_unsaved
 from paxos._engine.storage.disk_procedures import REFUSALS, Procedures, Steps
 from paxos._engine.storage.snapshot_taking import NO_SNAPSHOT, SnapshotTaking, info_of
 from paxos._engine.storage.storage_upkeep import EndLoan, StorageUpkeep, is_partial
-from paxos._wire.peers import Offer, Piece, SnapshotMessage, Want, WantCopy
+from paxos._wire.peers import Offer, Piece, SnapshotMessage, Want
 from paxos._wire.rpc import AskForSnapshot, Declined, LogReply, Overloaded, SnapshotPart
 from paxos.codec._decision import MalformedError
 from paxos.errors import FaultError, MisuseError
@@ -33,6 +33,7 @@ from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._once.switch import is_own_active
 from paxos.state_machine._replica.replica import Replica, Restored, executor_of
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES, Description, decode_description
+from paxos.state_machine._trust import Doubt
 from paxos.store._disk_tasks import (
     AddPiece,
     BeginFetch,
@@ -75,10 +76,8 @@ MAX_REFUSED = 64
 
 FIRST_RETRY_DELAY = 2.0
 MAX_RETRY_DELAY = 300.0
-"""Seconds until the next fetch, after memory was lacking or a replacement has failed."""
+"""Seconds until the next fetch, after memory was lacking or a copy has failed."""
 
-COPY_TIMEOUT = 600.0
-"""Seconds for which a replacement may make no progress, as while its source copies a database."""
 
 STRANDED_LASTS = 5.0
 """Seconds for which a member counts as waiting for a snapshot. It asks with every heartbeat."""
@@ -226,11 +225,6 @@ class CatchUp:
         stranded = self._recently_stranded(now)
         return [*stranded, *self._trust.distrusted] if stranded else []
 
-    def replace_state(self, source: str, now: float) -> None:
-        """Start or continue to fetch a peer's state in place of this one. No source cancels it."""
-        self._fetching.now = now
-        self._fetching.replace_from(source)
-
     def read_delay(self, now: float) -> float:
         """Return how long the oldest read of missed entries has waited for the disk, in seconds."""
         return now - min(self._reading_for.values(), default=now)
@@ -247,11 +241,12 @@ class CatchUp:
         self._fetching.now = now
         self._fetching.known_below = known_below
         match part:
-            case WantCopy(below):
-                self._procedures.step(self._send_copy(sender, below - 1, now))
             case Want(chosen_below, offset):
                 self._procedures.step(self._send_piece(sender, chosen_below, offset, now))
-            case Offer(chosen_below) if self._fetching.is_useful(sender, chosen_below):
+            case Offer(chosen_below) if chosen_below > known_below and not self._trust.may.install:
+                reason = "it has differed from a member, and can only catch up by losing its state"
+                self._trust.set(Doubt.STRANDED, reason)
+            case Offer(chosen_below) if chosen_below > known_below:
                 # This node's own snapshot must finish first, so stop waiting for its turn.
                 self.taking.resume()
                 if not self.taking.in_progress:
@@ -328,12 +323,6 @@ class CatchUp:
     def _is_member(self, node_id: str) -> bool:
         steps = self._requests.replica.configurations.steps
         return any(configuration.quorums.is_member(node_id) for _, configuration in steps)
-
-    def _send_copy(self, recipient: str, slot: int, now: float) -> Steps:
-        """Offer a snapshot that covers this slot, to a node that replaces its database."""
-        if slot < self._requests.replica.applied_below:
-            found = yield _LendSnapshot(recipient, slot, now)
-            self._offer(recipient, slot, found, now)
 
     def _offer(self, recipient: str, slot: int, lent: SnapshotInfo | None, now: float) -> None:
         """Offer a snapshot that covers this slot, or take one for when the peer asks again."""
@@ -446,41 +435,10 @@ class SnapshotFetching:
 
         self._retry_at = 0.0
         self._retry_delay = FIRST_RETRY_DELAY
-        self._source = ""
-        """The peer whose state is to replace this node's, although this node does not lag."""
 
-    def is_useful(self, sender: str, chosen_below: int) -> bool:
-        """Whether this node would install a peer's snapshot of the slots below this one."""
-        if self._source:
-            return sender == self._source and chosen_below >= self._requests.replica.applied_below
-        return chosen_below > self.known_below
-
-    def replace_from(self, source: str) -> None:
-        """Ask a peer for its state. The replica is held, so that it does not outrun the copy."""
-        if self._procedure is not None and not self._waits:  # the disk is at work
-            if not source and not self._is_installing:
-                self._end_replacement()
-            return
-        if self._source and self.now >= self._last_piece_at + COPY_TIMEOUT:
-            self._back_off()
-        if not source or self.now < self._retry_at:
-            self._end_replacement()
-            return
-        if self._taking.in_progress:
-            self._taking.resume()
-            return
-        replica = self._requests.replica
-        if not self._source:
-            replica.finish_entry()
-            self._requests.hold()
-            self._last_piece_at = self.now
-        self._source = source
-        self._procedures.out.parts.append((source, WantCopy(replica.applied_below)))
-
-    def _end_replacement(self) -> None:
-        if self._source:
-            self._source = ""
-            self._requests.release()
+    def _is_useful(self, info: SnapshotInfo) -> bool:
+        """Whether this node would still install a peer's snapshot."""
+        return info.chosen_below > self.known_below and self._requests.trust.may.install
 
     def _back_off(self) -> None:
         self._retry_at = self.now + self._retry_delay
@@ -535,8 +493,6 @@ class SnapshotFetching:
 
         If its own would cover at least as many slots, the fetch is abandoned.
         """
-        if self._source:  # a snapshot would release the replica
-            return False
         if self._procedure is None:
             return True
         if not self._waits or self._info.chosen_below > own_below:
@@ -560,7 +516,7 @@ class SnapshotFetching:
                 finally:  # another snapshot may replace this one
                     self._waits = False
                 self._next_offset = yield AddPiece(piece.offset, piece.data)
-            if self.is_useful(self._sender, info.chosen_below):
+            if self._is_useful(info):
                 self._is_installing = True
                 self._requests.hold()
                 restored = yield from self._restore_and_install(info)
@@ -570,8 +526,6 @@ class SnapshotFetching:
         out = self._procedures.out
         if restored is None:
             out.jobs.append(DropFetched())
-            if self._source:
-                self._back_off()
         else:
             out.orders.append(Installed(info.chosen_below, info.configurations))
             self._requests.replica.install(restored)
@@ -583,7 +537,6 @@ class SnapshotFetching:
         if self._is_installing:
             self._is_installing = False
             self._requests.release()
-        self._end_replacement()
 
     def _restore_and_install(
         self, info: SnapshotInfo
@@ -610,8 +563,8 @@ class SnapshotFetching:
                 self._back_off()
                 raise
         self._retry_delay = FIRST_RETRY_DELAY
-        if not self.is_useful(self._sender, info.chosen_below):
-            return None  # this node has learned those slots in the meantime
+        if not self._is_useful(info):
+            return None  # this node has learned those slots, or of a difference, in the meantime
         yield InstallFetched()
         return restored
 

@@ -21,9 +21,6 @@ from paxos.cli._status.comparison import (
     compare,
     differing_pairs,
     doubts_in,
-    edited_in,
-    readings_in,
-    wait_after_edit,
 )
 from paxos.cli._status.load import describe_load, load_as_json
 from paxos.cli._status.table import limit_width, print_table
@@ -99,13 +96,7 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
     report = asyncio.run(_ask(cluster, options.node))
     if options.compare:
         return _compare(report, out)
-    is_awaited = edited_in(report.findings) and can_compare(report.findings, report.leader)
-    if is_awaited and not report.problems():
-        asyncio.run(wait_after_edit(report.cluster, readings_in(report.findings)))
-        report = asyncio.run(_ask(cluster))
-    answer = _show(report, report.problems(), out)
-    _print_uncompared(report, out)
-    return answer
+    return _show(report, report.problems(), out)
 
 
 async def _ask(cluster: Cluster, node_id: str | None = None) -> _Report:
@@ -177,21 +168,6 @@ def _show(report: _Report, problems: list[str], out: Output) -> tuple[int, dict[
     return OK, result
 
 
-def _print_uncompared(report: _Report, out: Output) -> None:
-    """Say what the comparison after an edit has not covered."""
-    findings = report.findings
-    edited = edited_in(findings)
-    has_marker = any(reading.marked_below for reading in readings_in(findings).values())
-    if edited:
-        out.print(
-            f"the edited commands of {', '.join(edited)} are not compared yet: run `paxos status "
-            "--compare` before you restart another node"
-        )
-    elif has_marker:
-        for doubt in doubts_in(findings):
-            out.print(doubt)
-
-
 def _print_nodes(
     statuses: Mapping[str, Described], details: Mapping[str, Details], out: Output
 ) -> None:
@@ -248,10 +224,8 @@ def _nodes_as_json(
         if node_details.findings is not None:
             fields["divergence"] = to_builtins(node_details.findings.divergence)
             fields["replay_difference"] = to_builtins(node_details.findings.replay)
-            fields["overwritten"] = to_builtins(node_details.findings.overwritten)
-            fields["unchecked_replay"] = to_builtins(node_details.findings.unchecked)
+            fields["outage"] = node_details.findings.outage or None
             fields["copy_bytes"] = node_details.findings.copy_bytes
-            fields["uncompared_edit"] = node_details.findings.reading.is_wanted
         if node_details.info.access is not None:
             fields["access"] = structs.asdict(node_details.info.access)
     return described

@@ -20,9 +20,6 @@ from paxos.state_machine._inspection.checksums import (
     incomparable_names,
 )
 
-EDIT_SECONDS: Final = 10.0
-"""How long plain `paxos status` waits for the comparison that follows an edit."""
-
 ANSWER_SECONDS: Final = 10.0
 """A comparison fails if a member does not answer for this long."""
 
@@ -35,7 +32,7 @@ MAX_MARKERS: Final = 6
 FIRST_POLL_DELAY: Final = 0.05
 MAX_POLL_DELAY: Final = 0.5
 
-LINK: Final = f"See {MANUAL}#a-comparison-is-inconclusive"
+LINK: Final = f"See {MANUAL}#the-safe-procedure"
 
 Members: TypeAlias = Mapping[str, Findings]
 
@@ -52,20 +49,6 @@ def readings_in(members: Members) -> dict[str, Reading]:
 def can_compare(members: Members, leader: str) -> bool:
     """Whether the leader can append a marker, and two members can read their states there."""
     return leader in members and len(members) > 1
-
-
-def edited_in(members: Members) -> list[str]:
-    """Return the members that have started with edited commands, and are not compared yet."""
-    return [name for name, reading in readings_in(members).items() if reading.is_wanted]
-
-
-async def wait_after_edit(cluster: Cluster, node_ids: Collection[str]) -> None:
-    """Wait briefly for the comparison that an edited member has asked for."""
-    with suppress(TimeoutError, StalledError):  # the status that follows shows what is left
-        async with asyncio.timeout(EDIT_SECONDS), aclosing(_polls(cluster, node_ids)) as polls:
-            async for members in polls:
-                if not edited_in(members):
-                    return
 
 
 async def compare(

@@ -642,13 +642,10 @@ async def _sharing_node(
         check_once,
     )
     from paxos.runtime._server.shared_node import SharedNode  # noqa: PLC0415 - as above
-    from paxos.state_machine._fingerprints import command_code as _command_code  # noqa: PLC0415 - as above
 
     directory = directory.absolute()  # noqa: ASYNC240 - no I/O. A takeover may follow a `chdir`
     combined = with_objects(machine)
-    own = machine()
-    _command_code.read_code(own)
-
+    node_check = NodeCheck(node, directory, machine())
     serve = partial(runtime.serve_log, settings, directory, combined, node_id=node)
 
     settings.require_log()
@@ -660,7 +657,7 @@ async def _sharing_node(
     opened = ObjectCluster(settings, client, None, timeout, session_ttl, _shared_node_id=node)
     shared_node = SharedNode(node, directory, serve, lambda: opened.locks.is_closing)
     opened._shared_node = shared_node  # pyright: ignore[reportPrivateUsage] - its own factory
-    opened._node_check = NodeCheck(node, directory, own)  # pyright: ignore[reportPrivateUsage] - as above
+    opened._node_check = node_check  # pyright: ignore[reportPrivateUsage] - as above
     async with shared_node.competing(), client, _closing(opened, cancel_holders=True):
         opened.poller.start_watcher(partial(check_once, opened._check_node))  # pyright: ignore[reportPrivateUsage] - as above
         yield opened

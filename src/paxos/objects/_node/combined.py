@@ -211,10 +211,6 @@ class MachineWithObjects(StateMachine, Topics, Composite):
         present = {each.name for each in effect_attributes(self.make) if each.jobs is None}
         return sorted({attribute for _, attribute, _ in self.objects.calls} - present)
 
-    def pending_calls(self) -> list[bytes]:
-        """Return the commands of all pending timers."""
-        return list(self.objects.calls.values())
-
     def undecodable_timers(self) -> list[str]:
         """Return the names of the pending commands that your machine cannot decode."""
         calls = self.objects.calls.values()

@@ -50,7 +50,7 @@ from paxos.runtime._backup.format import (
 )
 from paxos.runtime._backup.merge import Merged, UnmatchedEntryError, require_one_cluster
 from paxos.runtime._backup.metadata import LogBackup
-from paxos.runtime._backup.recorded import check_replay, why_outvoted
+from paxos.runtime._backup.recorded import check_replay, why_distrusted
 from paxos.runtime._backup.round_trip import checked_chunks
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.runtime._backup.survivor import Survivor, newest_state
@@ -372,7 +372,7 @@ def rescue(
         machine_name = _require_machine(make(), survivors)
         require_one_cluster(survivors, new_replica)
         differences = _set_outvoted_aside(survivors)
-        survivors.sort(key=lambda survivor: why_outvoted(survivor) is not None)
+        survivors.sort(key=lambda survivor: bool(why_distrusted(survivor)))
         rebuild = partial(_rebuild, new_replica, from_start=not check_heaps, salvage=salvage)
         replica, merged, difference = rebuild(survivors)
         if is_ahead(replica.machine) and not salvage:
@@ -426,18 +426,17 @@ def _require_machine(machine: StateMachine, survivors: Sequence[Survivor]) -> st
 
 
 def _set_outvoted_aside(survivors: Sequence[Survivor]) -> list[str]:
-    """Use only the log of a node that a quorum has outvoted, unless no other was named."""
-    verdicts = [(survivor, why_outvoted(survivor)) for survivor in survivors]
-    has_other = any(divergence is None for _, divergence in verdicts)
+    """Use only the log of a node that is outvoted or damaged, unless no other was named."""
+    causes = [(survivor, why_distrusted(survivor)) for survivor in survivors]
+    has_other = not all(cause for _, cause in causes)
     warnings: list[str] = []
-    for survivor, divergence in verdicts:
-        if divergence is None:
+    for survivor, cause in causes:
+        if not cause:
             continue
         result = "The backup may have that state: prefer the directory of another node"
         if has_other:
             survivor.snapshot = None
             result = "Only its log was used. To save its state, name no other directory"
-        cause = f"A quorum has outvoted the state in {survivor.path}: {divergence.difference}"
         warnings.append(f"{cause}. {result}")
     return warnings
 

@@ -4,7 +4,6 @@ from contextlib import suppress
 from math import inf
 from typing import Any
 
-from paxos._engine.divergence.findings import Divergence
 from paxos._engine.divergence.observer import Observer
 from paxos._engine.divergence.record import RecordOwner, RunRecord, decode_record
 from paxos._engine.divergence.replay import ReplayCheck
@@ -35,15 +34,20 @@ def check_replay(replica: Replica[Any], survivor: Survivor) -> ReplayCheck:
     """Compare all that a new replica will apply with the node's record."""
     logged = range(survivor.start, survivor.end)
     record = record_of(survivor)
-    check = ReplayCheck(replica, record, logged, accepts_loss=True, max_state_bytes=inf)
+    check = ReplayCheck(
+        replica, record, logged, accepts_loss=True, accepts_changes=True, max_state_bytes=inf
+    )
     Observer(replica, check, epoch=0, clock=stopped_clock)  # attaches itself to the replica
     return check
 
 
-def why_outvoted(survivor: Survivor) -> Divergence | None:
-    """Return how a quorum has outvoted the node, unless its state is known to be equal."""
+def why_distrusted(survivor: Survivor) -> str:
+    """Return how the node is damaged or outvoted, unless its state is known to be equal."""
     with suppress(StorageError):  # a damaged directory can still be salvaged
-        verdict = VerdictFile(survivor.path, survivor.owner.incarnation).at_start.verdict
-        if verdict is not None and verdict.distrusts_state:
-            return verdict.divergence
-    return None
+        history = VerdictFile(survivor.path, survivor.owner.incarnation).at_start
+        if history.damage:
+            return f"The database in {survivor.path} is damaged: {history.damage}"
+        if history.verdict is not None and history.verdict.distrusts_state:
+            difference = history.verdict.divergence.difference
+            return f"A quorum has outvoted the state in {survivor.path}: {difference}"
+    return ""

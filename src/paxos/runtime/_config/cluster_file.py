@@ -164,14 +164,14 @@ class Cluster:
     object_bytes: int | None = None
     """The memory that shared objects may take. 0 means no limit, and None a share of the node's."""
 
-    stop_serving_if_diverged: bool = False
+    stop_serving_if_diverged: bool = True
     """Whether a node whose replica differs from a quorum stops serving and leading."""
 
     accept_lost_commands: bool = False
     """Whether a node starts although its class cannot decode a command that once succeeded."""
 
     accept_changed_replay: bool = False
-    """Whether a node starts although its replay changes what logged commands once did."""
+    """Whether a node starts although its replay differs from the recorded checksums."""
 
     max_query_seconds: float | None = None
     """How long a query may block its node. None means 5 seconds, or ten `window`s if longer."""
@@ -393,7 +393,7 @@ class _HTTP(_Section):
 
 
 class _Divergence(_Section):
-    stop_serving: bool = False
+    stop_serving: bool = True
     accept_lost_commands: bool = False
     accept_changed_replay: bool = False
 

@@ -63,7 +63,7 @@ class ResultsFile:
         return is_outdated or Header(self._owner, record.code) != self._header
 
     def _must_sync(self, record: RunRecord) -> bool:
-        return record.needs_sync or record.page.difference != self._difference
+        return record.page.difference != self._difference
 
     def save(self, record: RunRecord, snapshot_below: int, *, sync: bool = False) -> None:
         """Add a page. A failure only weakens the next check, so it is just logged."""

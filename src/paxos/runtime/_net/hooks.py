@@ -89,9 +89,6 @@ class ServerHooks(Generic[D, E]):
     work: Callable[[DiskTask], object] = lambda _task: None
     """Performs a task for the service. Runs on the disk thread."""
 
-    before_work: Callable[[DiskTask], object] = lambda _task: None
-    """Called on the event loop before such a task is queued."""
-
     performed: Callable[[], object] = lambda: None
     """Called after each round of effects."""
 

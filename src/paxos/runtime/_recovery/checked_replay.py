@@ -11,28 +11,20 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from msgspec.structs import replace
-
-from paxos._engine.divergence.findings import EARLIER_STATE, MANUAL, describe_replay
+from paxos._engine.divergence.findings import describe_replay
 from paxos._engine.divergence.observer import Observer
 from paxos._engine.divergence.record import RecordOwner, RunRecord, Sample
 from paxos._engine.divergence.replay import ReplayCheck
-from paxos._engine.divergence.rewrites import Refusing, Rewrite
-from paxos._engine.divergence.verdict import NodeHistory
 from paxos._engine.replication.catch_up import catch_up
 from paxos._engine.storage.storage_upkeep import is_partial
 from paxos.durable.disk import Disk, real_disk
 from paxos.durable.errors import StorageError
-from paxos.errors import FaultError
 from paxos.log.entries import Entry
 from paxos.messages import Proposal
 from paxos.runtime._data_dir.results import ResultsFile
 from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.runtime._driver.disk_thread import DiskThread, on_the_loop
 from paxos.runtime._driver.loading import apply_in_steps, restored
-from paxos.runtime._recovery.earlier_database import keep_database
-from paxos.runtime._recovery.earlier_state import has_earlier_state
-from paxos.runtime._recovery.kept_copies import keep_state, make_room
 from paxos.runtime._recovery.own_copy import forget_own_copy, is_own_copy, record_own_copy
 from paxos.state_machine._calls.composite import OWN, own_machine
 from paxos.state_machine._disk.stored import disk_machine_in, durable_receipts
@@ -58,50 +50,35 @@ class CheckedReplay:
         disk: Disk | None,
         *,
         accepts_loss: bool,
-        refusing: Refusing,
+        accepts_changes: bool,
     ) -> None:
         self._replica = replica
         self._store = store
         self._has_database = durable_receipts(replica.machine) is not None
         self._node_id = store.owner.node_id
         self._data_dir = data_dir.absolute()
-        self._disk = disk or real_disk()
         self.verdict_file = VerdictFile(self._data_dir, store.owner.incarnation, disk)
         owner = RecordOwner(store.owner.incarnation, store.machine)
-        self._file = ResultsFile(self._disk, self._data_dir, owner)
+        self._file = ResultsFile(disk or real_disk(), self._data_dir, owner)
         record = self._file.read()
-        self._must_keep_copy = record.is_unresolved
-        """Whether the copy of an earlier state belongs to a difference that is not resolved."""
 
         logged = range(self._snapshot_below, store.state.first + len(store.state.votes))
         self._check = ReplayCheck(
-            replica, record, logged, accepts_loss=accepts_loss, refusing=refusing
+            replica, record, logged, accepts_loss=accepts_loss, accepts_changes=accepts_changes
         )
         self.observer = Observer(replica, self._check, secrets.randbits(61), time.monotonic)
-        self.history = self._history_after_restart()
-        self._check.note_earlier_answers(self.history.answers.below)
-        self._install_refusal: FaultError | None = None
-
-    def _history_after_restart(self) -> NodeHistory:
-        history = self.verdict_file.at_start
-        state = self._store.state
-        recorded_below = self._check.recorded_below
-        ran_below = max(self._check.logged.stop, recorded_below)
-        was_last_leader = state.promised.node_id == self._node_id
-        led_below = ran_below if was_last_leader else 0
-        answers = history.answers.after_restart(state.ballot, ran_below, led_below, recorded_below)
-        return replace(history, answers=answers)
 
     def replay(self, chunks: Chunks | None) -> None:
         """Load the snapshot, and apply the entries that are known to be chosen."""
-        self._watch_commits()
-        try:
-            catch_up(self._replica, self._store, chunks, restore=self._restore, apply=self._apply)
-        except MachineError as error:
-            rewrite = self._check.rewrite
-            if rewrite is None:
-                raise
-            raise self._check.rewrites.error(rewrite, self._node_id) from error
+        catch_up(self._replica, self._store, chunks, restore=self._restore, apply=self._apply)
+
+    def replay_votes(self) -> None:
+        """Also check the recorded entries that only seem to be chosen. Never serve that state."""
+        state = self._store.state
+        for vote in state.votes[self._replica.applied_below - state.first :]:
+            if not self._check.is_replaying or not isinstance(vote, Proposal):
+                return
+            self._apply(self._replica, [vote.value])
 
     def _restore(self, replica: Replica[Any], description: Description, chunks: Chunks) -> None:
         loaded = restored(replica, description, chunks)
@@ -109,7 +86,6 @@ class CheckedReplay:
         if receipts is not None and self._has_own_copy():
             receipts.storage.keep_if_ahead(receipts.applied)
         on_the_loop(partial(replica.install, loaded))
-        self._watch_commits()  # of the new machine
 
     def _has_own_copy(self) -> bool:
         snapshot = self._store.snapshot
@@ -129,37 +105,15 @@ class CheckedReplay:
                 self._check.check_stop_state(checksummer.checksums)
         apply_in_steps(replica, rest)
 
-    def _watch_commits(self) -> None:
-        receipts = durable_receipts(self._replica.machine)
-        if receipts is not None:
-            receipts.before_commit = self._before_commit
-
     def before_task(self, task: DiskTask) -> None:
         """Record where a copy of a database comes from, before a task installs it."""
-        if isinstance(task, InstallFetched) and self._install_refusal is not None:
-            raise self._install_refusal
         if not self._has_database:
             return
         if isinstance(task, InstallFetched):
-            self._before_install()
+            with suppress(StorageError):  # a lack of file descriptors must not stop the node
+                forget_own_copy(self._data_dir)
         elif isinstance(task, FinishSnapshot) and not is_partial(task.info):
             record_own_copy(self._data_dir, task.info, self._store.snapshot)
-
-    def _before_install(self) -> None:
-        """Keep a restarted node from claiming that it ran the entries in a peer's snapshot."""
-        with suppress(StorageError):  # the history is rewritten after the install
-            forget_own_copy(self._data_dir)
-            # An interrupted replacement resumes only if the run of its cause is known.
-            verdict = self.verdict_file.read().verdict
-            self.verdict_file.end_runs(0 if verdict is None else verdict.cause.last + 1)
-
-    def _before_commit(self) -> None:
-        """Keep a restart from mistaking the commands of this process for those of the last one."""
-        start = self.observer.first_executed
-        if start is None:  # that entry is still being applied
-            start = self._replica.applied_below
-        with suppress(StorageError):  # a lack of file descriptors must not stop the node
-            self.verdict_file.end_earlier_runs(start)
 
     async def record_large_state(self, disk_thread: DiskThread) -> None:
         """After a clean stop, read a state that is too large for one step of the event loop."""
@@ -173,7 +127,6 @@ class CheckedReplay:
         checksummer = Checksummer(replica.machine)
         for _ in self._read_own_state(checksummer):
             await asyncio.sleep(0)
-        self._check.record_stop()
         self._check.record_stop_state(Sample(replica.applied_below, checksummer.checksums))
         save = partial(self.save, self._check.take_unsaved(), sync=True)
         disk_thread.perform(save, lambda _result, _error: None)  # `save` logs a failure
@@ -197,11 +150,7 @@ class CheckedReplay:
             if isinstance(vote, Proposal):
                 check.check_vote(slot, vote.value)
         check.check_code()
-        if check.rewrite is not None:
-            self._prepare_probation(check.rewrite)
         files_of(self._store).upgrade_format()
-        if check.is_provisional:  # the running node continues
-            return
         for name, where in check.doubtful.items():
             log.warning(
                 "%s cannot decode the command %s %s, and has no record of its result. If "
@@ -211,30 +160,9 @@ class CheckedReplay:
                 where,
             )
         if check.difference is not None:
-            is_old = check.runs_old_code
-            log.error("%s", describe_replay(self._node_id, check.difference, runs_old_code=is_old))
-        if check.is_unreported or check.doubtful:
-            check.is_unreported = False
-            self.keep_earlier_state()
-        self._save_need_for_marker()
+            log.error("%s", describe_replay(self._node_id, check.difference))
+        check.is_unreported = False
         self.save(check.take_unsaved())
-
-    def _save_need_for_marker(self) -> None:
-        """Call this before the new code is recorded: after that, a restart sees no edit."""
-        if self._check.rewrites.edited and not self.history.wants_marker:
-            with suppress(StorageError):  # the running node saves it too
-                self.verdict_file.write(replace(self.history, wants_marker=True))
-
-    def _prepare_probation(self, rewrite: Rewrite) -> None:
-        """Raise `ChangedReplayError` if no peer could confirm the replay.
-
-        Asking one writes to the log, after which an earlier release could not open it.
-        """
-        members = self._store.state.configurations.newest.quorums.members
-        is_alone = members == (self._node_id,)
-        cannot_ask = is_alone or files_of(self._store).has_earlier_format
-        if cannot_ask or self._check.rewrites.changes_answers(self.history.answers.below):
-            raise self._check.rewrites.error(rewrite, self._node_id)
 
     def saves_quickly(self, record: RunRecord) -> bool:
         """Whether `save` needs no sync. The event loop may ask while the disk thread is idle."""
@@ -242,71 +170,7 @@ class CheckedReplay:
 
     def save(self, record: RunRecord, *, sync: bool = False) -> None:
         """Add a page to the record."""
-        self._must_keep_copy = record.is_unresolved
-        try:
-            self._save_unrecorded_answers()
-        except StorageError as error:
-            self._file.report_failure(error)
-        else:
-            self._file.save(record, self._snapshot_below, sync=sync)
-
-    def _save_unrecorded_answers(self) -> None:
-        """Prevent a later restart from mistaking replayed results for those sent to clients."""
-        file = self.verdict_file
-        has_new_slots = self.history.answers.unrecorded != file.at_start.answers.unrecorded
-        if has_new_slots and not file.was_written:
-            file.write(self.history)
-
-    def keep_earlier_state(self) -> None:
-        """Copy the snapshot and the log, unless an unresolved replay already has a copy."""
-        if self._has_database:  # it holds only the present state
-            return
-        try:
-            if not (self._must_keep_copy and has_earlier_state(self._disk, self._data_dir)):
-                keep_state(self._disk, self._data_dir)
-        except (OSError, StorageError) as error:
-            self._log_missing_copy(str(error))
-            return
-        self._must_keep_copy = True
-        log.warning(
-            "%s keeps its snapshot and log from before the first unresolved difference. To recover "
-            "that state, run `paxos backup --data-dir %s --with OLD.py:CLASS FILE`",
-            self._node_id,
-            self._data_dir / EARLIER_STATE,
-        )
-
-    def _log_missing_copy(self, cause: str) -> None:
-        log.error(
-            "%s cannot keep its earlier state, which its next snapshot discards. Stop it, and "
-            "copy its data directory: %s",
-            self._node_id,
-            cause,
-        )
-
-    def keep_database(self) -> bool:
-        """Ask for the database to outlast its replacement. Return whether there is room."""
-        try:
-            make_room(self._disk, self._data_dir)
-            return keep_database(self._data_dir)
-        except (OSError, StorageError) as error:
-            log.warning("%s cannot keep its earlier state: %s", self._node_id, error)
-            return False
-
-    def keep_overwritten(self, history: NodeHistory) -> None:
-        """Keep the state before a peer's snapshot replaces it, or else forbid that."""
-        try:
-            keep_state(self._disk, self._data_dir)
-            self.verdict_file.write(history)
-        except (OSError, StorageError) as error:
-            self._refuse_install(str(error))
-
-    def _refuse_install(self, cause: str) -> None:
-        self._install_refusal = FaultError(
-            f"{self._node_id} needs a peer's snapshot, but its own state may differ, and it cannot "
-            f"keep a copy of that: {cause}. The data directory is intact. Fix the cause, for "
-            "example by freeing disk space, and restart the node. "
-            f"See {MANUAL}#recover-the-earlier-state"
-        )
+        self._file.save(record, self._snapshot_below, sync=sync)
 
     @property
     def _snapshot_below(self) -> int:

@@ -1,11 +1,9 @@
 """The data directory's side of the boundary: checks at the start, and the copy of the old state."""
 
 import logging
-from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
-from paxos._engine.divergence.replay import ReplayCheck
 from paxos.durable.disk import Disk
 from paxos.durable.errors import StorageError
 from paxos.log.entries import Commands
@@ -17,13 +15,11 @@ from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.mode import Mode
 from paxos.state_machine._errors import is_from_signal, words
 from paxos.state_machine._fenced_calls import is_for_objects
-from paxos.state_machine._fingerprints.command_code import ANY_COMMAND
-from paxos.state_machine._inspection.logged_calls import names_in
 from paxos.state_machine._once.recorded import recorded_of
-from paxos.state_machine._once.switch import UPGRADE_ADVICE, SwitchError, is_own_active
+from paxos.state_machine._once.switch import SwitchError, is_own_active
 from paxos.state_machine._replica.executor import SWITCHES
 from paxos.state_machine._replica.replica import Replica, executor_of
-from paxos.store._log_store import LogStore, files_of
+from paxos.store._log_store import LogStore
 from paxos.store._task_results import TaskRefusedError
 
 CLASSIC_STATE: Final = "classic-state"
@@ -68,31 +64,6 @@ def check_conversion(replica: Replica[StateMachine], store: LogStore) -> None:
         log.warning("%s runs on every node: %s", name_of(machine), switch.why_classic)
     if switch.mode is Mode.ONCE and replica.applied_below:
         _try_conversion(replica)
-
-
-def check_unedited(replica: Replica[StateMachine], store: LogStore, check: ReplayCheck) -> None:
-    """Raise `SwitchError` if an upgrade comes with an edit that the replay could not check.
-
-    That happens after a kill. The boundary would make a changed history permanent, and after a
-    later refusal, the earlier release could no longer open the directory.
-    """
-    may_convert = executor_of(replica).switch.mode is Mode.ONCE
-    is_upgrade = may_convert and files_of(store).has_earlier_format
-    rewrites = check.rewrites
-    if not is_upgrade or not rewrites.is_possible or check.rewrite is not None:
-        return
-    is_unchecked = rewrites.has_run_edit and (check.is_provisional or check.unchecked is not None)
-    if is_unchecked or _has_edited_call_in_votes(store, rewrites.edited):
-        raise SwitchError(
-            "this node has to replay calls of a command that is edited, and cannot check that, "
-            f"because it was not stopped cleanly. {UPGRADE_ADVICE}"
-        )
-
-
-def _has_edited_call_in_votes(store: LogStore, edited: Collection[str]) -> bool:
-    entries = [vote.value for vote in store.state.votes if isinstance(vote, Proposal)]
-    names = {name for entry in entries for name in names_in(entry).values()}
-    return any(name in edited or ANY_COMMAND in edited for name in names)
 
 
 def _has_old_call_in_votes(store: LogStore) -> bool:

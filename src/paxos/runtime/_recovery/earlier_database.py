@@ -1,12 +1,10 @@
 """Asks a storage to keep its present database when a copy replaces it, instead of deleting it."""
 
 import re
-import shutil
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from paxos.durable.write_ahead_log import SEGMENT_BYTES
 from paxos.runtime._data_dir.small_files import read_small_file, write_small_file
 from paxos.state_machine._disk.storage import STORAGE_DIR
 
@@ -19,20 +17,6 @@ KEEP_FILE: Final = "keep"
 VERSION: Final = 1
 
 _NAME: Final = re.compile(r"state-(\d+)\.sqlite")
-
-
-def keep_database(data_dir: Path) -> bool:
-    """Make the request if there is a database, and room to replace it. Return whether there is.
-
-    Raises `OSError` or `StorageError`.
-    """
-    directory = data_dir / STORAGE_DIR
-    sizes = _sizes_in(directory)
-    needed = 2 * sum(sizes.values()) + SEGMENT_BYTES  # a snapshot, its database, and the log
-    if not sizes or shutil.disk_usage(directory).free < needed:
-        return False
-    request_keeping(data_dir)
-    return True
 
 
 def request_keeping(data_dir: Path) -> None:

@@ -1,4 +1,4 @@
-"""Keeps each state that a node gives up. Only the operator deletes a copy.
+"""Keeps each state that a repair gives up. Only the operator deletes a copy.
 
 The newest copy is `earlier-state`, with `earlier-database.sqlite` if the class has a database. A
 new one first moves it to `previous-copy`, or to `previous-copy.2` and so on. Nothing here asks
@@ -40,12 +40,12 @@ _PREVIOUS_NAME: Final = re.compile(rf"{PREVIOUS_COPY}(?:\.([0-9]+))?")
 
 def keep_state(disk: Disk, data_dir: Path) -> None:
     """Keep the snapshot, the log and any database."""
-    make_room(disk, data_dir)
+    _make_room(disk, data_dir)
     request_keeping(data_dir)  # first, because a repeated repair stops at a complete copy
     keep_earlier_state(disk, data_dir)
 
 
-def make_room(disk: Disk, data_dir: Path) -> None:
+def _make_room(disk: Disk, data_dir: Path) -> None:
     """Move the newest copy aside, unless a new one would only extend it."""
     keep_replaced_database(data_dir)  # a new request would let it be deleted
     is_extended = not _has_earlier_database(data_dir) and is_extended_by_log(disk, data_dir)

@@ -11,7 +11,6 @@ from pathlib import Path
 
 from paxos._engine.cluster.identity import is_only_origin
 from paxos._engine.cluster.rollback_detection import PeerDisks
-from paxos._engine.divergence.rewrites import Refusing
 from paxos._engine.peers.affiliation import Affiliation
 from paxos._engine.storage.classic_copy import KeepClassicState
 from paxos._engine.storage.storage_upkeep import is_partial
@@ -34,24 +33,23 @@ from paxos.runtime._driver.loading import made_on_the_loop
 from paxos.runtime._recovery.checked_replay import CheckedReplay
 from paxos.runtime._recovery.classic_state import (
     check_conversion,
-    check_unedited,
     keep_classic_state,
     starts_with_records,
 )
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._classes.application import StateMachine, name_of
-from paxos.state_machine._classes.collisions import check_identity, collisions_of
+from paxos.state_machine._classes.collisions import check_identity, collisions_of, warnings_of
 from paxos.state_machine._classes.mode import Mode
 from paxos.state_machine._disk import stored
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._replica.replica import Make, Replica, executor_of
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES
-from paxos.state_machine._source.lint import warnings_of
+from paxos.state_machine._trust import Doubt
 from paxos.store._archive import Archive
 from paxos.store._disk_tasks import DiskTask
-from paxos.store._log_store import LogStore
+from paxos.store._log_store import LogStore, files_of
 
 log = logging.getLogger("paxos.runtime")
 
@@ -145,20 +143,24 @@ def recover(
             raise UnknownMachineError(store.owner.node_id)
         place = place_in(data_dir, store.owner)._replace(disk=disk)
         make_here = made_on_the_loop(partial(stored.made_at, place, make))
-        replica = Replica(make_here, limits=sessions, window=store.window, clock=time.monotonic)
+        new_replica = partial(
+            Replica, make_here, limits=sessions, window=store.window, clock=time.monotonic
+        )
+        replica = new_replica()
         on_failure.callback(lambda: stored.close(replica.machine))
         is_on_disk = stored.durable_receipts(replica.machine) is not None
         archive = Archive(store, kept=KEPT_BESIDE_STORAGE) if is_on_disk else Archive(store)
         _check_class(replica, store, data_dir, cluster)
         ids = directory_ids(data_dir) | code_ids(replica.machine)
-        checked_replay = CheckedReplay(
-            replica,
-            store,
-            data_dir,
-            disk,
+        check = partial(
+            CheckedReplay,
+            store=store,
+            data_dir=data_dir,
+            disk=disk,
             accepts_loss=cluster.accept_lost_commands,
-            refusing=_refusing(cluster),
+            accepts_changes=cluster.accept_changed_replay,
         )
+        checked_replay = check(replica)
         crash_watch = None
         if disk is None:
             crash_watch = CrashWatch(replica, data_dir, store.snapshot)
@@ -167,7 +169,11 @@ def recover(
         with advising_on_memory(snapshot_bytes, store.log_bytes, memory.size):
             checked_replay.replay(archive.stored_chunks(CHUNK_BYTES))
         _check_schema(replica.machine)
-        check_unedited(replica, store, checked_replay.observer.replay)
+        if _is_upgrade_after_kill(replica, store) and not is_on_disk:
+            trial = check(new_replica())
+            trial.replay(archive.stored_chunks(CHUNK_BYTES))
+            trial.replay_votes()
+            del trial  # the conversion needs its memory
         check_conversion(replica, store)
         checked_replay.finish()  # from here on, earlier releases refuse the directory
         repair_or_warn(replica, store, make, cluster.addresses)
@@ -190,6 +196,12 @@ def recover(
         Revocations(data_dir),
         partial(keep_classic_state, disk or real_disk(), data_dir.absolute(), store.owner.node_id),
     )
+
+
+def _is_upgrade_after_kill(replica: Replica[StateMachine], store: LogStore) -> bool:
+    """Whether the replay could be refused once the earlier release can no longer open the log."""
+    is_unchecked = Doubt.UNCHECKED in executor_of(replica).trust.doubts
+    return is_unchecked and files_of(store).has_earlier_format
 
 
 def _check_class(
@@ -239,12 +251,6 @@ def _start_rollback_detection(archive: Archive) -> PeerDisks:
     except FullError:  # a node must be able to start on a full disk
         peer_disks.start_failed()
     return peer_disks
-
-
-def _refusing(cluster: Cluster) -> Refusing:
-    if cluster.accept_changed_replay:
-        return Refusing.NOTHING
-    return Refusing.ANY_STATE if cluster.stop_serving_if_diverged else Refusing.EDITS
 
 
 def _check_machine(store: LogStore, data_dir: Path, machine: str) -> None:

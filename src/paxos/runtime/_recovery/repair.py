@@ -7,22 +7,20 @@ it does when it fetches a snapshot to catch up.
 import asyncio
 import secrets
 from collections.abc import Iterable
-from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from paxos._engine.divergence.verdict import NodeHistory
 from paxos._engine.storage.snapshot_taking import info_of
 from paxos._wire.rpc import LogStatus
 from paxos.durable.disk import Directory, Disk, real_disk
-from paxos.durable.errors import LockedError, StorageError
+from paxos.durable.errors import LockedError
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime._backup.create import snapshot_chunks
 from paxos.runtime._backup.database import database_in
 from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._data_dir.results import RESULTS_FILE
-from paxos.runtime._data_dir.verdict import VerdictFile, remove_verdict_file
+from paxos.runtime._data_dir.verdict import remove_verdict_file
 from paxos.runtime._recovery.earlier_database import files_to_keep
 from paxos.runtime._recovery.earlier_state import has_earlier_state
 from paxos.runtime._recovery.kept_copies import keep_replaced_database, keep_state
@@ -91,7 +89,6 @@ async def _install(
     store: LogStore, data_dir: Path, info: SnapshotInfo, chunks: Iterable[bytes]
 ) -> bool:
     """Replace the node's state, and return the result of `_set_state_aside`."""
-    history = _read_history(store, data_dir)
     incoming = store.receive_snapshot(info)
     remaining = iter(chunks)
     try:
@@ -100,24 +97,12 @@ async def _install(
             incoming.add(incoming.wanted, chunk)
         was_copied = _set_state_aside(data_dir)
         forget_own_copy(data_dir)
-        with suppress(StorageError):  # a repair must work even if that file is unreadable
-            VerdictFile(data_dir, store.owner.incarnation).end_runs(0)
     except BaseException:
         incoming.give_up()
         raise
     store.install(incoming)
-    overwritten = history.overwritten
-    if overwritten is None:
-        remove_verdict_file(data_dir)  # only now is the verdict outdated
-    else:  # a repair gives up the present state, and not the copy of an earlier one
-        VerdictFile(data_dir, store.owner.incarnation).write(NodeHistory(overwritten=overwritten))
+    remove_verdict_file(data_dir)  # only now is the verdict outdated
     return was_copied
-
-
-def _read_history(store: LogStore, data_dir: Path) -> NodeHistory:
-    with suppress(StorageError):  # a repair must work even if that file is unreadable
-        return VerdictFile(data_dir, store.owner.incarnation).at_start
-    return NodeHistory()
 
 
 def _set_state_aside(data_dir: Path) -> bool:

@@ -51,7 +51,7 @@ from paxos.codec._log import encode_unchecked
 from paxos.log.events import LogEvent, MembersChanged, Removed
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.slots import LogState
-from paxos.messages import Identity, LeadershipAcquired, LeadershipLost
+from paxos.messages import Identity
 from paxos.runtime._capacity.memory_monitor import MemoryMonitor
 from paxos.runtime._client.inquiries import ask_applied_below
 from paxos.runtime._client.log_client import LogClient
@@ -71,7 +71,6 @@ from paxos.runtime._monitors.clock_exchange import ClockExchange
 from paxos.runtime._monitors.file_watch import FileWatch
 from paxos.runtime._monitors.headroom_driver import HeadroomDriver
 from paxos.runtime._monitors.monitor_driver import MonitorDriver
-from paxos.runtime._monitors.probation_driver import ProbationDriver
 from paxos.runtime._monitors.slow_queries import SlowQueries
 from paxos.runtime._net.access_control import AccessControl, trust_of
 from paxos.runtime._net.connection import Connection
@@ -96,7 +95,7 @@ from paxos.state_machine._calls.composite import Composite
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, SessionLimits
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._replica.replica import Make, Replica, come_to_rest
-from paxos.store._disk_tasks import CloseStore, DiskTask, SavePeerPositions
+from paxos.store._disk_tasks import CloseStore, SavePeerPositions
 
 log = logging.getLogger("paxos.runtime")
 
@@ -148,7 +147,7 @@ async def serve_log(
         StorageError: The data directory cannot be opened.
         MisuseError: The directory belongs to another cluster, node or state machine.
         AddressTakenError: The node's port is in use.
-        FaultError: The state machine cannot load the state on disk, or would rewrite its history.
+        FaultError: The state machine cannot load the state on disk, or its replay differs.
         SyncHungError: The disk still hangs when the block exits.
     """
     cluster.require_log()
@@ -324,9 +323,6 @@ class LogServer(Embedding[M_co]):
         self._standing.start()
         self._file_watch = FileWatch(self.world, self._service, self._store)
         self._helpers.push_async_callback(self._file_watch.finish)
-        self._probation = ProbationDriver(
-            self.world, self._service, found.checked_replay, self._monitor
-        )
         self._monitor.start()
 
     def _new_standing(self, world: StandingWorld) -> Standing:
@@ -359,7 +355,6 @@ class LogServer(Embedding[M_co]):
         return ServerHooks(
             save=self._save,
             work=recovered.perform,
-            before_work=self._before_work,
             handshake_to=self._log_peers.handshake_to,
             encode=lambda envelope: ENVELOPE + encode_unchecked(envelope),
             new_send_queue=partial(SendQueue, self.cluster.timing),
@@ -533,9 +528,6 @@ class LogServer(Embedding[M_co]):
         self._store.save(state)
         self.stats.saves.add(perf_counter() - started)
 
-    def _before_work(self, task: DiskTask) -> None:
-        self._monitor_driver.before_task(task)
-
     def _time_to_record(self) -> float:
         return self._clock_exchange.time_to_record()
 
@@ -573,10 +565,9 @@ class LogServer(Embedding[M_co]):
         health: Health,
         data_dir: Path,
     ) -> AsyncGenerator[LogServer[Any]]:
-        """Yield a server once its replay is accepted. Afterward, hand over to the other members."""
+        """Yield a server that has started. Afterward, hand over to the other members."""
         async with running(disk, start, LogServer._close_store) as server:
             health.serves(server, server._monitors, data_dir)
-            await server._probation.wait()
             async with server._helpers:
                 yield server
             await server.world.transfer_leadership()
@@ -686,8 +677,6 @@ class LogServer(Embedding[M_co]):
             # Every node that a client knows may eventually be replaced.
             self._known_to_clients = self._members()
             self.world.broadcast(self.status())
-        if isinstance(event, (LeadershipAcquired, LeadershipLost)):
-            self._monitor.on_leadership_change()
         if isinstance(event, Removed) and not self._removed.done():
             self._removed.set_result(None)
 

@@ -1,97 +1,141 @@
-"""Tries a deploy: runs the new and the old class on one copy of a data directory."""
+"""Checks a new class against a copy of a data directory: its schema, migrations and replay."""
 
-import os
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Iterator
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeAlias
 
-from msgspec.structs import replace
-
+from paxos._engine.divergence.findings import Difference
+from paxos._engine.divergence.replay import ReplayCheck
 from paxos.durable.disk import Directory, real_disk
-from paxos.errors import FaultError
-from paxos.runtime._backup.create import read_directory
-from paxos.runtime._backup.recorded import record_of
+from paxos.errors import MisuseError
+from paxos.runtime._backup.create import limits_of, read_directory
+from paxos.runtime._backup.merge import merge
+from paxos.runtime._backup.recorded import check_replay, record_of
 from paxos.runtime._backup.survivor import Survivor
+from paxos.runtime._data_dir.machine import machine_for_entries
 from paxos.runtime._data_dir.results import RESULTS_FILE, read_results
-from paxos.runtime._data_dir.running import RUNNING_FILE, unfinished_call
-from paxos.runtime._try_deploy.trial_run import DATABASE_COPY, Job, JobReport, run_job
-from paxos.runtime._try_deploy.trial_verdict import Evidence, Pair, Trial, judge
-from paxos.state_machine._classes.application import StateMachine
-from paxos.state_machine._replica.replica import Make
-from paxos.state_machine._replica.tracing import RunningCall
-
-Release: TypeAlias = Callable[[Job], JobReport]
-"""Does a job with one class. Raises `FaultError` if that dies or hangs."""
-
-
-def try_deploy(
-    data_dir: Path, make: Make[StateMachine], make_old: Make[StateMachine] | None = None
-) -> Trial:
-    """Like `try_releases`, for classes that this process has loaded."""
-    old = None if make_old is None else partial(run_job, make_old)
-    return try_releases(data_dir, partial(run_job, make), old)
+from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
+from paxos.state_machine._classes.application import StateMachine, name_of
+from paxos.state_machine._disk import stored
+from paxos.state_machine._disk.machine import DiskStateMachine
+from paxos.state_machine._disk.migrations import try_migrations
+from paxos.state_machine._fenced_calls import is_for_objects
+from paxos.state_machine._inspection.logged_calls import calls_in
+from paxos.state_machine._once.recorded import Recorded, recorded_of
+from paxos.state_machine._replica.replica import Make, Replica
 
 
-def try_releases(data_dir: Path, new: Release, old: Release | None) -> Trial:
-    """Compare a class with the node's record, and with the old class if there is one.
+@dataclass
+class Trial:
+    """What would happen if a node restarted with the new class.
 
-    The node may be running. Raises the errors with which a class would refuse the snapshot.
+    `paxos try-deploy --json` prints these fields, so their names are public.
+    """
+
+    entries: int
+    """How many entries it would replay."""
+
+    has_record: bool
+    lost_commands: dict[str, str]
+    """The commands that no longer decode, and where each was first found."""
+
+    difference: Difference | None
+    failed_migration: str = ""
+    """Why the migrations that have not run yet would fail."""
+
+    migration_seconds: float | None = None
+    problems: list[str] = field(default_factory=list[str])
+    """Why the deploy is unsafe."""
+
+    doubts: list[str] = field(default_factory=list[str])
+    """Why it may be."""
+
+    notes: list[str] = field(default_factory=list[str])
+
+
+def try_deploy(data_dir: Path, make: Make[StateMachine]) -> Trial:
+    """Check a class. The node may be running.
+
+    Raises the errors with which the class would refuse the snapshot.
     """
     with Directory(real_disk(), data_dir) as directory:
         results = read_results(directory)  # first, so that the copy of the log covers them
     with read_directory(data_dir) as survivor:
-        copy = survivor.directory.path
-        (copy / RESULTS_FILE).write_bytes(results)
-        survivor.copy_database(str(copy / DATABASE_COPY))
-        job = Job(os.fsencode(data_dir), str(copy), has_old_class=old is not None)
-        return judge(_gather(survivor, job, new, old))
+        (survivor.directory.path / RESULTS_FILE).write_bytes(results)
+        return _try_on(survivor, make)
 
 
-def _gather(survivor: Survivor, job: Job, new: Release, old: Release | None) -> Evidence:
-    record = record_of(survivor)
-    unrecorded = max(survivor.start, max(record.page.results, default=-1) + 1)
-    stuck = unfinished_call(Path(job.copy), unrecorded)
-    if stuck != unfinished_call(survivor.path):  # a running node has finished it since the copy
-        stuck = None
-    if stuck is not None:
-        job = _avoiding(job, stuck, survivor)
-    pair = None
-    if old is not None:
-        job, stuck, before = _run_old(old, job, stuck, survivor)
-        job = replace(job, old_state=before.state)
-        pair = Pair(before, _run(new, replace(job, activates=True)))
-        removed = tuple(name for name in before.commands if name not in pair.new.commands)
-        if removed and job.rehearses:  # only one class has run their calls
-            job = replace(job, omitted=removed)
-            pair = Pair(_run(old, job), _run(new, replace(job, activates=True)))
-    if pair is not None and job.below is None:
-        report = pair.new
+def _try_on(survivor: Survivor, make: Make[StateMachine]) -> Trial:
+    make = machine_for_entries(survivor.anchor.machine, survivor.entries(), survivor.path, make)
+    survivor.require_machine(name_of(make()))
+    limits = limits_of([survivor]) or DEFAULT_LIMITS
+    replica = Replica(make, limits=limits, window=survivor.anchor.window)
+    check = check_replay(replica, survivor)
+    merge([survivor], replica)
+    stored.skip_ahead(replica.machine)
+    check.check_code()
+    trial = Trial(
+        entries=replica.applied_below - survivor.start,
+        has_record=record_of(survivor).code is not None,
+        lost_commands=check.lost | check.doubtful,
+        difference=check.difference,
+    )
+    trial.problems += _problems_of_replay(trial)
+    recorded = recorded_of(replica.machine)
+    if recorded is None:
+        trial.doubts += _doubts_about_replay(trial, check, survivor, replica.machine)
+        trial.notes.append("Only the calls that the node would replay were checked")
     else:
-        report = _run(new, replace(job, below=None, activates=True))
-    has_whole_log = survivor.anchor.first_kept == 0
-    return Evidence(report, pair, record, survivor.start, stuck, has_whole_log)
+        trial.problems += _problems_of_schema(recorded)
+        trial.notes.append("The commands run on the leader only, so they were not checked")
+    _add_migrations(trial, replica.machine)
+    return trial
 
 
-def _run_old(
-    old: Release, job: Job, stuck: RunningCall | None, survivor: Survivor
-) -> tuple[Job, RunningCall | None, JobReport]:
-    """Return the job that the old class can do, the logged call that it cannot, and its report."""
+def _problems_of_replay(trial: Trial) -> Iterator[str]:
+    for name, where in trial.lost_commands.items():
+        yield f"this class cannot decode the command {name} {where}: keep the old command"
+    if trial.difference is not None:
+        yield f"{trial.difference}: make the change in a new version"
+
+
+def _doubts_about_replay(
+    trial: Trial, check: ReplayCheck, survivor: Survivor, machine: StateMachine
+) -> Iterator[str]:
+    if not trial.has_record:
+        yield "the node has recorded no checksums: try the directory of another node"
+        return
+    if stored.disk_machine_in(machine) is not None and not stored.has_run_commands(machine):
+        return
+    for slot in range(check.compared_below, survivor.start + trial.entries):
+        vote = survivor.vote(slot)
+        if vote is not None and not all(map(is_for_objects, calls_in(vote.value).values())):
+            yield (
+                f"no checksum of the state covers the call in slot {slot}, so only results were "
+                "compared: stop the node cleanly, and try again"
+            )
+            return
+
+
+def _problems_of_schema(recorded: Recorded) -> list[str]:
     try:
-        return job, stuck, _run(old, job)
-    except FaultError:
-        call = unfinished_call(Path(job.copy))
-        if call is None:
-            raise
-    job = _avoiding(job, call, survivor)
-    return job, None if job.below is None else call, _run(old, job)
+        recorded.evaluator.check(recorded.tree.root)
+    except MisuseError as error:
+        return [str(error)]
+    return []
 
 
-def _avoiding(job: Job, stuck: RunningCall, survivor: Survivor) -> Job:
-    """On the state in which one call is stuck, any rehearsed call could be, too."""
-    return replace(job, rehearses=False, below=stuck.slot if stuck.slot < survivor.end else None)
-
-
-def _run(release: Release, job: Job) -> JobReport:
-    Path(job.copy, RUNNING_FILE).unlink(missing_ok=True)
-    return release(job)
+def _add_migrations(trial: Trial, machine: StateMachine) -> None:
+    own = own_machine(machine)
+    is_active = stored.disk_machine_in(machine) is not None
+    if not isinstance(own, DiskStateMachine) or (is_active and own.version <= own.active_version):
+        return
+    migrations = try_migrations(machine)
+    if migrations.failure:
+        trial.failed_migration = migrations.failure
+        trial.problems.append(migrations.failure)
+        return
+    trial.migration_seconds = migrations.seconds
+    trial.notes.append(f"The migration takes about {migrations.seconds:.3f} s")
+    trial.notes += migrations.warnings

@@ -149,10 +149,6 @@ class Composite:
         """Return the attributes that have pending timers, but that this code lacks. Reads all."""
 
     @abstractmethod
-    def pending_calls(self) -> list[bytes]:
-        """Return the commands of all pending timers."""
-
-    @abstractmethod
     def undecodable_timers(self) -> list[str]:
         """Return the names of the pending commands that this code cannot decode. Reads them all."""
 

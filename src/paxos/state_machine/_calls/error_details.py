@@ -202,7 +202,7 @@ def _repair_repr(error: Exception) -> None:
     cls = type(error)
     original = cls.__repr__
 
-    @wraps(original)  # fingerprints follow `__wrapped__`
+    @wraps(original)
     def repr_or_message(self: Exception) -> str:
         try:
             return original(self)

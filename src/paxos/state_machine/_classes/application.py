@@ -25,7 +25,6 @@ from typing import (
     Any,
     ClassVar,
     Self,
-    get_type_hints,
 )
 
 import msgspec
@@ -67,7 +66,6 @@ from paxos.state_machine._encoding.schemas import (
 from paxos.state_machine._errors import (
     UnknownCommandError,
 )
-from paxos.state_machine._source.lint import check_class_attributes
 from paxos.state_machine._typed.shapes import Shape
 from paxos.state_machine._typed.undo import Changes, State
 from paxos.state_machine._typed.versions import loses
@@ -262,10 +260,6 @@ class TypedStateMachine(StateMachine):
         )
         cls._commands = table(method for method in operations if method.kind == "command")
         cls._queries = table(method for method in operations if method.kind == "query")
-        if not may_run_once:
-            annotated = get_type_hints(cls)
-            for method in cls._commands:
-                check_class_attributes(cls, method.function, annotated)
         cls._attributes = attributes  # last, because it marks the class as inspected
 
     def __new__(cls, *_args: object, **_kwargs: object) -> Self:

@@ -1,17 +1,23 @@
-"""Finds the members of a user's class that hide the library's by accident.
+"""Finds mistakes in a user's class, such as members that hide the library's by accident.
 
 Most such classes run until the library first needs its own member, perhaps only after a restart.
 So they get a warning, and only those that cannot start get an error.
 """
 
 from collections.abc import Callable, Iterator
-from inspect import get_annotations, getattr_static, isfunction, ismethod, signature
+from inspect import (
+    get_annotations,
+    getattr_static,
+    isfunction,
+    isgeneratorfunction,
+    ismethod,
+    signature,
+)
 from typing import Any
 
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.application import MachineMethod, StateMachine, TypedStateMachine
-from paxos.state_machine._source.lint import methods_called_by
-from paxos.state_machine._typed.effects import EffectAttribute
+from paxos.state_machine._typed.effects import EffectAttribute, effect_attributes
 
 
 def check_identity(cls: type) -> None:
@@ -37,6 +43,29 @@ def collisions_of(machine: StateMachine) -> Iterator[str]:
                 f"the {kind} {type(machine).__name__}.{name} hides {base.__name__}.{name}, which "
                 "the library needs, so commands, snapshots or restarts can fail: rename it"
             )
+
+
+def warnings_of(cls: Any) -> Iterator[str]:
+    """Yield a warning for each declaration in a class that is legal but probably a bug."""
+    if not issubclass(cls, TypedStateMachine):
+        return
+    typed: Any = cls
+    versions = [command.since for command in typed._commands]
+    for attribute in typed._attributes.values():
+        versions += [attribute.since, attribute.codec.newest]
+    versions += [attribute.since for attribute in effect_attributes(cls)]
+    newest = max(versions, default=1)
+    if newest > cls.version:
+        yield (
+            f"{cls.__name__} uses features of version {newest}, but declares a lower version, "
+            f"so they can never be activated: set `version = {newest}` in the class"
+        )
+    if cls.snapshot_is_stable and isgeneratorfunction(cls.snapshot):
+        # `Replica` rejects this, unless `with_objects` has wrapped the machine.
+        yield (
+            f"{cls.__name__}.snapshot is a generator, so commands can change what it yields: "
+            "copy the state before it returns, or set `snapshot_is_stable = False`"
+        )
 
 
 def _declared_kind(machine: StateMachine, name: str) -> str:
@@ -68,8 +97,7 @@ def _accidental_override(machine: StateMachine, base: type, name: str) -> str:
         return "attribute"
     if not ismethod(member) or not isfunction(original):
         return ""
-    is_override = _accepts_calls_of(member, original) and not _is_helper(machine, name)
-    return "" if is_override else "method"
+    return "" if _accepts_calls_of(member, original) else "method"
 
 
 def _accepts_calls_of(method: Callable[..., object], original: Callable[..., object]) -> bool:
@@ -79,14 +107,3 @@ def _accepts_calls_of(method: Callable[..., object], original: Callable[..., obj
     except TypeError:
         return False
     return True
-
-
-def _is_helper(machine: StateMachine, name: str) -> bool:
-    """Whether commands call a method that never passes a call on to the one that it overrides."""
-    if name not in vars(TypedStateMachine):  # an empty hook needs no such call
-        return False
-    code = getattr(getattr(machine, name), "__code__", None)
-    if not isinstance(machine, TypedStateMachine) or code is None or name in code.co_names:
-        return False
-    cls: Any = type(machine)
-    return any(name in methods_called_by(command.function) for command in cls._commands)

@@ -1,4 +1,4 @@
-"""Fingerprints of types, which show what an edit of a class has changed about its stored data."""
+"""Checksums of types, which show what an edit of a class has changed about its stored data."""
 
 from collections.abc import Container, Iterator
 from decimal import Decimal

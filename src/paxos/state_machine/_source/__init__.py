@@ -1,1 +1,0 @@
-"""Reads the source and the bytecode of a user's class."""
