@@ -2,6 +2,7 @@
 
 import shutil
 from contextlib import ExitStack
+from dataclasses import replace
 
 import pytest
 
@@ -34,8 +35,10 @@ def old_data(tmp_path_factory):
 def old(old_data, tmp_path):
     """Return the stopped nodes of a set of `write_old_data.py`."""
 
-    def copy(name):
+    def copy(name, **settings):
         root = shutil.copytree(old_data / name, tmp_path / name)
-        return Nodes(root, has_objects=name not in {"tally", "killed", "alone"})
+        nodes = Nodes(root, has_objects=name not in {"tally", "killed", "alone"})
+        nodes.cluster = replace(nodes.cluster, **settings)
+        return nodes
 
     return copy

@@ -122,7 +122,7 @@ async def test_the_status_says_when_the_class_may_be_edited(old, capsys):
 
 @with_threads
 async def test_the_status_fails_with_the_remedy_if_no_quorum_agrees(old, capsys):
-    async with old("stamps") as nodes:
+    async with old("stamps", accept_changed_replay=True) as nodes:
         await nodes.start("ABC", Stamps)
         with pytest.raises(RefusedError):
             await nodes.call(Stamps.stamp.call())

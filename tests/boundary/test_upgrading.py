@@ -143,8 +143,15 @@ async def test_a_member_whose_class_is_edited_too_early_recovers_by_one_repair(o
 
 
 @in_event_loop
-async def test_without_an_agreeing_quorum_only_commands_fail(old, tmp_path):
+async def test_a_class_that_has_stored_the_time_needs_the_setting(old):
     async with old("stamps") as nodes:
+        with pytest.raises(FaultError, match="accept_changed_replay"):
+            await nodes.start("A", Stamps)
+
+
+@in_event_loop
+async def test_without_an_agreeing_quorum_only_commands_fail(old, tmp_path):
+    async with old("stamps", accept_changed_replay=True) as nodes:
         await nodes.start("ABC", Stamps)
         with pytest.raises(RefusedError, match=r"between A, B, C.*paxos repair --from"):
             await nodes.call(Stamps.stamp.call())
@@ -162,7 +169,7 @@ async def test_without_an_agreeing_quorum_only_commands_fail(old, tmp_path):
 
 @in_event_loop
 async def test_a_repair_settles_it_and_the_last_node_stops_until_its_own(old):
-    async with old("stamps") as nodes:
+    async with old("stamps", accept_changed_replay=True) as nodes:
         await nodes.start("ABC", Stamps)
         with pytest.raises(RefusedError):
             await nodes.call(Stamps.stamp.call())
@@ -191,7 +198,7 @@ async def test_a_backup_of_the_old_release_crosses_the_boundary(old, tmp_path):
 
 @in_event_loop
 async def test_a_backup_from_before_the_seal_starts_a_cluster_with_that_state(old, tmp_path):
-    async with old("stamps") as source:
+    async with old("stamps", accept_changed_replay=True) as source:
         await source.start("ABC", Stamps)
         with pytest.raises(RefusedError):
             await source.call(Stamps.stamp.call())

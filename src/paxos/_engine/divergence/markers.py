@@ -15,7 +15,7 @@ from paxos._engine.divergence.observer import Observer
 from paxos._engine.divergence.record import Sample
 from paxos._engine.log_service import LogService
 from paxos.heartbeat import NEVER
-from paxos.state_machine._disk.stored import is_ahead
+from paxos.state_machine._disk.stored import is_ahead, is_export_late
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._inspection.checksums import Checksummer
 from paxos.state_machine._replica.replica import Replica, read_state, reads_beside_snapshots
@@ -101,6 +101,8 @@ class _Read:
         """Capture the state, or read a chunk. Raises `MachineError`."""
         if self._chunks is None:
             self._chunks = read_state(self._replica, self.checksummer)
+        elif is_export_late(self._replica.machine):
+            return  # the read would block
         elif chunk := next(self._chunks, b""):
             self.size += len(chunk)
         else:

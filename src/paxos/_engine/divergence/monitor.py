@@ -31,7 +31,7 @@ from paxos._engine.log_service import LogService
 from paxos._wire.peers import Digests
 from paxos.heartbeat import NEVER
 from paxos.log.entries import Entry
-from paxos.state_machine._disk.stored import durable_receipts
+from paxos.state_machine._disk.stored import durable_receipts, has_uncommitted_rows
 from paxos.state_machine._inspection.logged_calls import names_in
 from paxos.state_machine._replica.replica import is_at_rest
 from paxos.state_machine._replica.snapshots import MAX_COMPARED
@@ -258,7 +258,9 @@ class Monitor:
         now = self._world.now()
         is_due = now >= self._sample_at or self._comparison.is_sampled_by_peer(applied_below)
         has_changed = applied_below != self._sampled_below
-        if is_due and has_changed and is_at_rest(self._service.replica):
+        replica = self._service.replica
+        is_readable = is_at_rest(replica) and not has_uncommitted_rows(replica.machine)
+        if is_due and has_changed and is_readable:
             self._observer.sample()
             self._sampled_below = applied_below
             self._sample_at = now + self._observer.sampler.interval

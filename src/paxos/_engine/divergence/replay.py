@@ -16,7 +16,7 @@ from paxos.state_machine._calls.composite import OBJECTS, OWN, Composite, compon
 from paxos.state_machine._calls.markers import ACKNOWLEDGMENT
 from paxos.state_machine._calls.sessions import Outcome, Verdict
 from paxos.state_machine._classes.application import StateMachine
-from paxos.state_machine._disk.stored import has_run_commands, is_ahead
+from paxos.state_machine._disk.stored import has_run_commands, is_ahead, rows_of
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._inspection.checksums import (
     DATABASE,
@@ -123,7 +123,7 @@ class ReplayCheck:
         self._has_effects = bool(self._code.effects)
         self._expected = record.page.results
         self._expected_effects = record.page.effects
-        self._recorded_below = _recorded_below(record.page)
+        self.recorded_below = _recorded_below(record.page)
         self._earlier = record.page.difference
         self._unsaved = UnsavedRecord()
         self._is_state_in_doubt = False
@@ -184,7 +184,7 @@ class ReplayCheck:
         self._update_progress()
 
     def _update_progress(self) -> None:
-        self.is_replaying = self._replica.applied_below < self._recorded_below
+        self.is_replaying = self._replica.applied_below < self.recorded_below
         self._record_doubts()
 
     @property
@@ -265,7 +265,8 @@ class ReplayCheck:
         if expected is None or expected.applied_below != self._replica.applied_below:
             return
         self.expected_state = None
-        if not is_at_rest(self._replica):
+        has_recorded_rows = rows_of(self._replica.machine) is not None  # those may lag
+        if has_recorded_rows or not is_at_rest(self._replica):
             return
         if is_ahead(self._replica.machine):
             self._recall_changed_rows()

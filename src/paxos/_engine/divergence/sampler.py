@@ -8,7 +8,7 @@ from paxos._engine.divergence.record import Sample
 from paxos._engine.pacing.budget import Clock
 from paxos.state_machine._calls.composite import OBJECTS, Composite, components_of
 from paxos.state_machine._classes.application import StateMachine
-from paxos.state_machine._disk.stored import disk_machine_in, is_ahead
+from paxos.state_machine._disk.stored import disk_machine_in, has_uncommitted_rows, is_ahead
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._inspection.checksums import Checksummer
 from paxos.state_machine._replica.executor import SLOW
@@ -52,6 +52,8 @@ class Sampler:
         if not is_at_rest(replica):
             return None
         if is_ahead(replica.machine):  # the read would fail
+            return None
+        if has_uncommitted_rows(replica.machine):
             return None
         checksummer = Checksummer(replica.machine)
         for component, machine in components_of(replica.machine).items():

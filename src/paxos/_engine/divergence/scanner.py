@@ -6,7 +6,7 @@ from typing import Any, Final
 from paxos._engine.divergence.record import Sample
 from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.composite import own_machine
-from paxos.state_machine._disk.stored import durable_receipts, is_ahead
+from paxos.state_machine._disk.stored import durable_receipts, is_ahead, is_export_late
 from paxos.state_machine._inspection.checksums import Checksummer
 from paxos.state_machine._replica.replica import Replica
 
@@ -20,6 +20,9 @@ BYTES_PER_WRITTEN_BYTE: Final = 16
 
 The storage must buffer all writes during a scan, and syncing a large backlog stalls the disk.
 """
+
+EXPORT_DELAY: Final = 0.05
+"""Seconds between two attempts to begin, while the storage is behind the slot of a read."""
 
 FIRST_EXTRA_DELAY: Final = 10.0
 MAX_EXTRA_DELAY: Final = 86_400.0
@@ -102,6 +105,8 @@ class Scanner:
 
     def step(self) -> Sample | float:
         """Return the result, or else the seconds until the next step. Raises `MachineError`."""
+        if is_export_late(self._replica.machine):
+            return EXPORT_DELAY
         chunks = self._chunks or iter(())
         self._chunks = None
         chunk = next(chunks, None)

@@ -19,7 +19,7 @@ from paxos._engine.replication.catch_up import catch_up
 from paxos._engine.storage.storage_upkeep import is_partial
 from paxos.durable.disk import Disk, real_disk
 from paxos.durable.errors import StorageError
-from paxos.log.entries import Entry
+from paxos.log.entries import Commands, Entry
 from paxos.messages import Proposal
 from paxos.runtime._data_dir.results import ResultsFile
 from paxos.runtime._data_dir.verdict import VerdictFile
@@ -27,6 +27,7 @@ from paxos.runtime._driver.disk_thread import DiskThread, on_the_loop
 from paxos.runtime._driver.loading import apply_in_steps, restored
 from paxos.runtime._recovery.own_copy import forget_own_copy, is_own_copy, record_own_copy
 from paxos.state_machine._calls.composite import OWN, own_machine
+from paxos.state_machine._calls.sessions import ActivateVersion, Migrate, decode_requests
 from paxos.state_machine._disk.stored import disk_machine_in, durable_receipts
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._inspection.checksums import Checksummer
@@ -72,11 +73,18 @@ class CheckedReplay:
         """Load the snapshot, and apply the entries that are known to be chosen."""
         catch_up(self._replica, self._store, chunks, restore=self._restore, apply=self._apply)
 
+    @property
+    def has_recorded_votes(self) -> bool:
+        """Whether the record covers entries that are not known to be chosen, as after a kill."""
+        return self._check.recorded_below > self._store.chosen_below
+
     def replay_votes(self) -> None:
-        """Also check the recorded entries that only seem to be chosen. Never serve that state."""
+        """Also check those entries. They may not be the chosen ones, so discard the replica."""
         state = self._store.state
         for vote in state.votes[self._replica.applied_below - state.first :]:
             if not self._check.is_replaying or not isinstance(vote, Proposal):
+                return
+            if self._has_database and _may_migrate(vote.value):  # that would commit
                 return
             self._apply(self._replica, [vote.value])
 
@@ -176,3 +184,8 @@ class CheckedReplay:
     def _snapshot_below(self) -> int:
         snapshot = self._store.snapshot
         return 0 if snapshot is None else snapshot.chosen_below
+
+
+def _may_migrate(entry: Entry[bytes]) -> bool:
+    requests = decode_requests(entry.commands) if isinstance(entry, Commands) else ()
+    return any(isinstance(request, ActivateVersion | Migrate) for request in requests)

@@ -46,7 +46,6 @@ from paxos.state_machine._errors import MachineError
 from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._replica.replica import Make, Replica, executor_of
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES
-from paxos.state_machine._trust import Doubt
 from paxos.store._archive import Archive
 from paxos.store._disk_tasks import DiskTask
 from paxos.store._log_store import LogStore, files_of
@@ -167,13 +166,10 @@ def recover(
             on_failure.callback(crash_watch.close)
         snapshot_bytes = _snapshot_bytes_in_memory(store, is_on_disk=is_on_disk)
         with advising_on_memory(snapshot_bytes, store.log_bytes, memory.size):
+            if checked_replay.has_recorded_votes and _may_refuse_upgrade(replica, store, cluster):
+                _try_replay(check, new_replica(), archive)
             checked_replay.replay(archive.stored_chunks(CHUNK_BYTES))
         _check_schema(replica.machine)
-        if _is_upgrade_after_kill(replica, store) and not is_on_disk:
-            trial = check(new_replica())
-            trial.replay(archive.stored_chunks(CHUNK_BYTES))
-            trial.replay_votes()
-            del trial  # the conversion needs its memory
         check_conversion(replica, store)
         checked_replay.finish()  # from here on, earlier releases refuse the directory
         repair_or_warn(replica, store, make, cluster.addresses)
@@ -198,10 +194,23 @@ def recover(
     )
 
 
-def _is_upgrade_after_kill(replica: Replica[StateMachine], store: LogStore) -> bool:
-    """Whether the replay could be refused once the earlier release can no longer open the log."""
-    is_unchecked = Doubt.UNCHECKED in executor_of(replica).trust.doubts
-    return is_unchecked and files_of(store).has_earlier_format
+def _may_refuse_upgrade(replica: Replica[StateMachine], store: LogStore, cluster: Cluster) -> bool:
+    converts = executor_of(replica).switch.mode is Mode.ONCE
+    return converts and files_of(store).has_earlier_format and not cluster.accept_changed_replay
+
+
+def _try_replay(
+    check: Callable[[Replica[StateMachine]], CheckedReplay],
+    replica: Replica[StateMachine],
+    archive: Archive,
+) -> None:
+    """Check the last entries before a kill now, while the earlier release can still open them."""
+    trial = check(replica)
+    try:
+        trial.replay(archive.stored_chunks(CHUNK_BYTES))
+        trial.replay_votes()
+    finally:
+        stored.close(replica.machine)
 
 
 def _check_class(

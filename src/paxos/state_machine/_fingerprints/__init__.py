@@ -1,1 +1,0 @@
-"""Checksums of states, types and code, which nodes and deploys compare."""
