@@ -162,8 +162,9 @@ class Hosts:
         code = self.processes[host].wait(TIMEOUT)
         del self.processes[host]
         log = self.log_of(host)
-        # The traceback of a user's command is no crash.
-        assert "Traceback" not in re.sub(r" was undone after .*\nTraceback", "", log), log
+        # The traceback of a user's command is no crash. A chain counts as its first traceback.
+        expected = r"( was undone after .*|(following exception|exception occurred):\n)\nTraceback"
+        assert "Traceback" not in re.sub(expected, "", log), log
         return code
 
     def lose(self, node):

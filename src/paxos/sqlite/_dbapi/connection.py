@@ -39,10 +39,10 @@ def connect(*_: object, **options: Any) -> sqlite3.Connection:
     adapt_orms()  # the command itself may have imported one
     is_autocommit = options.get("autocommit") is True
     level = None if is_autocommit else options.get("isolation_level", "")
-    return cast("sqlite3.Connection", Connection(level, options.get("detect_types", 0)))
+    return cast("sqlite3.Connection", ScopedConnection(level, options.get("detect_types", 0)))
 
 
-class Connection:
+class ScopedConnection:
     """Like `sqlite3.Connection`, for whichever command or query runs on the current thread."""
 
     __slots__ = ("_functions", "_isolation_level", "after_call", "detect_types", "row_factory")
@@ -113,19 +113,19 @@ class Connection:
         else:
             self.rollback()
 
-    def cursor(self, factory: type[sqlite3.Cursor] = sqlite3.Cursor) -> Cursor:
+    def cursor(self, factory: type[sqlite3.Cursor] = sqlite3.Cursor) -> ScopedCursor:
         """Return a cursor, which works only in the running call."""
         return _cursor_class(factory)(self)
 
-    def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
+    def execute(self, sql: str, parameters: Any = (), /) -> ScopedCursor:
         """Run one statement on a new cursor."""
         return self.cursor().execute(sql, parameters)
 
-    def executemany(self, sql: str, rows: Iterable[Any], /) -> Cursor:
+    def executemany(self, sql: str, rows: Iterable[Any], /) -> ScopedCursor:
         """Run one statement for each set of parameters."""
         return self.cursor().executemany(sql, rows)
 
-    def executescript(self, script: str, /) -> Cursor:
+    def executescript(self, script: str, /) -> ScopedCursor:
         """Run several statements. Unlike in `sqlite3`, nothing commits first."""
         return self.cursor().executescript(script)
 
@@ -151,10 +151,10 @@ class Connection:
         self._functions[key] = self._functions.get(key, {}) | {arity: define}
 
 
-class Cursor(sqlite3.Cursor):
+class ScopedCursor(sqlite3.Cursor):
     """Wraps a cursor of the call. It uses nothing of its base class, which Django's cursor has."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: ScopedConnection) -> None:
         self._connection = connection
         self._scope = connection.join_call()
         self._rows = self._scope.database.cursor()
@@ -179,7 +179,7 @@ class Cursor(sqlite3.Cursor):
     def executescript(self, script: str, /) -> Self:
         """Run several statements."""
         for statement in statements_in(script):
-            Cursor.execute(self, statement).fetchall()
+            ScopedCursor.execute(self, statement).fetchall()
         return self
 
     def _prepare(self, sql: str) -> str:
@@ -260,11 +260,11 @@ class Cursor(sqlite3.Cursor):
 
 
 @lru_cache(maxsize=16)
-def _cursor_class(factory: type[sqlite3.Cursor]) -> type[Cursor]:
-    """Return a subclass of `factory` whose calls of `super()` reach `Cursor`."""
+def _cursor_class(factory: type[sqlite3.Cursor]) -> type[ScopedCursor]:
+    """Return a subclass of `factory` whose calls of `super()` reach `ScopedCursor`."""
     if factory is sqlite3.Cursor:
-        return Cursor
-    return new_class(factory.__name__, (factory, Cursor))
+        return ScopedCursor
+    return new_class(factory.__name__, (factory, ScopedCursor))
 
 
 @cache

@@ -13,7 +13,7 @@ from django.db.backends.sqlite3.base import DatabaseWrapper
 
 from paxos.errors import MisuseError
 from paxos.sqlite._current import refuses_event_loop
-from paxos.sqlite._dbapi.connection import Connection
+from paxos.sqlite._dbapi.connection import ScopedConnection
 
 _django_on_commit: Final = DatabaseWrapper.on_commit
 
@@ -22,7 +22,7 @@ _django_on_commit: Final = DatabaseWrapper.on_commit
 def _on_commit(wrapper: Any, *arguments: Any, **options: Any) -> None:
     """Outside of `atomic`, Django would call the function without using the connection."""
     wrapper.ensure_connection()
-    if isinstance(wrapper.connection, Connection):
+    if isinstance(wrapper.connection, ScopedConnection):
         raise MisuseError(
             "on_commit is refused, because it would run before the cluster has committed the "
             "command, and perhaps twice. Put a job into an Outbox instead"
@@ -33,7 +33,7 @@ def _on_commit(wrapper: Any, *arguments: Any, **options: Any) -> None:
 def _watch(connection: Any, **_: object) -> None:
     """Django's name for its wrapper is `connection`."""
     ours = connection.connection
-    if isinstance(ours, Connection):
+    if isinstance(ours, ScopedConnection):
         ours.after_call = partial(_reset, connection)
         ours.join_call()
 

@@ -11,7 +11,7 @@ from peewee import SqliteDatabase
 
 from paxos.errors import MisuseError
 from paxos.sqlite._current import running_scope
-from paxos.sqlite._dbapi.connection import Connection
+from paxos.sqlite._dbapi.connection import ScopedConnection
 
 _peewee_connect: Final = SqliteDatabase.connect
 _peewee_after_commit: Final[Any] = getattr(SqliteDatabase, "after_commit", None)
@@ -23,10 +23,10 @@ def _connect(database: Any, *arguments: Any, **options: Any) -> Any:
     scope = running_scope()
     if scope is not None and not database.is_closed():
         earlier = database.connection()
-        if isinstance(earlier, Connection) and earlier not in scope.cleanups:
+        if isinstance(earlier, ScopedConnection) and earlier not in scope.cleanups:
             database.dispose()
     result = _peewee_connect(database, *arguments, **options)
-    if scope is not None and isinstance(ours := database.connection(), Connection):
+    if scope is not None and isinstance(ours := database.connection(), ScopedConnection):
         ours.after_call = partial(_reset, database)
         ours.join_call()
     return result
@@ -38,7 +38,7 @@ def _reset(database: Any) -> None:
 
 
 def _after_commit(database: Any, *arguments: Any, **options: Any) -> Any:
-    if running_scope() is not None and isinstance(database.connection(), Connection):
+    if running_scope() is not None and isinstance(database.connection(), ScopedConnection):
         raise MisuseError(
             "after_commit is refused, because it would run before the cluster has committed the "
             "command, and perhaps twice. Put a job into an Outbox instead"

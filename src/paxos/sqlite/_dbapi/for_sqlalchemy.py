@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session
 from sqlalchemy.pool import Pool
 
 from paxos.sqlite._current import running_scope
-from paxos.sqlite._dbapi.connection import Connection, connect
+from paxos.sqlite._dbapi.connection import ScopedConnection, connect
 
 if TYPE_CHECKING:  # a program that never calls `connect` may have a release without these
     from sqlalchemy.engine import Connection as EngineConnection
@@ -24,7 +24,7 @@ def _separate(pooled: object, _record: object, proxy: PoolProxiedConnection) -> 
 
     Otherwise, closing or garbage-collecting one session would roll back the writes of another.
     """
-    if isinstance(pooled, Connection):
+    if isinstance(pooled, ScopedConnection):
         duplicate = cast("DBAPIConnection", pooled.duplicate())
         proxy.dbapi_connection = duplicate  # type: ignore[misc] # the slot is in a subclass
 
@@ -33,7 +33,7 @@ def _separate(pooled: object, _record: object, proxy: PoolProxiedConnection) -> 
 def _watch_connected(session: Session, _transaction: object, connection: EngineConnection) -> None:
     if running_scope() is not None:
         used: object = connection.connection.dbapi_connection
-        if isinstance(used, Connection):
+        if isinstance(used, ScopedConnection):
             _watch(session)
 
 
