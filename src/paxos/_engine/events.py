@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
@@ -148,7 +148,7 @@ class Restore(Immutable, Generic[M], gc=True):
             self.chunks.close()
 
 
-class CodeJob(ABC):
+class CodeJob:  # `isinstance` is slow with an `ABC`
     """A task that runs the user's code, and so may take any time. It needs a thread of its own."""
 
     is_query: ClassVar[bool] = False

@@ -262,6 +262,7 @@ class LogService(Generic[M]):
         self._machine = machine
         self._store = store
         self._value_bytes = value_bytes
+        self._max_request_bytes = self._value_bytes + REQUEST_OVERHEAD
         self._max_waiting = max_pending
         self._may_redirect = may_redirect
         self._out = Outputs()
@@ -370,7 +371,7 @@ class LogService(Generic[M]):
     @property
     def leads(self) -> bool:
         """Whether this node is the leader, as far as it knows."""
-        node = self.node
+        node: LogNode[bytes] = self._machine.node
         return node.log.leads and node.heartbeats.leads
 
     @property
@@ -510,6 +511,8 @@ class LogService(Generic[M]):
                 self._tick()
             case JobDone(RunQueries() as job, error=None):
                 self._is_dirty = self._end_queries(job) or was_dirty
+            case JobDone(Evaluate() | CommitRows() as job, error=None) if self._pipeline:
+                self._pipeline.end_job(job, now)
             case _:
                 self._on_rare_input(input)
 
@@ -551,9 +554,6 @@ class LogService(Generic[M]):
         now = self._now
         if isinstance(done.job, CodeJob) and done.error is not None:
             raise done.error  # a job keeps the errors of the user's code, so this one is ours
-        if isinstance(done.job, (Evaluate, CommitRows)) and self._pipeline is not None:
-            self._pipeline.end_job(done.job, now)
-            return
         self._catch_up.task_done(done, self.node.log.chosen_below, now)
         if self.leads and (unfit := self._catch_up.unfit_leaders(now)):
             self._leader_transfer.hand_over(now, unfit)
@@ -874,7 +874,7 @@ class LogService(Generic[M]):
         request = call.request
         if self._leader_transfer.is_stopping or not self._trust.may.follow:
             self._reply(client, self._not_leader(call.number))
-        elif len(request) > self._value_bytes + REQUEST_OVERHEAD:
+        elif len(request) > self._max_request_bytes:
             reason = (
                 f"the command has more than {self._value_bytes} bytes: its request has "
                 f"{len(request)}. Set the same value_bytes in the cluster.toml of all nodes and "
@@ -1115,9 +1115,10 @@ class LogService(Generic[M]):
     def _append(self, commands: list[bytes]) -> None:
         """Append a batch in parts, because the log refuses any batch larger than its queue."""
         self.stats.proposed(commands, self._now)
-        limits = self.node.log.slots.limits
+        limits = self._machine.node.log.slots.limits
         is_full = len(commands) >= limits.batch
-        preface = self._preface.commands(self.replica, self._may_activate, is_full=is_full)
+        replica = self._requests.replica
+        preface = self._preface.commands(replica, self._may_activate, is_full=is_full)
         commands = preface + commands
         size = limits.queue
         for start in range(0, len(commands), size):

@@ -590,7 +590,7 @@ class Caller:
             return False
         if lane is self._releases and self._may_overtake_given_up(session):
             return False
-        if slot is self._slow and slot.given_up_below and self._releases.unsent:
+        if slot.given_up_below and slot is self._slow and self._releases.unsent:
             return False  # its session is about to be closed
         if lane is self._renewals:
             has_room = session.has_room()

@@ -5,6 +5,7 @@ from operator import attrgetter
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from paxos._engine.once.evaluate import Conditions, Evaluate, Task
 from paxos._engine.once.evaluate_on_rows import EvaluateOnRows
@@ -45,6 +46,9 @@ class Chain:
         self.records = deque[Proposed]()
         """Oldest first."""
 
+        self.unsent = deque[bytes]()
+        """Their parts that wait for `take_commands`."""
+
         self.is_closed = False
         """Whether the fork is too large, has migrated, or is lost. Its records still apply."""
 
@@ -56,26 +60,25 @@ class Chain:
         self._last = recorded.last
         self._unix_time = 0
         self._part_bytes = part_bytes
-        self._unsent = deque[bytes]()
         self._sent_sizes = deque[int]()
         self._sent_bytes = 0
 
     @property
     def may_grow(self) -> bool:
         """Whether to run more commands now."""
-        return not self._unsent and not self.is_closed
+        return not self.unsent and not self.is_closed
 
     @property
     def has_work(self) -> bool:
         """Whether there is something to do besides calls."""
-        if self._unsent or self.is_closed:
+        if self.unsent or self.is_closed:
             return True
         return self.recorded.is_preparing or self.recorded.host.has_due_timers()
 
     def new_job(self, tasks: list[Task], conditions: Conditions) -> Evaluate:
         """Return the job that runs these tasks after all earlier ones."""
         if self.records:  # the log has yet to record their time
-            conditions = conditions._replace(unix_time=max(conditions.unix_time, self._unix_time))
+            conditions = replace(conditions, unix_time=max(conditions.unix_time, self._unix_time))
         self._unix_time = conditions.unix_time
         if self._rows is None:
             return Evaluate(self._fork, self._evaluator, tasks, conditions)
@@ -90,7 +93,7 @@ class Chain:
     def add(self, proposed: Proposed) -> None:
         """Append the steps of the latest job."""
         record = EffectRecord(self._last, self._unix_time, proposed.steps)
-        self._unsent += encode_record(proposed.first, record, self._part_bytes)
+        self.unsent += encode_record(proposed.first, record, self._part_bytes)
         self._last = proposed.last
         self.records.append(proposed)
         self._fork_bytes += sum(map(len, map(_changes_of, proposed.steps)))
@@ -100,8 +103,8 @@ class Chain:
     def take_commands(self) -> list[bytes]:
         """Return the parts to append to the log now."""
         commands: list[bytes] = []
-        while self._unsent and self._sent_bytes < MAX_PROPOSED_BYTES:
-            command = self._unsent.popleft()
+        while self.unsent and self._sent_bytes < MAX_PROPOSED_BYTES:
+            command = self.unsent.popleft()
             self._sent_sizes.append(len(command))
             self._sent_bytes += len(command)
             commands.append(command)

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from datetime import timedelta
-from typing import Final, NamedTuple, override
+from typing import Final, override
 
 from msgspec import Struct
 
@@ -49,7 +49,7 @@ class Task(Struct, gc=False):
     """Whether an earlier run is in the log, or on its way there."""
 
 
-class Run(NamedTuple):
+class Run(Struct, frozen=True):
     """What has become of a task."""
 
     step: RecordStep | None
@@ -58,7 +58,7 @@ class Run(NamedTuple):
     error: BaseException | None = None
 
 
-class Conditions(NamedTuple):
+class Conditions(Struct, frozen=True):
     """What the commands of a job run under."""
 
     active_version: int
@@ -146,18 +146,21 @@ class Evaluate(CodeJob):
         return evaluations[0]
 
     def _run_of(self, task: Task, evaluation: Evaluation) -> Run:
-        changes, result, error, raw_effects, growth, adds_data, _ = evaluation
+        changes = evaluation.changes
+        result = evaluation.result
+        error = evaluation.error
+        growth = evaluation.growth
         if error is not None and not _may_record(task, error):
             return Run(None, error)
         if len(result) > MAX_VALUE_BYTES:
             return failed_run(task, _too_large(result))
         effects: tuple[StoredEffect, ...] = ()
-        if raw_effects:
-            effects = tuple(map(self._stored, raw_effects))
-            effect_bytes = sum(map(_size_of, raw_effects))
+        if evaluation.effects:
+            effects = tuple(map(self._stored, evaluation.effects))
+            effect_bytes = sum(map(_size_of, evaluation.effects))
             growth += effect_bytes
             self._bytes += effect_bytes
-        is_too_much = self.conditions.is_full and growth > 0 and adds_data is not False
+        is_too_much = self.conditions.is_full and growth > 0 and evaluation.adds_data is not False
         if is_too_much and isinstance(task.cause, ClientCall):
             return Run(None)
         self.growth += growth

@@ -92,4 +92,4 @@ class EvaluateOnRows(Evaluate):
         growth = len(written.statements)
         if self.conditions.is_full and not evaluation.adds_data:
             growth = self._rows.used_bytes() - used_before
-        return evaluation._replace(growth=evaluation.growth + growth)
+        return replace(evaluation, growth=evaluation.growth + growth)

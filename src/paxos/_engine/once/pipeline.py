@@ -101,7 +101,8 @@ class Pipeline:
         self.admission = new_admission(self._clients)
         part_bytes = min(PART_BYTES, limits.batch_weight - PART_OVERHEAD)
         self._runner = Runner(self, out, max_command_seconds, part_bytes)
-        executor_of(requests.replica).on_record = self._on_part
+        self._executor = executor_of(requests.replica)
+        self._executor.on_record = self._on_part
         has_database = scripted_storage_of(requests.replica.machine) is not None
         self._upkeep = RowsUpkeep(requests, out) if has_database else None
         self._answered = 0
@@ -129,7 +130,7 @@ class Pipeline:
         """Look for work after an entry, which may have made a timer due, or voided a record."""
         if self._upkeep is not None and self._upkeep.has_work:
             self.has_work = True
-        elif self._requests.is_leading and not self.has_work:
+        elif not self.has_work and self._requests.terms.is_leading:
             chain = self._runner.chain
             self.has_work = chain is None or chain.has_work or bool(self._runner.waiting)
 
@@ -167,7 +168,7 @@ class Pipeline:
         if self.has_work:
             batch_due = admission.batcher.due if held_until == NEVER else held_until
             self.due = min(runner.due, batch_due, admission.expires_at)
-        elif runner.job is None:  # otherwise, `end_job` comes next
+        elif not runner.is_busy:  # otherwise, `end_job` or the entry of a record comes next
             self.review()
         if upkeep is not None:
             self.due = min(self.due, upkeep.advance(now, is_thread_free=runner.job is None))
@@ -231,13 +232,13 @@ class Pipeline:
 
     def _lead(self, now: float) -> None:
         runner = self._runner
-        recorded = recorded_of(self._requests.replica.machine)
+        recorded = recorded_of(self._executor.machine)
         chain = runner.chain
         if chain is not None:
             is_spent = chain.is_closed and not chain.records
             if is_spent or chain.recorded is not recorded:  # a snapshot may have replaced it
                 runner.start_over()
-            elif commands := chain.take_commands():
+            elif chain.unsent and (commands := chain.take_commands()):
                 self._outlets.append(commands)
         if runner.job is not None:
             return
@@ -273,22 +274,24 @@ class Pipeline:
         if not tasks:
             return
         self._denial = self._quota.denial_of_growth()
-        replica = self._requests.replica
         conditions = Conditions(
-            own_machine(replica.machine).active_version,
+            own_machine(self._executor.machine).active_version,
             recorded.time_for_commands(self._outlets.preface.unix_time),
             recorded.host.surroundings(),
             is_full=self._denial is not None,
             room=self._quota.room_for_growth() if len(tasks) > 1 else NEVER,
-            slot=replica.applied_below,
-            tracer=executor_of(replica).tracer,
+            slot=self._requests.replica.applied_below,
+            tracer=self._executor.tracer,
             rows=None if self._upkeep is None else recorded.rows,
         )
         self._runner.start_job(chain.new_job(tasks, conditions), now)
 
     def _take_tasks(self, chain: Chain) -> list[Task]:
         """Return the calls and then the timers, which get a job of their own every other time."""
-        timers = self._due_timers(chain) if chain.recorded.host.has_due_timers() else []
+        if not chain.recorded.host.has_due_timers():
+            self._were_timers_behind = False
+            return self._take_calls()
+        timers = self._due_timers(chain)
         calls = [] if timers and self._were_timers_behind else self._take_calls()
         self._were_timers_behind = bool(calls and timers)
         return calls + timers
@@ -296,7 +299,7 @@ class Pipeline:
     def _take_calls(self) -> list[Task]:
         """Return the waiting calls, apart from those that their sessions would not run."""
         waiting = self._runner.waiting
-        sessions = self._requests.sessions
+        sessions = self._executor.sessions
         tasks: list[Task] = []
         while waiting:
             task = waiting.popleft()

@@ -108,15 +108,15 @@ class Runner:
             self._run_next(job.tasks[len(runs) :])
         tasks: list[Task] = []
         steps: list[RecordStep] = []
-        for task, (step, error) in zip(job.tasks, runs, strict=False):
-            if error is not None:
-                self._report(task, error, now)
-            if step is None:
-                self._callers.refuse(task, error)
+        for task, run in zip(job.tasks, runs, strict=False):
+            if run.error is not None:
+                self._report(task, run.error, now)
+            if run.step is None:
+                self._callers.refuse(task, run.error)
                 continue
             task.was_proposed = True
             tasks.append(task)
-            steps.append(step)
+            steps.append(run.step)
         if steps:
             first = StepID(self._ballot.number, self._ballot.node_id, self._next_number)
             self._next_number += len(steps)

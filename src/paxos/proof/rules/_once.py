@@ -76,8 +76,9 @@ class ReusesStepIDs(_ServiceWithRunner):
 
 class _HastyRunner(Runner):
     def _record(self, job: Evaluate, runs: list[Run], now: float) -> None:
-        for task, (step, _) in zip(job.tasks, runs, strict=False):
+        for task, run in zip(job.tasks, runs, strict=False):
             call = task.cause
+            step = run.step
             if step is not None and isinstance(call, ClientCall) and self._is_job_wanted:
                 outcome = Outcome(call.session, call.sequence, step.verdict, step.answer)
                 self._callers.answer(task, outcome)
@@ -139,9 +140,9 @@ class SkipsOnlyTheRefusedStep(_ReplicaWithParts):
 
 
 class _ApplierOfDuplicates(Applier):
-    def _apply_call(self, step: RecordStep, call: ClientCall) -> Outcome:
-        outcome = super()._apply_call(step, call)
-        if outcome.repeated:
+    def _apply_step(self, step: RecordStep) -> Outcome | None:
+        outcome = super()._apply_step(step)
+        if outcome is not None and outcome.repeated:
             self._take_effect(step)
         return outcome
 
@@ -167,8 +168,9 @@ class FiresCanceledTimers(_ReplicaWithParts):
 
 
 class _ApplierWithoutFences(Applier):
-    def _apply_call(self, step: RecordStep, call: ClientCall) -> Outcome:
-        return super()._apply_call(step, replace(call, fences=[]))
+    def _run_call(self, _command: bytes) -> bytes:
+        self._fences = []
+        return super()._run_call(_command)
 
 
 class IgnoresRecordedFences(_ReplicaWithParts):

@@ -4,7 +4,9 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from sys import getrefcount
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, cast
+
+from msgspec import Struct
 
 from paxos.errors import MisuseError
 from paxos.state_machine._errors import CommandError
@@ -38,7 +40,7 @@ _USUAL: Final = Plan()
 _new: Final = cast("Callable[[type], Any]", object.__new__)
 
 
-class Evaluation(NamedTuple):
+class Evaluation(Struct, frozen=True):
     """What a command did."""
 
     changes: bytes = b""
@@ -105,9 +107,8 @@ class Evaluator:
         if reads is not None:
             reads.add((SCHEMA,))
         layout = self._layout_for(root)
-        result: bytes
         if context.rows is None:
-            result = self._run(layout, root, context, task, None, reads)
+            result: bytes = self._run(layout, root, context, task, None, reads)
         else:
             result = context.rows.read(partial(self._run, layout, root, context, task, None, reads))
         return result
@@ -132,14 +133,14 @@ class Evaluator:
             layout = self._layout_for(root)
             if layout.needs_origins or self._blueprint.others:
                 with ORIGINS.set({}), IN_COMMAND.set(True):
-                    evaluation = self._run(layout, root, context, task, seen, None)
+                    evaluation: Evaluation = self._run(layout, root, context, task, seen, None)
             else:
                 evaluation = self._run(layout, root, context, task, seen, None)
             if seen:
                 self._kept.add(seen)
         except BaseException as error:  # noqa: BLE001 - the caller sorts them out
             return Evaluation(error=error)
-        return cast("Evaluation", evaluation)
+        return evaluation
 
     def _run(
         self,

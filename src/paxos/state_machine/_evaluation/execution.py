@@ -3,7 +3,9 @@
 from collections.abc import Callable, Hashable
 from contextlib import nullcontext
 from datetime import datetime
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+from msgspec import Struct
 
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.codecs import INVALID
@@ -41,7 +43,7 @@ MAX_SAVED_ITEMS: Final = 20_000
 _VIEWS: Final[dict[type, Any]] = LIST_VIEWS | MAP_VIEWS
 
 
-class Context(NamedTuple):
+class Context(Struct, frozen=True):
     """What a call sees of its node, besides the state."""
 
     active_version: int
@@ -56,7 +58,7 @@ class Context(NamedTuple):
     """The database, if the class has one."""
 
 
-class Plan(NamedTuple):
+class Plan(Struct, frozen=True):
     """How a method's earlier runs say that its containers should be opened."""
 
     real: frozenset[Shape] = frozenset()

@@ -12,6 +12,7 @@ from paxos.state_machine._calls.sessions import (
     StepID,
     Verdict,
 )
+from paxos.state_machine._fenced_calls import Fences
 from paxos.state_machine._incidents import FailedTimer, Incidents
 from paxos.state_machine._inspection.logged_calls import name_of_call
 from paxos.state_machine._once.recorded import Recorded
@@ -38,11 +39,14 @@ _DONE: Final = Outcome(None, 0, _ANSWERED)
 class Applier:
     """Applies the part of a record that one slot holds."""
 
+    _step: RecordStep
+    _fences: Fences
+    """Those of the call that a session is deciding on."""
+
     def __init__(
         self, recorded: Recorded, sessions: Sessions, incidents: Incidents, slot: int
     ) -> None:
         self._recorded = recorded
-        self._host = recorded.host
         self._sessions = sessions
         self._incidents = incidents
         self._slot = slot
@@ -61,13 +65,13 @@ class Applier:
         if record.unix_time:
             recorded.record_time(record.unix_time)
         outcomes: StepOutcomes = []
-        count = 0
+        count = len(record.steps)
         for step in record.steps:
             self._has_taken_effect = False
             outcomes.append(self._apply_step(step))
             if not self._has_taken_effect and (step.changes or step.statements):
+                count = len(outcomes) - 1
                 break  # the later steps have seen these changes
-            count += 1
         if count:
             recorded.last = step_after(part.first, count - 1)
         return outcomes
@@ -93,11 +97,14 @@ class Applier:
         return data
 
     def _apply_step(self, step: RecordStep) -> Outcome | None:
-        cause = step.cause
-        if step.effects and not self._host.may_store(step.effects):
+        if step.effects and not self._recorded.host.may_store(step.effects):
             return None
-        if isinstance(cause, ClientCall):
-            return self._apply_call(step, cause)
+        cause = step.cause
+        if isinstance(cause, ClientCall):  # its session skips a duplicate, and may have ended
+            self._step = step
+            self._fences = cause.fences
+            request = ClientRequest(cause.session, cause.sequence, cause.acknowledged_below, b"")
+            return self._sessions.apply(request, self._run_call)
         if isinstance(cause, DueTimer):
             return self._apply_timer(step, cause)
         if isinstance(cause, Migration):
@@ -108,26 +115,21 @@ class Applier:
         self._take_effect(step)
         return _DONE
 
-    def _apply_call(self, step: RecordStep, call: ClientCall) -> Outcome:
-        """Let the session decide. It does not call `run` for a duplicate, or if it has ended."""
-
-        def run(_command: bytes) -> bytes:
-            if call.fences:
-                self._host.check_fences(call.fences)
-            self._take_effect(step)
-            if step.verdict is not _ANSWERED:
-                raise RecordedError(step.verdict, step.answer, step.details)
-            return step.answer
-
-        request = ClientRequest(call.session, call.sequence, call.acknowledged_below, b"")
-        return self._sessions.apply(request, run)
+    def _run_call(self, _command: bytes) -> bytes:
+        step = self._step
+        if self._fences:
+            self._recorded.host.check_fences(self._fences)
+        self._take_effect(step)
+        if step.verdict is not _ANSWERED:
+            raise RecordedError(step.verdict, step.answer, step.details)
+        return step.answer
 
     def _apply_timer(self, step: RecordStep, timer: DueTimer) -> Outcome | None:
-        if not self._host.end_timer(timer):
+        if not self._recorded.host.end_timer(timer):
             return None
         self._take_effect(step)
         if step.verdict is not _ANSWERED:
-            name = self._host.keep_failed(timer, step.answer)
+            name = self._recorded.host.keep_failed(timer, step.answer)
             reason = step.answer.decode(errors="ignore")
             failed = FailedTimer(name, name_of_call(timer.call), self._slot, reason)
             self._incidents.record_failed_timer(failed, is_kept=True)
@@ -149,7 +151,7 @@ class Applier:
             if recorded.on_changes is not None:
                 recorded.on_changes(changes)
         if step.effects:
-            self._host.store(step.effects)
+            recorded.host.store(step.effects)
         if recorded.receipts is not None:
             if step.statements:
                 recorded.append_statements(step.statements, recorded.receipts.migrated)

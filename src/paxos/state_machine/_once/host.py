@@ -3,6 +3,8 @@
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
+from msgspec import Struct
+
 from paxos.state_machine._fenced_calls import Fences
 from paxos.state_machine._once.records import DueTimer, StoredEffect
 
@@ -15,7 +17,7 @@ class JobQueue(NamedTuple):
     """Gives the fields of an encoded job their stored names."""
 
 
-class Surroundings(NamedTuple):
+class Surroundings(Struct, frozen=True):
     """What a command may know about the shared objects. Another thread can read it."""
 
     queues: Mapping[str, JobQueue]

@@ -189,7 +189,8 @@ class Recorded:
     def snapshot(self) -> Iterator[bytes]:
         """Return the chunks of the present state. Steps may be applied while they are read."""
         header = _Header(FORMAT, self.last, self.new_cluster_at, len(self.parts), self.conversion)
-        rest = chain(map(msgpack.encode, self.parts.copy()), self.tree.snapshot())
+        parts = map(msgpack.encode, self.parts.copy())
+        rest: Iterator[bytes] = chain(parts, self.tree.snapshot())
         if self.receipts is not None:
             header.has_database = True
             header.unix_time = self.unix_time

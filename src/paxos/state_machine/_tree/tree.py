@@ -88,7 +88,9 @@ class Tree:
 
     def _writable(self, path: Sequence[Any]) -> Any:
         """Return the branch at a path. If it is newer than a share, so are those above it."""
-        branch = reduce(_child, path, self.root)
+        branch: Any = self.root
+        for step in path:
+            branch = branch[step]
         if not self._shares:
             return branch
         for newest in self._shares[-1:]:
