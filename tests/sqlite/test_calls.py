@@ -3,15 +3,19 @@
 # ruff: noqa: S608 - the tests build their own SQL
 
 import ctypes
+import itertools
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from functools import partial
 from random import Random
 from threading import Event, get_ident
+from unittest.mock import Mock
 
 import pytest
 
 from paxos import MisuseError
+from paxos.sqlite import _reader
 from paxos.sqlite._current import current
 from paxos.sqlite._scripts import ScriptError
 from paxos.state_machine import CommandError
@@ -288,10 +292,32 @@ def test_only_the_time_in_sql_counts_and_it_adds_up(reader, monkeypatch):
 
     clock = [0]
     done = []
-    monkeypatch.setattr("paxos.sqlite._reader.thread_time", lambda: clock[-1])
+    monkeypatch.setattr(_reader, "thread_time", lambda: clock[-1])
+    monkeypatch.setattr(_reader, "monotonic", lambda: clock[-1])
     with pytest.raises(CommandError, match="more than 5 seconds"):
         read(reader, query, 5)
     assert len(done) == 3
+
+
+def test_waiting_for_other_threads_does_not_count(reader, monkeypatch):
+    monkeypatch.setattr(_reader, "monotonic", partial(next, itertools.count(step=100)))
+    assert read(reader, count) == 3
+
+
+def test_a_count_of_a_whole_table_is_interrupted_by_a_timer(reader, monkeypatch):
+    def query(db):
+        def expire():
+            (_, interrupt), _ = timer.call_args
+            interrupt()
+
+        db.create_function("expire", 0, expire)
+        db.execute("select expire(), (select count(*) from t)")
+
+    timer = Mock()
+    monkeypatch.setattr(_reader, "NativeTimer", timer)
+    with pytest.raises(CommandError, match="more than 30 seconds"):
+        read(reader, query)
+    timer.return_value.stop.assert_called_once()
 
 
 def test_revoking_a_reader_interrupts_its_query(reader, pool):

@@ -9,6 +9,7 @@ from contextlib import closing, suppress
 import pytest
 
 from sqlite.recorder import Pair
+from support.seeds import SEED
 
 SCHEMA = """
     create table parent(id integer primary key autoincrement, name unique, n default 0);
@@ -125,8 +126,9 @@ def run_plainly(plain, steps):
     return seen
 
 
-@pytest.mark.parametrize("seed", range(12))
-def test_random_commands_have_the_same_effects_everywhere(tmp_path, seed):
+@pytest.mark.parametrize("number", range(12))
+def test_random_commands_have_the_same_effects_everywhere(tmp_path, number):
+    seed = 12 * SEED + number
     rng = random.Random(seed)
     schema = SCHEMA + (SEARCH if seed % 2 else "")
     statements = STATEMENTS + (SEARCHES if seed % 2 else [])
@@ -146,10 +148,10 @@ def test_random_commands_have_the_same_effects_everywhere(tmp_path, seed):
             seen = None
             with suppress(sqlite3.IntegrityError):
                 seen = pair.do(lambda db, steps=steps: run(db, steps, pause))
-            assert seen == run_plainly(plain, steps), steps
+            assert seen == run_plainly(plain, steps), (seed, steps)
             for table in TABLES:
                 select = f"select rowid, * from {table}"
-                assert pair.rows(select) == plain.execute(select).fetchall(), steps
+                assert pair.rows(select) == plain.execute(select).fetchall(), (seed, steps)
             rng.choice([pair.leader.commit, pair.follower.reconnect, list, list])()
         pair.leader.commit()
         pair.follower.commit()

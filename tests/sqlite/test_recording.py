@@ -102,6 +102,32 @@ def test_a_write_whose_rows_cannot_be_decoded_undoes_its_command(pair):
         pair.do(hidden("insert into t values (1) returning cast(x'ff' as text)"))
 
 
+def test_an_unread_explanation_of_a_write_blocks_no_savepoint(pair):
+    def command(db):
+        plan = db.execute("explain insert into t values (1)")
+        with db:
+            return plan.fetchone()[0]
+
+    assert pair.do(command) == 0
+
+
+def test_a_row_that_cannot_be_decoded_keeps_no_table_from_being_dropped(pair):
+    def command(db):
+        cursor = db.execute("select cast(x'ff' as text) from t")
+        db.execute("drop table t")
+        with pytest.raises(sqlite3.OperationalError, match="decode"):
+            cursor.fetchall()
+
+    pair.run("insert into t values (1), (2)")
+    pair.do(command)
+
+
+def test_a_change_of_the_schema_that_fails_is_not_recorded(pair):
+    pair.run("insert into t values (1), (-1)")
+    pair.do(hidden("create unique index i on t(abs(x))"))
+    assert pair.changes == b""
+
+
 def test_no_savepoint_of_a_command_outlives_it(pair):
     pair.do(script("savepoint a; savepoint b; savepoint A; insert into t values (1)"))
     with pytest.raises(MachineError, match="no such savepoint"):
@@ -313,6 +339,22 @@ def test_a_function_ends_with_its_command(pair):
         pair.run("select f(1)")
 
 
+def test_a_collation_ends_with_its_command(pair):
+    pair.do(with_routines("insert into t values ('a'), ('b')"))
+    with pytest.raises(MisuseError, match="no such collation: backward"):
+        pair.run("select x from t order by x collate backward")
+
+
+def test_the_leader_and_its_followers_call_a_deterministic_function_alike(pair):
+    def command(db):
+        db.create_function("f", 1, abs, deterministic=True)
+        db.create_function("g", 1, abs, deterministic=True)
+        db.execute("insert into child select null from t where g(x) and f(0)")
+
+    pair.run("insert into t values (1)")
+    pair.do(command)
+
+
 def test_a_function_can_read_but_not_write(pair):
     def command(sql):
         def run(db):
@@ -380,6 +422,7 @@ def test_what_other_nodes_could_not_run_is_refused(pair, sql, reason):
     ("definition", "sql"),
     [
         ("create view v as select f(1) where 0", "insert into t select * from v"),
+        ("create view v as select f(1)", "alter table t rename to renamed"),
         ("create table u(x default (f(1)))", "insert into u default values"),
         ("create trigger g after delete on t begin select product(1); end", "delete from t"),
         (

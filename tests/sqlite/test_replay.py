@@ -3,10 +3,12 @@
 import sqlite3
 from contextlib import closing, suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from paxos.sqlite._recording import MismatchError, is_migration
+from paxos.sqlite._replay import count_of
 from paxos.state_machine import MachineError
 from sqlite.recorder import Node, Pair
 
@@ -71,6 +73,11 @@ def test_the_count_of_a_statement_is_checked_beside_a_full_text_index(pair):
     pair.follower.guard.execute("insert into notes values ('tea')")
     with pytest.raises(MismatchError, match="changes 1 rows instead of 0"):
         pair.run("delete from notes")
+
+
+def test_a_count_survives_the_overflow_of_the_connections_total():
+    guard = SimpleNamespace(has_search=False, connection=SimpleNamespace(total_changes=-(1 << 31)))
+    assert count_of(guard, (1 << 31) - 2, rowcount=-1) == 2
 
 
 def test_a_full_disk_is_no_mismatch(pair):

@@ -129,9 +129,9 @@ class Call(ABC):
         # Only this method makes a connection drop its references to earlier cursors.
         return self.guard.connection.cursor(partial(CallCursor, self))
 
-    def define(self, routine: Routine, target: Callable[..., Any] | None, *, is_pure: bool) -> None:
+    def define(self, routine: Routine, target: Callable[..., Any] | None) -> None:
         """Let the rest of this call use a function, an aggregate or a collation."""
-        self.use(partial(self.guard.functions.define, routine, target, is_pure=is_pure))
+        self.use(self.guard.functions.define, routine, target)
 
     @contextmanager
     def savepoint(self) -> Generator[None]:

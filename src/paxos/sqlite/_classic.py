@@ -196,9 +196,9 @@ class ClassicCalls:
         if not self.guard.is_revised:
             raise error(f"{feature} is not available under `serve_log` without `with_objects`")
 
-    def define(self, routine: Routine, target: Callable[..., Any] | None, *, is_pure: bool) -> None:
+    def define(self, routine: Routine, target: Callable[..., Any] | None) -> None:
         """Fail as a command did before this feature existed."""
-        del target, is_pure
+        del target
         raise AttributeError(f"create_{routine.form} is not available until all nodes are upgraded")
 
     @contextmanager

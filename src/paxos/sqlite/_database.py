@@ -114,14 +114,15 @@ class Database:
         deterministic: bool = False,
     ) -> None:
         """Define an SQL function until this call ends. The log records its results in a write."""
-        self._call.define(Routine(Form.FUNCTION, name, narg), func, is_pure=deterministic)
+        del deterministic  # it would give the leader other query plans than its followers
+        self._call.define(Routine(Form.FUNCTION, name, narg), func)
 
     def create_aggregate(
         self, name: str, n_arg: int, aggregate_class: Callable[[], Any] | None, /
     ) -> None:
         """Define an aggregate until this call ends, for statements that only read."""
-        self._call.define(Routine(Form.AGGREGATE, name, n_arg), aggregate_class, is_pure=False)
+        self._call.define(Routine(Form.AGGREGATE, name, n_arg), aggregate_class)
 
     def create_collation(self, name: str, compare: Callable[[str, str], int] | None, /) -> None:
         """Define a collation until this call ends, for statements that only read."""
-        self._call.define(Routine(Form.COLLATION, name, 2), compare, is_pure=False)
+        self._call.define(Routine(Form.COLLATION, name, 2), compare)

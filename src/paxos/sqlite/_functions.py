@@ -96,7 +96,7 @@ class Functions:
         self.is_calling = False
         self.error = None
 
-    def define(self, routine: Routine, target: Callable[..., Any] | None, *, is_pure: bool) -> None:
+    def define(self, routine: Routine, target: Callable[..., Any] | None) -> None:
         """Let the running call use a routine, or with None, stop using it."""
         routine = routine._replace(name=folded(routine.name))
         if target is None:
@@ -110,26 +110,26 @@ class Functions:
                 f"the {routine.form} {routine.name} is built in, and indexes may depend on it: "
                 "give yours another name"
             )
-        self.install(routine, is_pure=is_pure)
+        if len(self._installed) >= MAX_ROUTINES and routine not in self._installed:
+            raise MisuseError(f"more than {MAX_ROUTINES} SQL functions are refused: reuse a name")
+        self.install(routine)
         self.routines[routine] = target
 
-    def install(self, routine: Routine, *, is_pure: bool = False) -> None:
+    def install(self, routine: Routine) -> None:
         """Make sure that SQLite can compile a use of this routine."""
         if routine in self._installed:
             return
-        if len(self._installed) >= MAX_ROUTINES:
-            raise MisuseError(f"more than {MAX_ROUTINES} SQL functions are refused: reuse a name")
         form, name, arity = routine
         connection = self._connection
         if form is Form.FUNCTION:
             stand_in = partial(self._call_function, routine)
-            # It hides a built-in function only if the leader's SQLite lacks that.
-            is_pure = is_pure or name in _built_in()
-            connection.create_function(name, arity, stand_in, deterministic=is_pure)
+            # The flag affects query plans, so the application's does not count. A replay hides a
+            # built-in function, which an index may call, only if the leader's SQLite lacks that.
+            connection.create_function(name, arity, stand_in, deterministic=name in _built_in())
         elif form is Form.AGGREGATE:
             connection.create_aggregate(name, arity, partial(self._call, routine))
         else:
-            connection.create_collation(name, partial(self._call, routine))
+            connection.create_collation(name, partial(self._compare, routine))
         if form is not Form.COLLATION:  # one has replaced the other
             self._installed -= {Routine(it, name, arity) for it in (Form.FUNCTION, Form.AGGREGATE)}
         self._installed.add(routine)
@@ -156,6 +156,14 @@ class Functions:
             raise
         except (OverflowError, MemoryError) as error:  # these would have other result codes
             raise ValueError(name) from error
+
+    def _compare(self, routine: Routine, left: str, right: str) -> Any:
+        """A collation cannot fail its statement, so the guard looks at `error` afterward."""
+        try:
+            return self._call(routine, left, right)
+        except Exception as error:  # noqa: BLE001 - see above
+            self.error = error
+            return 0
 
     def _call(self, routine: Routine, *arguments: object) -> Any:
         target = self.routines.get(routine) or self._raise_undefined(routine)

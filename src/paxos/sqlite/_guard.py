@@ -462,10 +462,18 @@ class Guard(OwnedConnection):
         if self.failure is not None or self.refusal is not None:
             self.raise_hidden()
         try:
-            return method(*arguments)
+            result = method(*arguments)
         except (sqlite3.Error, MemoryError) as error:
             self._judge(error)
             raise
+        if self.functions.error is not None:
+            self._raise_function_error()
+        return result
+
+    def _raise_function_error(self) -> None:
+        self.refusal = self.functions.error
+        self.functions.error = None
+        self.raise_hidden()
 
     def _judge(self, error: sqlite3.Error | MemoryError) -> None:
         """Raise what an error stands for, or return. Only a fault of the disk stops the node."""
@@ -485,8 +493,7 @@ class Guard(OwnedConnection):
         if call.is_revoked:
             call.raise_ended()
         if self.functions.error is not None:
-            self.refusal = self.functions.error
-            self.functions.error = None
+            self._raise_function_error()
         if self.refusal is not None:
             raise self.refusal from None
         if self._is_read_only or (is_deterministic(error) and self.connection.in_transaction):

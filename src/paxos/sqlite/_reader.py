@@ -6,7 +6,7 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from pathlib import Path
-from time import thread_time
+from time import monotonic, thread_time
 from typing import Any, Final
 
 from paxos.sqlite._call import Call, CallCursor
@@ -27,41 +27,55 @@ CLOCK_STEPS: Final = 5000
 
 
 class _Query(Call):
-    """Counts the processor time in SQL. The wall clock would include waits for other threads."""
+    """Counts the time in SQL. Waits for other threads do not count, as far as it can tell."""
 
     role = READER
 
     def __init__(self, guard: Guard, seconds: float) -> None:
         super().__init__(guard)
         self._seconds = seconds
-        self._left = seconds
+        self._spent = 0.0
         self._entered = 0.0
+        self._has_timed_out = False
+        self._processor_start = thread_time()
 
     def use[R](self, function: Callable[..., R], *arguments: object) -> R:
         return Call.use(self, partial(self._timed, function, arguments))
 
     def _timed[R](self, function: Callable[..., R], arguments: tuple[object, ...]) -> R:
-        if self._left <= 0:
-            self._time_out()
+        if self._is_late(self._spent):
             self.guard.raise_hidden()
         if self._depth > 1:  # one of the application's functions is the caller
             return function(*arguments)
-        self._entered = thread_time()
+        self._entered = monotonic()
         try:
             return function(*arguments)
         finally:
-            self._left -= thread_time() - self._entered
+            self._spent += monotonic() - self._entered
 
     def must_stop(self) -> bool:
         """Whether SQLite must interrupt the running statement."""
-        if self._depth and thread_time() - self._entered >= self._left:
-            self._time_out()
+        if self._depth and self._is_late(self._spent + monotonic() - self._entered):
             return True
         return self.is_revoked
 
+    def _is_late(self, spent: float) -> bool:
+        """The processor's clock is too slow to read for each row."""
+        is_late = spent >= self._seconds and self._processor_seconds() >= self._seconds
+        if is_late or self._has_timed_out:
+            self._time_out()
+        return self._has_timed_out
+
+    def _processor_seconds(self) -> float:
+        return thread_time() - self._processor_start
+
     def _time_out(self) -> None:
-        self._left = 0
+        self._has_timed_out = True
         self.guard.refusal = timeout_error(self._seconds)
+
+    def _start_timer(self) -> NativeTimer:
+        spent = min(self._spent, self._processor_seconds())
+        return NativeTimer(self._seconds - spent, self._interrupt)
 
     def _interrupt(self) -> None:
         self._time_out()
@@ -71,7 +85,7 @@ class _Query(Call):
         guard = self.guard
         text = guard.rewritten(sql, "")
         # SQLite can count a whole table in one step, without calling the progress handler.
-        timer = NativeTimer(self._left, self._interrupt) if may_count_table(sql) else None
+        timer = self._start_timer() if may_count_table(sql) else None
         try:
             guard.run_text(cursor.start, text, row, "")
         finally:
@@ -111,6 +125,7 @@ class Reader:
         try:
             self._guard.execute("pragma cache_size = -8192")
             self._guard.execute("pragma trusted_schema = on")
+            self._guard.execute("pragma cell_size_check = on")
         except BaseException:
             self._guard.close()
             raise

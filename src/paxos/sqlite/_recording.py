@@ -30,6 +30,7 @@ from paxos.sqlite._sql import (
     SCHEMA_VERBS,
     changes_rows,
     folded,
+    is_explanation,
     may_write,
     names_in,
     quoted,
@@ -249,6 +250,8 @@ class Recording(Call):
     def execute(self, cursor: CallCursor, sql: str, row: Row) -> None:
         if not may_write(sql):
             self._read(cursor.start, sql, row)
+            if is_explanation(sql):  # SQLite takes it for a write, which blocks savepoints
+                cursor.read_ahead()
             return
         write = self._begin_write(sql)
         self._run_rows(write, partial(self._run_once, cursor, write), [row])
@@ -362,9 +365,11 @@ class Recording(Call):
         if isinstance(error, _BINDING_ERRORS):
             statement.rows += rows[:-1]
             write.rowcount = -1
-        elif not hasattr(error, "sqlite_errorcode") or not is_deterministic(error):
-            guard.refusal = error  # nobody knows how far it got
+        elif not _fails_in_replay(error):
+            guard.refusal = error
             return
+        elif write.verb in SCHEMA_VERBS:  # SQLite undoes all of a change of the schema
+            statement.rows += rows[:-1]
         elif statement.rows or guard.compiles(write.text):
             use_stack(2 * CALLBACK_DEPTH)  # or a function may have failed without a record of that
             statement.rows += rows
@@ -434,6 +439,12 @@ class Recording(Call):
             if (cursor := reference()) is not None:
                 with suppress(Exception):  # the guard has kept it, and raises it again
                     cursor.read_ahead()
+
+
+def _fails_in_replay(error: BaseException) -> bool:
+    """Whether SQLite has raised this for a reason that a replay has too, unlike an open cursor."""
+    is_from_sqlite = hasattr(error, "sqlite_errorcode")
+    return is_from_sqlite and is_deterministic(error) and code_of(error) != sqlite3.SQLITE_LOCKED
 
 
 def _sum(total: int, rowcount: int) -> int:

@@ -63,7 +63,9 @@ def count_of(guard: Guard, total_before: int, rowcount: int) -> int:
 
     SQLite's total includes the rows of a full-text index, which depend on its release.
     """
-    return rowcount if guard.has_search else guard.connection.total_changes - total_before
+    if guard.has_search:
+        return rowcount
+    return (guard.connection.total_changes - total_before) % (1 << 32)  # the total wraps around
 
 
 def _run(guard: Guard, cursor: sqlite3.Cursor, text: str, statement: Statement) -> str:

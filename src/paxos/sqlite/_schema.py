@@ -20,10 +20,10 @@ from paxos.sqlite._sql import (
     all_names_in,
     calls_in,
     folded,
-    names_in,
     quoted,
     reads_history,
     routines_in,
+    special_verb,
     unquoted,
     words_in,
 )
@@ -71,11 +71,13 @@ class Schema:
 
     def why_refuse_routines(self, statement: str, mentions: set[str]) -> str:
         """Return why a write may reach one of these `routines_in` through the schema, or ""."""
-        if self._routines.isdisjoint(mentions) or names_in(statement)[:1] == ["drop"]:
+        if self._routines.isdisjoint(mentions) or special_verb(statement) == "drop":
             return ""
+        checks_all = special_verb(statement) == "alter"  # it compiles each view and trigger
+        names = all_names_in(statement)
         for kind, name, table, sql in self.definitions:
             used = mentions.intersection(routines_in(sql))
-            if used and not self._names_that_reach(table).isdisjoint(all_names_in(statement)):
+            if used and (checks_all or not self._names_that_reach(table).isdisjoint(names)):
                 return (
                     f"the {kind} {name} is refused, because it uses the application's "
                     f"`{min(used)}`, which other nodes lack: replace it in a migration"

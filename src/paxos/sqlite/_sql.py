@@ -201,6 +201,12 @@ def changes_rows(sql: str) -> bool:
 
 
 @lru_cache(maxsize=CACHED_STATEMENTS)
+def is_explanation(sql: str) -> bool:
+    """Whether a statement begins with EXPLAIN."""
+    return names_in(sql)[:1] == ["explain"]
+
+
+@lru_cache(maxsize=CACHED_STATEMENTS)
 def may_write(sql: str) -> bool:
     """Whether a statement that is not refused can change the database, or later statements."""
     match names_in(sql):
