@@ -105,3 +105,24 @@ async def test_a_trial_checks_only_the_stored_types(machine, is_safe, tmp_path):
             await client.call(Till.sell.call())
     trial = try_deploy(tmp_path / "A", with_objects(machine))
     assert (not trial.problems, trial.doubts) == (is_safe, [])
+
+
+class RenamedTimers(TypedStateMachine):
+    machine_name = "Till"
+    cents: int = 0
+    reminders: Timers
+
+
+@pytest.mark.parametrize(("machine", "warnings"), [(Till, 0), (RenamedTimers, 1)])
+@in_event_loop
+async def test_timers_that_no_command_can_cancel_cause_a_warning(
+    machine, warnings, tmp_path, caplog
+):
+    settings = 'cluster = "shop"\nmode = "log"\nnodes.A.address = "127.0.0.1:7001"\n'
+    (tmp_path / "cluster.toml").write_text(settings)
+    async with Nodes(tmp_path) as nodes:
+        await nodes.start("A", Till)
+        await nodes.call(Till.remind.call())
+        await nodes.stop("A")
+        await nodes.start("A", machine)
+    assert caplog.text.count("no attribute timers, but its pending timers") == warnings

@@ -204,11 +204,6 @@ class ElectionWarnings:
         self._losses = deque[float](maxlen=TIMES)
         self._quiet_until = -NEVER
 
-    def excuse(self) -> None:
-        """Forget the symptoms so far, because this node declines to lead."""
-        self._leaderless_since = NEVER
-        self._losses.clear()
-
     def check(self, node: Follower, peers: Peers, round_trips: RoundTrips, now: float) -> None:
         """Call this after each tick."""
         heartbeats = node.heartbeats

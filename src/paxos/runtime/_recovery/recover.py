@@ -36,7 +36,7 @@ from paxos.runtime._recovery.classic_state import (
     keep_classic_state,
     starts_with_records,
 )
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.composite import Composite, own_machine
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.collisions import check_identity, collisions_of, warnings_of
@@ -242,8 +242,16 @@ def _check_mode(replica: Replica[StateMachine], store: LogStore, cluster: Cluste
 def _check_schema(machine: StateMachine) -> None:
     """Raise `MisuseError` if the class would misread the stored state."""
     recorded = recorded_of(machine)
-    if recorded is not None:
-        recorded.evaluator.check(recorded.tree.root)
+    if recorded is None:
+        return
+    recorded.evaluator.check(recorded.tree.root)
+    if isinstance(machine, Composite):
+        for name in machine.orphaned_timers():
+            log.warning(
+                "the class has no attribute %s, but its pending timers still fire, and no command "
+                "can cancel them: keep that attribute until they have fired",
+                name,
+            )
 
 
 def _is_joining(store: LogStore, cluster: Cluster) -> bool:
