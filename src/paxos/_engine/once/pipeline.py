@@ -130,7 +130,7 @@ class Pipeline:
         """Look for work after an entry, which may have made a timer due, or voided a record."""
         if self._upkeep is not None and self._upkeep.has_work:
             self.has_work = True
-        elif not self.has_work and self._requests.terms.is_leading:
+        elif not self.has_work and self._requests.is_leading:
             chain = self._runner.chain
             self.has_work = chain is None or chain.has_work or bool(self._runner.waiting)
 
