@@ -24,7 +24,7 @@ class Orders(SQLiteStateMachine):
     timers: Timers
     mail: Outbox[str]
 
-    @command
+    @command(atomic=False)
     def place(self, item: str) -> int:
         runs[item] += 1
         number = self.db.execute("insert into orders(item) values (?)", [item]).lastrowid

@@ -77,7 +77,7 @@ async def test_a_clean_restart_runs_no_command_again(tmp_path, entries):
         await shop.stop("ABC")
         await shop.start("ABC")
         assert [await shop.items(name) for name in "ABC"] == [ITEMS] * 3
-    assert set(runs.values()) == {3}
+    assert set(runs.values()) == {1}
 
 
 @pytest.mark.parametrize("commits", [False, True])
@@ -129,7 +129,7 @@ async def test_a_new_member_gets_a_copy_with_the_same_rowids(tmp_path, monkeypat
         await change_members(shop.nodes["A"].client, [*listed, newcomer])
         assert await shop.nodes["C"].call(Orders.place.call("last")) == 26
         assert await shop.items("C") == [*ITEMS[19:], "last"]
-        assert runs[ITEMS[-1]] == 2
+        assert runs[ITEMS[-1]] == 1
         await until(lambda: all(is_partial(snapshot_of(shop, name)) for name in "ABC"))
         await shop.kill("C")
         await shop.start("C")
@@ -173,7 +173,7 @@ async def test_a_slow_transfer_makes_no_member_copy_its_database_twice(tmp_path,
 
 async def trim_logs(shop):
     """Write more than the logs keep, without changing a row."""
-    padding = "-- " + "x" * 250_000
+    padding = "delete from orders where id < 0 -- " + "x" * 250_000
     while not all(node.server.status().first_kept for node in shop.nodes.values()):
         await shop.nodes["A"].call(Orders.run.call(padding))
 
@@ -433,7 +433,7 @@ async def test_copies_and_backups_cross_a_faulty_message_network(tmp_path, monke
         await shop.start("C")
         await until(lambda: shop.nodes["C"].server.status().snapshot_below)
         assert await shop.items("C") == ITEMS
-        assert runs[ITEMS[-1]] == 2
+        assert runs[ITEMS[-1]] == 1
         await create_backup(broker.settings(shop.cluster, "operator"), tmp_path / "backup")
     export_backup(tmp_path / "backup", tmp_path / "plain.sqlite")
     assert rows_in(tmp_path / "plain.sqlite") == ITEMS
@@ -520,6 +520,11 @@ async def test_serve_log_runs_the_class_without_shared_objects(tmp_path):
             assert numbers == list(range(start + 1, start + 11))
 
 
+def path_of(orders):
+    with closing(orders.open_reader()) as reader:
+        return reader.execute("select file from pragma_database_list").fetchone()
+
+
 def test_a_local_cluster_crashes_migrates_and_compares_databases():
     with LocalCluster(Orders, snapshot_entries=5, seed=1) as cluster:
         for item in ITEMS[:8]:
@@ -531,6 +536,8 @@ def test_a_local_cluster_crashes_migrates_and_compares_databases():
         cluster.advance(3601)
         assert cluster.ask(PricedOrders.total.call()) == 5 * 9
         cluster.check_replicas()
-        cluster.program("B").read_local(Orders, lambda orders: orders.place("only here"))
+        (path,) = cluster.program("B").read_local(Orders, path_of)
+        with closing(sqlite3.connect(path)) as connection, connection:
+            connection.execute("update orders set item = 'only here' where id = 1")
         with pytest.raises(AssertionError, match="the contents of the database differ"):
             cluster.check_replicas()

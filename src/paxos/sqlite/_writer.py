@@ -356,16 +356,22 @@ class _Fork(RowsFork):
                 writer.present_fork = self
             self._begins_series = True
             if not self.is_stale:
-                with self._stale_on_mismatch():
+                with self._own_steps():
                     self._transaction.hold(len(self._transaction.steps))
 
     @contextmanager
-    def _stale_on_mismatch(self) -> Generator[None]:
-        """A step that is chosen later will differ again, and then counts."""
+    def _own_steps(self) -> Generator[None]:
+        """Surround SQL whose failure need only cost this fork."""
         try:
             yield
-        except MismatchError:
+        except MismatchError:  # if that step is chosen, it differs again, and then counts
             self.abandon()
+        except MachineError:
+            if not self.is_stale:
+                raise
+            # The end of an abandoned thread has reached a callback of SQLite.
+            self._writer.storage.guard.failure = None
+            self._transaction.is_torn = True
 
     def _new_recording(self, now: datetime) -> Recording:
         self.wants_scan = False
@@ -376,7 +382,7 @@ class _Fork(RowsFork):
 
     @override
     def run(self, command: Callable[[], bool], now: datetime) -> Written:
-        with self._writer.exclusive(), self._stale_on_mismatch():
+        with self._writer.exclusive(), self._own_steps():
             if not self.is_stale:
                 self._transaction.open_run(begins_series=self._begins_series)
                 self._begins_series = False
@@ -423,7 +429,7 @@ class _Fork(RowsFork):
     @override
     def end(self, statements: bytes) -> None:
         transaction = self._transaction
-        with self._writer.exclusive():
+        with self._writer.exclusive(), self._own_steps():
             self._recording = None
             was_migrating = self._is_migrating
             self._is_migrating = False
