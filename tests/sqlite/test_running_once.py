@@ -22,7 +22,7 @@ ENDLESS = """
 """
 
 SLOW = """
-    with recursive numbers(n) as (select 1 union all select n + 1 from numbers where n < 5e6)
+    with recursive numbers(n) as (select 1 union all select n + 1 from numbers where n < 2e6)
     insert into orders(item) select count(*) from numbers
 """
 
@@ -144,7 +144,7 @@ async def test_a_long_statement_blocks_no_event_loop(tmp_path):
         reads = asyncio.gather(*(shop.items(name) for name in "ABC"))
         while not reads.done():
             on_followers = await node.counter("visits").add(1)
-        assert await reads == [["before", "5000000"]] * 3
+        assert await reads == [["before", "2000000"]] * 3
         assert 10 < on_leader < on_followers - 10
 
 

@@ -8,6 +8,7 @@ from paxos._engine.events import CodeJob, Outputs
 from paxos.heartbeat import NEVER
 from paxos.state_machine._disk.rows import Rows
 from paxos.state_machine._disk.stored import rows_of
+from paxos.state_machine._replica.replica import executor_of
 from paxos.state_machine._trust import Doubt
 
 COMMIT_DELAY: Final = 0.05
@@ -37,6 +38,7 @@ class RowsUpkeep:
         self._due = NEVER
         self._requests = requests
         self._out = out
+        executor_of(requests.replica).defers_rows = True
 
     @property
     def has_work(self) -> bool:
@@ -44,8 +46,7 @@ class RowsUpkeep:
         rows = rows_of(self._requests.replica.machine)
         if rows is None or self.job is not None:
             return False
-        is_unplanned = self._due == NEVER and rows.uncommitted > 0
-        return is_unplanned or not rows.is_deferred
+        return self._due == NEVER and rows.uncommitted > 0
 
     def end_job(self) -> None:
         """Take note that the thread is free."""
@@ -57,7 +58,6 @@ class RowsUpkeep:
         rows = rows_of(requests.replica.machine)
         if rows is None:
             return NEVER
-        rows.is_deferred = True
         if rows.mismatch and Doubt.DAMAGED not in requests.trust.doubts:
             requests.trust.set(Doubt.DAMAGED, rows.mismatch)
         requests.are_rows_behind = rows.queued_bytes > MAX_QUEUED_BYTES

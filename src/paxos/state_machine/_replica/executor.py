@@ -140,6 +140,9 @@ class Executor(Generic[M]):
         check_needs_no_objects(type(self.machine))
         self.switch = Switch(self.machine)
         self.on_record: RecordListener | None = None
+        self.defers_rows = False
+        """Whether a service runs the statements of records later: see `Rows.is_deferred`."""
+
         self.sessions = Sessions(limits)
         self.incidents = Incidents()
         self._follow_log()
@@ -435,6 +438,8 @@ class Executor(Generic[M]):
         if recorded is None:
             return NO_REQUEST
         try:
+            if recorded.receipts is not None:
+                recorded.receipts.rows.is_deferred = self.defers_rows
             outcomes = Applier(recorded, self.sessions, self.incidents, self._slot).apply(part)
         except BaseException as error:  # noqa: BLE001 - an interrupt also leaves half a change
             self._fail(error)
