@@ -1,5 +1,6 @@
-"""What commands and queries may do with SQL, on one replica."""
+"""What commands and queries may do with SQL: in an old log, and on a plain instance."""
 
+import re
 import sqlite3
 from contextlib import closing, suppress
 from math import inf
@@ -158,6 +159,21 @@ def test_refused_sql_is_named_and_undoes_its_command_even_if_caught(replica, sql
         apply(replica, Scripts.hide.call(sql))
     assert name in str(replica.mistakes[0])
     assert values(replica) == ["earlier"]
+
+
+RECORDED = re.compile(r"random|_version|current_|'now'|localtime|DEFERRED|SAVEPOINT", re.IGNORECASE)
+"""The refusals that only old logs have."""
+
+
+@pytest.mark.parametrize(("sql", "name"), REFUSED.items())
+def test_a_command_that_runs_once_has_fewer_refusals(sql, name):
+    scripts = Scripts()
+    if RECORDED.search(name):
+        scripts.hide(sql)
+    else:
+        with pytest.raises(MisuseError, match=re.escape(name)):
+            scripts.hide(sql)
+        assert scripts.read("select * from t") == "[('earlier',)]"
 
 
 def listed(sql):

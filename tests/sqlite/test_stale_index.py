@@ -2,11 +2,9 @@
 
 # ruff: noqa: S608 - the tests build their own SQL
 
-import signal
 import sqlite3
 import threading
 from contextlib import closing
-from dataclasses import replace
 from functools import partial
 from random import Random
 
@@ -333,9 +331,9 @@ class App(SQLiteStateMachine):
 '''
 
 
-def start_all(hosts, sql=MISSED):
+def start_all(hosts):
     for node in hosts.settings.nodes:
-        hosts.path(node, "app.py").write_text(PROGRAM.format(schema=EXTERNAL, sql=sql))
+        hosts.path(node, "app.py").write_text(PROGRAM.format(schema=EXTERNAL, sql=MISSED))
         hosts.start(node, f"paxos node --node {node} --with app.py:App")
     hosts.wait_until_healthy()
     return blocking.connect(hosts.path(ADMIN, "cluster.toml"), timeout=TIMEOUT)
@@ -365,29 +363,14 @@ class Edited(App):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
-@pytest.mark.skipif(sqlite3.sqlite_version_info < (3, 37), reason="the transaction survives")
-def test_nodes_that_a_searching_command_has_stopped_come_back_as_their_error_says(tmp_path):
-    with Hosts.of(tmp_path, "ABC") as hosts:
-        with start_all(hosts) as cluster:
-            cluster.call(App.run.call(FILL))
+def test_a_command_that_sorts_a_stale_index_costs_one_call(tmp_path):
+    with Hosts.of(tmp_path, "ABC") as hosts, start_all(hosts) as cluster:
+        cluster.call(App.run.call(FILL))
+        cluster.call(Edited.keep_best.call())
+        cluster.call(App.run.call(REPLACED))
+        with pytest.raises(CommandError, match="'rebuild'"):
             cluster.call(Edited.keep_best.call())
-            cluster.call(App.run.call(REPLACED))
-            with pytest.raises(PaxosError):
-                cluster.call(Edited.keep_best.call(), timeout=3)
-        poll(lambda: any("Write +rank for rank" in hosts.log_of(node) for node in "ABC"))
-        for node in "ABC":
-            hosts.processes[node].send_signal(signal.SIGKILL)
-            hosts.processes.pop(node).wait()
-        accepting = replace(hosts.settings, more="[divergence]\naccept_changed_replay = true\n")
-        hosts.configure(accepting)
-        with start_all(hosts, MISSED.replace("rank", "+rank")) as cluster:
-            with pytest.raises(CommandError, match="'rebuild'"):
-                cluster.call(Edited.keep_best.call())
-            cluster.call(App.run.call("insert into t(t) values ('rebuild')"))
-            cluster.call(Edited.keep_best.call())
-            assert cluster.ask(App.read.call("select id from notes")) == "[(2,), (3,), (4,)]"
-        hosts.stop(*"ABC")
-        hosts.configure(replace(accepting, more=""))
-        start_all(hosts, MISSED.replace("rank", "+rank")).close()
-        poll(lambda: hosts.attempt("paxos status").returncode == 0)
+        cluster.call(App.run.call("insert into t(t) values ('rebuild')"))
+        cluster.call(Edited.keep_best.call())
+        assert cluster.ask(App.read.call("select id from notes")) == "[(2,), (3,), (4,)]"
+        assert [process.poll() for process in hosts.processes.values()] == [None] * 3
