@@ -14,11 +14,10 @@ from runtime.loopback import free_addresses
 MEMBERS = dict.fromkeys(["shop", "lagging", "tally", "stamps", "objects"], "ABC") | {"alone": "A"}
 
 
-@pytest.fixture(scope="session")
-def old_data(tmp_path_factory):
-    root = tmp_path_factory.mktemp("old")
+def write_with_old_release(root, clusters, program):
+    """Yield the root, once the program has filled a directory for each cluster."""
     with ExitStack() as stack:
-        for name, members in MEMBERS.items():
+        for name, members in clusters.items():
             free = stack.enter_context(free_addresses(len(members)))
             addresses = dict(zip(members, free, strict=True))
             cluster = Cluster(
@@ -26,9 +25,14 @@ def old_data(tmp_path_factory):
             )
             (root / name).mkdir()
             write_cluster_file(root / name / "cluster.toml", cluster)
-        result = run_old_release("write", root)
+        result = run_old_release("write", root, program)
         assert result.returncode == 0, result.stderr
         yield root
+
+
+@pytest.fixture(scope="session")
+def old_data(tmp_path_factory):
+    yield from write_with_old_release(tmp_path_factory.mktemp("old"), MEMBERS, "write_old_data")
 
 
 @pytest.fixture

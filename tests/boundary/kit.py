@@ -21,10 +21,10 @@ TESTS = Path(__file__).parents[1]
 TIMING = Timing(interval=0.05, window=1.0, backoff=0.05)
 
 
-def run_old_release(action, root):
-    """Run `write_old_data.py` with release 0.11.0."""
+def run_old_release(action, root, program="write_old_data"):
+    """Run a program of this directory with release 0.11.0."""
     path = os.pathsep.join([str(source_of("0.11.0")), str(TESTS)])
-    command = [sys.executable, "-m", "boundary.write_old_data", action, str(root)]
+    command = [sys.executable, "-m", f"boundary.{program}", action, str(root)]
     environment = os.environ | {"PYTHONPATH": path}
     return subprocess.run(
         command, check=False, env=environment, capture_output=True, text=True, timeout=60
@@ -49,6 +49,9 @@ class Nodes:
     async def __aexit__(self, *_):
         await self.stop(*self._tasks)
 
+    def make(self, machine):
+        return with_objects(machine) if self.has_objects else machine
+
     async def start(self, names, machine):
         starts = [self._start(name, machine) for name in names]
         for error in await asyncio.gather(*starts, return_exceptions=True):
@@ -57,9 +60,8 @@ class Nodes:
 
     async def _start(self, name, machine):
         started = asyncio.get_running_loop().create_future()
-        make = with_objects(machine) if self.has_objects else machine
         self._stops[name] = asyncio.Event()
-        self._tasks[name] = asyncio.create_task(self._run(name, make, started))
+        self._tasks[name] = asyncio.create_task(self._run(name, self.make(machine), started))
         await started
 
     async def _run(self, name, make, started):

@@ -10,7 +10,9 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar, assert_never
 
-from paxos._engine.boundary.crossing import Crossing, Saving, activation_request
+from msgspec.structs import replace
+
+from paxos._engine.boundary.crossing import Crossing, Saving
 from paxos._engine.calls.admission import Admission
 from paxos._engine.calls.long_poll import Query
 from paxos._engine.calls.query_job import RunQueries
@@ -72,8 +74,8 @@ from paxos._engine.replication.deferred import DeferredMessages
 from paxos._engine.replication.thrifty import Thrifty
 from paxos._engine.reports.readiness import not_ready_reason
 from paxos._engine.reports.stats import Stats
+from paxos._engine.storage.activations import activation_request
 from paxos._engine.storage.database_checks import DatabaseChecks
-from paxos._engine.storage.migration_trials import MigrationTrials
 from paxos._wire.peers import ConversionMessage, DatabaseMessage, Part
 from paxos._wire.rpc import (
     Ask,
@@ -312,8 +314,7 @@ class LogService(Generic[M]):
 
     def _new_database_checks(self) -> DatabaseChecks:
         entry_bytes = self.node.log.slots.limits.batch_weight
-        trials = MigrationTrials(self.replica, self._admission, self._refusal, self._out)
-        return DatabaseChecks(self.replica, self._connected, self._out, entry_bytes, trials)
+        return DatabaseChecks(self.replica, self._connected, self._out, entry_bytes)
 
     def _new_crossing(self) -> Crossing:
         saving = Saving(self._store, self._snapshot, self._schedule.hurry)
@@ -328,7 +329,14 @@ class LogService(Generic[M]):
             Routing(self._requests, self._crossing),
             self.quota,
             self._out,
-            Outlets(self._append, self._submit_to_log, self._refusal, self._preface, self.stats),
+            Outlets(
+                self._append,
+                self._submit_to_log,
+                self._refusal,
+                self._preface,
+                self.stats,
+                self._database.activations,
+            ),
             new_admission=self._new_admission,
             max_command_seconds=max_command_seconds,
         )
@@ -598,7 +606,6 @@ class LogService(Generic[M]):
             self._election_paused_until = self._now + heartbeats.timeout
 
     def _on_peer_change(self, input: PeerConnected | PeerLost | RefusedByNode) -> None:
-        self._database.forget(input.node_id)
         self._crossing.forget(input.node_id, self._now)
         match input:
             case PeerConnected(node_id, version, incarnation):
@@ -924,12 +931,15 @@ class LogService(Generic[M]):
 
     def _activate(self, client: Client, call: AskToActivate) -> None:
         """Activate a version only if all nodes support it, because older code would stop."""
+        if self._database.activations.rejoin(client, call, self._now):
+            self._wake_pipeline()
+            return
         number = call.number
         version, reason = self._activation(call.version)
         if reason:
             self._reply(client, Declined(number, reason))
         elif runs_migrations(self.replica.machine, version):
-            self._database.begin(client, AskToActivate(number, version, call.request_id), self._now)
+            self._database.begin(client, replace(call, version=version), self._now)
             self._advance_migrations()
         else:
             request = activation_request(self.replica, version, number)
@@ -937,8 +947,9 @@ class LogService(Generic[M]):
 
     def _advance_migrations(self) -> None:
         timeout = self.node.heartbeats.timeout
-        for client, call in self._database.advance(self.node.log, self._now, timeout):
+        for client, call in self._database.advance(self._now, timeout):
             self._propose(client, call)
+        self._wake_pipeline()
 
     def _activation(self, version: int) -> tuple[int, str]:
         """Return the version to activate for this request, and why not yet, or an empty string."""

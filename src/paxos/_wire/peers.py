@@ -55,13 +55,7 @@ class ScriptsChecked(Wire, tag="scripts checked", frozen=True):
     objection: str
 
 
-class Conversions(Wire, tag="conversions", frozen=True):
-    """Describes the sender's sqlite3 adapters."""
-
-    by_type: dict[str, str]
-
-
-DatabaseMessage: TypeAlias = CheckScripts | ScriptsChecked | Conversions
+DatabaseMessage: TypeAlias = CheckScripts | ScriptsChecked
 
 # The boundary between calls and records.
 

@@ -110,7 +110,10 @@ class AskToActivate(Wire, tag="activate", frozen=True):
     number: Number
     version: Number
     request_id: Number = 0
-    """A random number that all retries share, so that a failed migration is not run again."""
+    """A random number that all retries share, so that a migration is not run again."""
+
+    time_limit: Annotated[float, Meta(ge=0)] = inf
+    """Seconds after which the leader interrupts the migrations, and undoes them."""
 
 
 class AskToAcknowledge(Wire, tag="acknowledge", frozen=True):
@@ -284,6 +287,12 @@ class MigrationFailed(Wire, tag="migration failed", frozen=True):
     reason: Reason
 
 
+class Migrating(Wire, tag="migrating", frozen=True):
+    """Reply: the migrations of an activation have not ended. Send the same request again."""
+
+    number: int
+
+
 class Denied(Declined, tag="denied", frozen=True):
     """Reply: like `Declined`, because of the client's token."""
 
@@ -356,6 +365,7 @@ LogReply: TypeAlias = (
     | Denied
     | ClusterFull
     | MigrationFailed
+    | Migrating
     | LogStatus
     | Identified
     | MetricsReport

@@ -373,8 +373,10 @@ def _add_client_commands(commands: Subparsers) -> None:
     for command in (decide, put, get, watch):
         command.takes_text = True
     _add_connection(status, decide, put, get, watch, members, transfer, activate)
-    for command in (decide, put, get, members, transfer, activate):
+    for command in (decide, put, get, members, transfer):
         _add(command, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration, default=10.0)
+    text = "undo a migration that takes longer (default: no limit, and 10 for a reply)"
+    _add(activate, "--timeout SECONDS", text, type=positive_duration)
 
 
 def _add_call(commands: Subparsers) -> None:

@@ -32,6 +32,7 @@ from paxos.runtime._config.cluster_file import read_cluster_file
 from paxos.runtime._message_network.settings import on_network
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.key_values import KeyValues
+from paxos.state_machine._disk.storage import STORAGE_DIR
 from paxos.state_machine._once.switch import missing_class
 from paxos.state_machine._replica.replica import Make
 from paxos.state_machine._typed.versions import version_text
@@ -62,7 +63,8 @@ def _back_up_directories(options: argparse.Namespace, out: Output) -> Answer:
         raise MisuseError("a data directory belongs to a single node: omit --node")
     data_dirs: list[Path] = options.data_dir
     name = max(map(machine_in, data_dirs))  # some may have no name
-    machine = machine_named(name, options.own)
+    has_database = any((path / STORAGE_DIR).is_dir() for path in data_dirs)
+    machine = machine_named(name, options.own, has_database=has_database)
     result = rescue(
         data_dirs,
         options.file,
@@ -174,7 +176,9 @@ def _as_json(info: LogBackup) -> dict[str, Any]:
     }
 
 
-def machine_named(name: str, user_class: str | None) -> Make[StateMachine]:
+def machine_named(
+    name: str, user_class: str | None, *, has_database: bool = False
+) -> Make[StateMachine]:
     """Return the state machine class with this name, with shared objects added if possible.
 
     Without `--with`, a user's class gets a stand-in, which suffices once the log has records.
@@ -190,4 +194,8 @@ def machine_named(name: str, user_class: str | None) -> Make[StateMachine]:
     for entry_point in entry_points(group="plain_paxos.state_machines", name=name):
         make: Make[StateMachine] = entry_point.load()
         return make
-    return with_objects(missing_class(name))
+    if not has_database:
+        return with_objects(missing_class(name))
+    from paxos.sqlite._missing_class import MissingDatabaseClass  # noqa: PLC0415 - some builds of Python lack SQLite
+
+    return with_objects(missing_class(name, MissingDatabaseClass))

@@ -8,6 +8,7 @@ from paxos.runtime._backup.format import BackupChunks, BackupError, read_backup
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.sqlite import _index_origin, _rows
 from paxos.sqlite._files import building
+from paxos.state_machine._classes.backing import HEAD
 from paxos.state_machine._disk.receipts import WHOLE_HEAD
 from paxos.state_machine._replica.snapshots import machine_parts
 from paxos.state_machine._typed.versions import OBJECTS_MARK
@@ -31,7 +32,7 @@ def export_backup(backup: Path | str, target: Path | str) -> None:
         raise MisuseError(f"{target} already exists: choose a different path")
     metadata = read_backup(backup)
     parts = machine_parts(BackupChunks(Path(backup), metadata.size))
-    chunks = (part for part in parts if not part.startswith(OBJECTS_MARK))
+    chunks = (part for part in parts if not part.startswith((OBJECTS_MARK, HEAD)))
     if not next(chunks, b"").startswith(WHOLE_HEAD):
         raise MisuseError(f"{backup} holds the state of {metadata.machine}, which has no database")
     next(chunks)  # the checksums of the migrations

@@ -13,6 +13,7 @@ from itertools import islice
 from typing import Any, NoReturn, Self
 from weakref import ref
 
+from paxos.sqlite._adapters import with_fixed_forms
 from paxos.sqlite._call import RowFactory
 from paxos.sqlite._classic_guard import ClassicGuard
 from paxos.sqlite._functions import Routine
@@ -45,7 +46,7 @@ class _Cursor(sqlite3.Cursor):
         guard = self._guard
         verb = self._begin(sql)
         if guard.is_revised:
-            parameters = guard.context.adapters.convert(parameters)
+            parameters = with_fixed_forms(parameters)
         if guard.role is READER and guard.schema.may_search(sql):
             guard.begin_search()
         if guard.role is READER and guard.schema.has_dates(sql):
@@ -61,7 +62,7 @@ class _Cursor(sqlite3.Cursor):
         guard = self._guard
         verb = self._begin(sql)
         if guard.is_revised:
-            rows = map(guard.context.adapters.convert, rows)
+            rows = map(with_fixed_forms, rows)
         guard.run_statement(super().executemany, sql, rows, verb)
         return self
 

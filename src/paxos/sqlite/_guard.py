@@ -75,7 +75,9 @@ _SELECT_DEFINITIONS: Final = """
 
 RESET_HISTORY: Final = "replace into _paxos_receipts values (0, null)"
 
-_MISSING_NAME: Final = re.compile(r"no such (table|column)|has no column named")
+_MISSING_NAME: Final = re.compile(
+    r"no such (table|column)|has no column named|columns but \d+ values"
+)
 
 _STOPPED: Final = {sqlite3.SQLITE_AUTH, sqlite3.SQLITE_INTERRUPT}
 
@@ -510,7 +512,7 @@ class Guard(OwnedConnection):
             return False
 
     def _mention_migrations(self, error: BaseException) -> None:
-        """Tell a unit test how to get the tables and columns that its instance lacks."""
+        """Say how to get the tables and columns of the migrations that have not run."""
         if self.role in {COMMAND, READER} and _MISSING_NAME.search(str(error)):
             advice = self.context.how_to_migrate()
             if advice:

@@ -11,13 +11,13 @@ from paxos.sqlite._sql import calls_in, folded, unquoted, words_in
 from paxos.state_machine._typed.effects import EPOCH
 
 
-def warnings_about(before: Schema, after: Schema, *, has_clock: bool) -> list[str]:
+def warnings_about(before: Schema, after: Schema, *, has_clock: bool, runs_once: bool) -> list[str]:
     """Return a warning for each refused call that a migration has added."""
-    known = set(_warnings(before, has_clock=has_clock))
-    return sorted(set(_warnings(after, has_clock=has_clock)) - known)
+    known = set(_warnings(before, has_clock=has_clock, runs_once=runs_once))
+    return sorted(set(_warnings(after, has_clock=has_clock, runs_once=runs_once)) - known)
 
 
-def _warnings(schema: Schema, *, has_clock: bool) -> Iterator[str]:
+def _warnings(schema: Schema, *, has_clock: bool, runs_once: bool) -> Iterator[str]:
     for kind, name, _, sql in schema.definitions:
         if kind != "trigger" and not (kind == "table" and name in schema.tables):
             continue
@@ -25,11 +25,13 @@ def _warnings(schema: Schema, *, has_clock: bool) -> Iterator[str]:
             if function in SEARCH_FUNCTIONS and schema.searches:
                 continue
             if not has_clock or not reads_clock(function, arguments):
-                reason = why_refuse_call(function, arguments, is_replicated=True)
+                reason = why_refuse_call(function, arguments, is_replicated=not runs_once)
             elif _writes_any(kind, name, sql, schema.indexed_calls.get(function, set())):
                 reason = why_ambiguous(function)
             else:
-                reason = why_refuse_call(*at_time(function, arguments, EPOCH), is_replicated=True)
+                reason = why_refuse_call(
+                    *at_time(function, arguments, EPOCH), is_replicated=not runs_once
+                )
             if reason:
                 yield f"the {kind} {name} can make commands fail: {reason}"
 

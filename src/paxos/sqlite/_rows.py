@@ -24,7 +24,7 @@ from paxos._history.sqlite_statistics import without_statistics
 from paxos.codec._decoders import msgpack_decoder
 from paxos.sqlite._files import begin_load
 from paxos.sqlite._rules import OWN_TABLES
-from paxos.sqlite._search import SearchTable, search_table_in
+from paxos.sqlite._search import search_table_in
 from paxos.sqlite._sql import ROWID_NAMES, quoted, words_in
 from paxos.state_machine._disk.storage import LOCAL_HEAD
 from paxos.state_machine._errors import MachineError
@@ -40,6 +40,8 @@ _SELECT_TEXT_DEFAULTS: Final = """
 
 _BOOLEANS: Final = frozenset({"true", "false"})
 """As the default of a text column, these are integers in some releases of SQLite."""
+
+_DIRECTIONS: Final = {False: "asc", True: "desc"}
 
 _RAW_TEXT: Final = 1
 """The msgpack extension for text that is not valid UTF-8."""
@@ -78,38 +80,64 @@ def decode_migrations(chunk: bytes) -> list[bytes]:
     return _migrations.decode(chunk).checksums
 
 
+class _Contents:
+    """What a database holds, apart from the library's tables and any statistics."""
+
+    def __init__(self, connection: sqlite3.Connection) -> None:
+        everything = connection.execute(
+            "select type, name, tbl_name, sql from sqlite_master order by rowid"
+        )
+        omitted = STATISTICS.union(OWN_TABLES)
+        schema = [(kind, name, sql) for kind, name, of, sql in everything if of not in omitted]
+        found = (search_table_in(name, sql or "") for _, name, sql in schema)
+        searches = {table.name: table for table in found if table is not None}
+        shadows = {name for table in searches.values() for name in table.shadows}
+        schema = [
+            (kind, name, sql)
+            for kind, name, sql in schema
+            if kind != "table" or name not in shadows
+        ]
+        self.definitions: tuple[tuple[str, str], ...] = tuple(
+            (name, sql)
+            for kind, name, sql in schema
+            if kind != "trigger" and not name.startswith("sqlite_")  # SQLite creates its own
+        )
+        self.triggers: list[str] = [sql for kind, _, sql in schema if kind == "trigger"]
+        self.indexes = {name for table in searches.values() for name in table.index}
+        """The shadow tables whose rows depend on the layout."""
+
+        self.tables: list[str] = []
+        tables = [name for kind, name, _ in schema if kind == "table"]
+        for name in sorted(tables, key=lambda name: name == "sqlite_sequence"):
+            self.tables += searches[name].shadows if name in searches else [name]
+
+
 def dump(connection: sqlite3.Connection, migrations: list[bytes]) -> Iterator[bytes]:
     """Yield the chunks of a database. The caller has begun a transaction."""
     connection.text_factory = _decode_text
     yield _encode(Migrations(migrations))
-    everything = connection.execute(
-        "select type, name, tbl_name, sql from sqlite_master order by rowid"
-    )
-    omitted = STATISTICS.union(OWN_TABLES)
-    schema = [(kind, name, sql) for kind, name, table, sql in everything if table not in omitted]
-    found = (search_table_in(name, sql or "") for _, name, sql in schema)
-    searches = {table.name: table for table in found if table is not None}
-    shadows = {name for table in searches.values() for name in table.shadows}
-    schema = [
-        (kind, name, sql) for kind, name, sql in schema if kind != "table" or name not in shadows
-    ]
-    definitions = tuple(
-        (name, sql)
-        for kind, name, sql in schema
-        if kind != "trigger" and not name.startswith("sqlite_")  # SQLite creates its own
-    )
-    _check_definitions(definitions)
-    for _, sql in definitions:
+    contents = _Contents(connection)
+    _check_definitions(contents.definitions)
+    for _, sql in contents.definitions:
         yield _encode(_Statement(sql))
-    tables = [name for kind, name, _ in schema if kind == "table"]
-    for name in sorted(tables, key=lambda name: name == "sqlite_sequence"):
-        if name in searches:
-            yield from _dump_search(connection, searches[name])
-        else:
-            yield from _dump_table(connection, name)
-    for kind, _, sql in schema:
-        if kind == "trigger":
-            yield _encode(_Statement(sql))
+    for name in contents.tables:
+        head = LOCAL_HEAD if name in contents.indexes else b""
+        for chunk in _dump_table(connection, name):
+            yield head + chunk
+    for sql in contents.triggers:
+        yield _encode(_Statement(sql))
+
+
+def newest_first(connection: sqlite3.Connection) -> tuple[list[bytes], list[Iterator[bytes]]]:
+    """Return the chunks of the schema, and those of each table from its highest key down."""
+    connection.text_factory = _decode_text
+    contents = _Contents(connection)
+    statements = [*(sql for _, sql in contents.definitions), *contents.triggers]
+    names = [name for name in contents.tables if name not in contents.indexes]
+    return (
+        [_encode(_Statement(sql)) for sql in statements],
+        [_dump_table(connection, name, is_reversed=True) for name in names],
+    )
 
 
 @lru_cache(maxsize=4)
@@ -146,15 +174,10 @@ def _decode_text(data: bytes) -> str | msgpack.Ext:
         return msgpack.Ext(_RAW_TEXT, data)
 
 
-def _dump_search(connection: sqlite3.Connection, table: SearchTable) -> Iterator[bytes]:
-    for shadow in table.shadows:
-        head = LOCAL_HEAD if shadow in table.index else b""
-        for chunk in _dump_table(connection, shadow):
-            yield head + chunk
-
-
-def _dump_table(connection: sqlite3.Connection, table: str) -> Generator[bytes]:
-    columns, order = _columns_and_order(connection, table)
+def _dump_table(
+    connection: sqlite3.Connection, table: str, *, is_reversed: bool = False
+) -> Generator[bytes]:
+    columns, order = _columns_and_order(connection, table, is_reversed=is_reversed)
     names = ", ".join(map(quoted, columns))
     select = f"select {names} from {quoted(table)} not indexed {order}"  # noqa: S608 - all are quoted
     heading = [_encode(_Table(table, columns))]  # an empty table has no chunk
@@ -179,7 +202,9 @@ def _in_chunks(rows: Iterable[object]) -> Iterator[bytes]:
         yield _encode(_Rows(encoded))
 
 
-def _columns_and_order(connection: sqlite3.Connection, table: str) -> tuple[list[str], str]:
+def _columns_and_order(
+    connection: sqlite3.Connection, table: str, *, is_reversed: bool
+) -> tuple[list[str], str]:
     """Return the columns to copy, and the clause that reads the rows in their stored order."""
     declared = connection.execute("select name, hidden from pragma_table_xinfo(?)", [table])
     is_generated = dict[str, int](declared)
@@ -189,7 +214,7 @@ def _columns_and_order(connection: sqlite3.Connection, table: str) -> tuple[list
         'select name, coll, "desc" from pragma_index_xinfo(?) where key', [table]
     )
     terms = [
-        f"{quoted(name)} collate {quoted(collation)} {'desc' if is_descending else 'asc'}"
+        f"{quoted(name)} collate {quoted(collation)} {_DIRECTIONS[is_descending != is_reversed]}"
         for name, collation, is_descending in keys
     ]
     if terms:
@@ -197,7 +222,7 @@ def _columns_and_order(connection: sqlite3.Connection, table: str) -> tuple[list
     rowid = rowid_of(connection, table)
     if not rowid:
         raise sqlite3.DataError("its columns rowid, oid and _rowid_ hide its rowid: rename one")
-    return [rowid, *columns], f"order by {rowid}"
+    return [rowid, *columns], f"order by {rowid} {_DIRECTIONS[is_reversed]}"
 
 
 def rowid_of(connection: sqlite3.Connection, table: str) -> str:

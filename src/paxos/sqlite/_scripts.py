@@ -43,9 +43,6 @@ _SKIPPED_PRAGMAS: Final = {
 }
 """The library decides on these settings."""
 
-_OPERATORS_THAT_FAIL: Final = frozenset({">", "|", "glob", "like", "where"})
-"""The tokens with which an index can evaluate something that fails, even without a call."""
-
 _SELECT_TEMPORARY: Final = """
     select type, name from sqlite_temp_master
     where name not glob 'sqlite_*' and name not glob '_paxos*'
@@ -100,24 +97,6 @@ def shadows_created_in(script: str) -> list[str]:
             case _:
                 pass
     return [name for name in tables if name in shadows]
-
-
-def may_fail_on_rows(script: str) -> bool:
-    """Whether a script that has succeeded may fail on the same tables with other rows."""
-    return not all(map(_accepts_any_rows, statements_in(script)))
-
-
-def _accepts_any_rows(statement: str) -> bool:
-    words = words_in(statement)
-    match words:
-        case ["create", "index", *_]:  # an expression can fail, and so can a condition
-            return words.count("(") == 1 and _OPERATORS_THAT_FAIL.isdisjoint(words)
-        case ["create", "table", *_]:
-            return "select" not in words and "values" not in words
-        case [] | ["create" | "drop", "trigger" | "view", *_] | ["drop", "index", *_]:
-            return True
-        case _:
-            return False
 
 
 def _has_actions(sql: str) -> bool:
@@ -249,9 +228,8 @@ def run_statements(
         children.check()
 
 
-def compile_script(guard: ClassicGuard, script: str) -> None:
+def compile_script(guard: ClassicGuard, database: Database, script: str) -> None:
     """Run only the statements that change the schema, and let SQLite compile the others."""
-    database = Database(guard)
     for statement in statements_in(script):
         verb = names_in(statement)[:1]
         if _is_skipped(statement) or not verb:

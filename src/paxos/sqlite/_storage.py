@@ -38,20 +38,20 @@ from paxos.sqlite._owned_connection import COMMAND, Role
 from paxos.sqlite._readers import Readers
 from paxos.sqlite._recording import Recording
 from paxos.sqlite._rescue import OpenFiles
+from paxos.sqlite._sample import sample_of
 from paxos.sqlite._schema import Schema
 from paxos.sqlite._scripts import (
     Batch,
     ScriptError,
     batch_size,
     checksum_of,
-    may_fail_on_rows,
     shadows_created_in,
 )
 from paxos.sqlite._temporary import keep_temporary_files_in
-from paxos.sqlite._trials import try_as_commands, try_on_copy, try_without_rows
+from paxos.sqlite._trials import try_on_copy, try_without_rows
 from paxos.sqlite._writer import Writer
 from paxos.state_machine._disk.rows import Rows
-from paxos.state_machine._disk.scripted import MigrationTrial, ScriptedStorage
+from paxos.state_machine._disk.scripted import MigrationTrial, ScriptedStorage, lacks_migration
 from paxos.state_machine._disk.storage import JOURNAL_BYTES, REMEDY, Place, Progress, Space
 from paxos.state_machine._errors import CommandError, MachineError, words
 from paxos.store._task_results import TaskRefusedError
@@ -61,6 +61,8 @@ R = TypeVar("R")
 log = logging.getLogger("paxos.runtime")
 
 FORMAT: Final = 1
+RECORDS_FORMAT: Final = 2
+"""The tables are the same, but `commands` also counts steps, which have no receipts."""
 
 MIN_SQLITE: Final = (3, 31)
 
@@ -213,11 +215,11 @@ class SQLiteStorage(ScriptedStorage):
     def _new_guard(self) -> ClassicGuard:
         return ClassicGuard(connect(self._path, "rwc", LOCK_TIMEOUT), self._path, self.context)
 
-    def _new_scratch(self, *, assumes_version_8: bool = True) -> ClassicGuard:
+    def _new_scratch(self) -> ClassicGuard:
         """Return a guard of an empty database in one of SQLite's temporary files."""
         connection = sqlite3.Connection("", isolation_level=None)
         return ClassicGuard(
-            connection, self._path, self.context, assumes_version_8=assumes_version_8
+            connection, self._path, self.context, assumes_version_8=self.context.may_be_revised
         )
 
     def reconnect(self) -> None:
@@ -255,14 +257,14 @@ class SQLiteStorage(ScriptedStorage):
         elif "_paxos" not in names:
             raise MachineError(f"{self._path} was not created by a node. {REMEDY}")
         ((found, owner, commands),) = execute("select format, owner, commands from _paxos")
-        if found != FORMAT:
+        if found not in {FORMAT, RECORDS_FORMAT}:
             raise MachineError(f"{self._path} has format {found}: install a newer library")
         if owner != self._place.owner:
             raise MachineError(
                 f"{self._path} belongs to {owner}, but this is {self._place.owner}. {REMEDY}"
             )
         checksums = [checksum for (checksum,) in execute(_SELECT_MIGRATIONS)]
-        self._check_migrations(checksums)
+        self._check_migrations(checksums, has_records=found == RECORDS_FORMAT)
         if _rows.STATISTICS.intersection(names):
             _rows.drop_statistics(execute)
             self._replace_guard()  # the query planner would keep its estimates
@@ -279,7 +281,8 @@ class SQLiteStorage(ScriptedStorage):
     def _create_own_tables(self, execute: Callable[..., object], commands: int) -> None:
         for statement in _OWN_SCHEMA:
             execute(statement)
-        execute("insert into _paxos values (0, ?, ?, ?)", (FORMAT, self._place.owner, commands))
+        form = RECORDS_FORMAT if self.context.has_records else FORMAT
+        execute("insert into _paxos values (0, ?, ?, ?)", (form, self._place.owner, commands))
 
     @delaying_forks()
     def close(self) -> None:
@@ -299,6 +302,9 @@ class SQLiteStorage(ScriptedStorage):
 
     @delaying_forks()
     def new_rows(self, progress: Progress) -> Rows:
+        if self.guard.execute("select format from _paxos") != [(RECORDS_FORMAT,)]:
+            self.begin()
+            self.guard.execute("update _paxos set format = ?", (RECORDS_FORMAT,))
         self.commit(progress, b"")
         self._has_records = True
         self._configure(self.guard)
@@ -330,7 +336,8 @@ class SQLiteStorage(ScriptedStorage):
         try:
             if self._acts_as_leader:
                 self._has_migrated = True
-                self._new_recording().migrate(version, [script], is_new=not self._has_run_command)
+                is_new = not self._has_run_command
+                self.migrate_with(self._new_recording(), version, version, is_new=is_new)
                 return
             if version == 1 or self.context.is_revised:
                 # A new cluster has no rows to lose, and a later script may restore a parent.
@@ -353,10 +360,6 @@ class SQLiteStorage(ScriptedStorage):
 
     def batch_size(self, scripts: Sequence[str]) -> int:
         return batch_size(scripts)
-
-    def rejects(self, first: int, scripts: Sequence[str]) -> bool:
-        pairs = zip(scripts, self._migrations[first - 1 :], strict=False)
-        return any(f"-- rejects {checksum_of(logged).hex()}" in own for logged, own in pairs)
 
     def run_scripts(self, first: int, scripts: Sequence[str]) -> str:
         with ForkDelay() as delay, delay.pausing_in(self.guard.connection):
@@ -389,92 +392,105 @@ class SQLiteStorage(ScriptedStorage):
         for version, script in enumerate(scripts, start=first):
             row = (version, checksum_of(script))
             self.guard.execute("insert into _paxos_migrations values (?, ?)", row)
-        has_clock = self.context.may_be_revised
-        for warning in warnings_about(before, self.guard.schema, has_clock=has_clock):
+        self._warn(before, runs_once=False)
+
+    def migrate_with(self, recording: Recording, first: int, last: int, *, is_new: bool) -> None:
+        """Run and record this code's migrations. Raises `ScriptError`."""
+        scripts = [self.script(version) for version in range(first, last + 1)]
+        before = self.guard.schema
+        if not is_new and self.is_durable:
+            log.info(
+                "running the migrations to version %d, for which commands wait. To undo them, run "
+                "`paxos activate %d --timeout 1`",
+                last,
+                last,
+            )
+        recording.migrate(first, scripts, is_new=is_new)
+        self._warn(before, runs_once=True)
+
+    def _warn(self, before: Schema, *, runs_once: bool) -> None:
+        has_clock = runs_once or self.context.may_be_revised
+        after = self.guard.schema
+        for warning in warnings_about(before, after, has_clock=has_clock, runs_once=runs_once):
             log.warning("after a migration, %s", warning)
 
-    def _pending(self, version: int) -> tuple[int, list[str]]:
+    def _pending(self, connection: sqlite3.Connection, version: int) -> tuple[int, list[str]]:
         """Return the first version that has not run, and the scripts from there to this one."""
-        done = len(self.guard.execute(_SELECT_MIGRATIONS)) if self._is_open else 0
+        done = len(connection.execute(_SELECT_MIGRATIONS).fetchall())
         return done + 1, [self.script(each) for each in range(done + 1, version + 1)]
 
     @delaying_forks()
     def why_unfit(self, version: int) -> str:
-        definitions = [*CREATE_COUNTERS]
+        if lacks_descriptors(MIGRATION_DESCRIPTORS):  # it would stop the node
+            return "too few file descriptors are free: look for a leak, or raise `ulimit -n`"
         try:
-            first, scripts = self._pending(version)
-            if scripts and lacks_descriptors(MIGRATION_DESCRIPTORS):  # it would stop the node
-                return "too few file descriptors are free: look for a leak, or raise `ulimit -n`"
-            if self._is_open:
-                schema = self.guard.schema
-                implicit = {"sqlite_sequence", *schema.shadows}
-                definitions += [
-                    sql for _, name, _, sql in schema.definitions if name not in implicit
-                ]
-            if self._fit == (version, definitions):  # a slow trial must not depose each leader
-                return ""
-            with closing(self._new_scratch()) as guard:
-                reason = try_without_rows(guard, definitions, first, scripts)
+            with closing(self._new_scratch()) as scratch:
+                if not self._is_open:
+                    return self._why_unfit_when_new(scratch, version)
+                if not self._has_records:
+                    return self.guard.inspect(partial(self._why_unfit, scratch, version))
+                # Another thread has the connection, and may keep it for long.
+                with self._local_errors(), closing(self.open_reader()) as reader:
+                    reader.execute("begin")
+                    return self._why_unfit(scratch, version, reader)
         except MachineError as error:
             return str(error)
+
+    def _why_unfit_when_new(self, scratch: ClassicGuard, version: int) -> str:
+        scripts = [self.script(each) for each in range(1, version + 1)]
+        if self._may_run_once:
+            return try_without_rows(scratch, _OWN_SCHEMA, 1, scripts)
+        # Each node is about to run them by itself, and would stop if they failed.
+        self._configure(scratch)
+        self._create_own_tables(scratch.execute, commands=0)
+        return try_on_copy(scratch, 1, scripts, runs_once=False).failure
+
+    def _why_unfit(
+        self, scratch: ClassicGuard, version: int, connection: sqlite3.Connection
+    ) -> str:
+        first, scripts = self._pending(connection, version)
+        schema = Schema(connection)
+        implicit = {"sqlite_sequence", *schema.shadows}
+        definitions = [sql for _, name, _, sql in schema.definitions if name not in implicit]
+        if self._fit == (version, definitions):  # a slow trial must not depose each leader
+            return ""
+        reason = try_without_rows(scratch, [*CREATE_COUNTERS, *definitions], first, scripts)
         self._fit = None if reason else (version, definitions)
         return reason
 
     @delaying_forks()
     def try_migrations(self, version: int) -> MigrationTrial:
-        if self.context.may_be_revised:
-            return self._try_on_copy(version, assumes_version_8=True)
-        return self._try_as_commands(version)
-
-    @delaying_forks()
-    def try_activation(self, version: int) -> MigrationTrial:
-        if self.context.is_revised:
-            return self._try_on_copy(version, assumes_version_8=False)
-        return self._try_as_commands(version)
-
-    @delaying_forks()
-    def may_fail_on_rows(self, version: int) -> bool:
-        _, scripts = self._pending(version)
-        return any(map(may_fail_on_rows, scripts))
-
-    @delaying_forks()
-    def layout(self) -> object:
-        return self.guard.schema.definitions if self._is_open else None
-
-    def _try_on_copy(self, version: int, *, assumes_version_8: bool) -> MigrationTrial:
-        first, scripts = self._pending(version)
-        if not scripts:
-            return MigrationTrial()
         with (
             self._local_errors(),
-            closing(self._new_scratch(assumes_version_8=assumes_version_8)) as guard,
+            closing(self.open_reader()) as reader,
+            closing(self._new_scratch()) as guard,
         ):
-            self.guard.connection.backup(guard.connection)
+            first, scripts = self._pending(reader, version)
+            if not scripts:
+                return MigrationTrial()
+            reader.backup(guard.connection)
             self._configure(guard)
-            return try_on_copy(guard, first, scripts)
-
-    def _try_as_commands(self, version: int) -> MigrationTrial:
-        first, scripts = self._pending(version)
-        if not scripts:
-            return MigrationTrial()
-        if self.missing_files():
-            return MigrationTrial(failure=_DELETED)
-        # An error can leave a connection unusable, so the trial has its own.
-        with self._local_errors(), closing(self._new_guard()) as guard:
-            self._configure(guard)
-            with self._write_lock:
-                guard.execute("begin immediate")
-            return try_as_commands(guard, first, scripts)
+            return try_on_copy(guard, first, scripts, runs_once=self._may_run_once)
 
     def script(self, version: int) -> str:
         if version > max(len(self._migrations), 1):
-            raise MachineError(f"this class lacks migration {version}: install newer code")
+            raise lacks_migration(version)
         return self._migrations[version - 1] if self._migrations else ""
 
-    def _check_migrations(self, checksums: list[bytes]) -> None:
-        for version, checksum in enumerate(checksums, start=1):
-            if checksum != checksum_of(self.script(version)):
+    def _check_migrations(self, checksums: list[bytes], *, has_records: bool) -> None:
+        if len(checksums) > self.context.last_version:
+            raise lacks_migration(self.context.last_version + 1)
+        for version, checksum in enumerate(checksums[: max(len(self._migrations), 1)], start=1):
+            if checksum == checksum_of(self.script(version)):
+                continue
+            if not has_records:
                 raise MachineError(_edited(version))
+            if self._migrations:  # the log has the script that has run
+                log.warning(
+                    "migration %d was edited after it ran, which does not change this cluster's "
+                    "tables: restore its exact text, and append a new migration instead",
+                    version,
+                )
 
     # Transactions.
 
@@ -563,9 +579,6 @@ class SQLiteStorage(ScriptedStorage):
             return violation
         is_refusal = self._is_open and error is self.guard.refusal
         return self.guard.reason if is_refusal and self.context.is_revised else ""
-
-    def conversions(self) -> dict[str, str]:
-        return self.context.adapters.describe()
 
     def index_release(self) -> int:
         return _index_origin.RELEASE if self._is_open and self.guard.has_search else 0
@@ -734,6 +747,14 @@ class SQLiteStorage(ScriptedStorage):
             return self._open_files.temporary_copy()
         return self.open_reader()
 
+    def sample(self) -> Iterator[bytes]:
+        return delaying_forks_in(self._sample())
+
+    def _sample(self) -> Generator[bytes]:
+        with self._local_errors(), closing(self._open_for_export()) as connection:
+            connection.execute("begin")
+            yield from sample_of(connection)
+
     def peek(self) -> Iterator[bytes]:
         return delaying_forks_in(self._peek())
 
@@ -754,7 +775,7 @@ class SQLiteStorage(ScriptedStorage):
     def load(self, chunks: Iterable[bytes], progress: Progress) -> None:
         rest = iter(chunks)
         checksums = _rows.decode_migrations(next(rest))
-        self._check_migrations(checksums)
+        self._check_migrations(checksums, has_records=self.context.has_records)
         path = self._files.new_unfinished()
         with ForkDelay() as delay, building(path) as connection:
             self._create_own_tables(connection.execute, progress.commands)

@@ -1,7 +1,7 @@
 """Takes a node across the boundary, and the log too while that node leads."""
 
 from collections.abc import Callable, Collection
-from typing import Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from paxos._engine.boundary.votes import agreed_digest, describe_obstacle, is_quorum
 from paxos._engine.calls.requests import PendingRequests
@@ -16,8 +16,6 @@ from paxos.log.events import Append
 from paxos.log.log_node import LogMachine
 from paxos.messages import NO_PROPOSAL
 from paxos.state_machine._calls.sessions import (
-    ActivateVersion,
-    AddClass,
     KeepCalls,
     Request,
     Seal,
@@ -26,8 +24,7 @@ from paxos.state_machine._calls.sessions import (
 from paxos.state_machine._classes.mode import Mode
 from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._once.switch import is_own_active
-from paxos.state_machine._replica.replica import RESTORED_FROM, Replica, executor_of
-from paxos.state_machine._typed.versions import added_of
+from paxos.state_machine._replica.replica import RESTORED_FROM, executor_of
 
 Stage: TypeAlias = Literal["classic", "converting", "converted", "once"]
 """A converted node has a sealed state in its snapshot. "once" means that there was no boundary."""
@@ -243,11 +240,3 @@ class Crossing:
         if now >= self._proposed_at.get(type(request), -NEVER) + PROPOSE_INTERVAL:
             self._proposed_at[type(request)] = now
             self._out.orders.append(Append((encode_request(request),)))
-
-
-def activation_request(replica: Replica[Any], version: int, number: int) -> bytes:
-    """Return the entry that activates a version. A class that it adds needs no boundary."""
-    adds_class = bool(added_of(version)) and not is_own_active(replica.machine)
-    if adds_class and executor_of(replica).switch.blueprint is not None:
-        return encode_request(AddClass(version, number))
-    return encode_request(ActivateVersion(version, number))

@@ -84,12 +84,8 @@ class Admission:
         self.batcher = Batcher[bytes](batch_size)
         """The admitted commands that wait for an entry."""
 
-        self.tried: bytes | None = None
-        """A request that is safe only on the present state, and so may not outlast this term."""
-
         self._requests = requests
         self._refusal = refusal
-        self._usual_max_pending = max_pending
         self._max_pending = max_pending
         self._queue = FairQueue[bytes]()
         self._window = DelayWindow(target=TARGET_DELAY, minimum=MIN_WINDOW, initial=INITIAL_WINDOW)
@@ -103,19 +99,6 @@ class Admission:
     def has_commands(self) -> bool:
         """Whether any command has not been proposed yet."""
         return bool(self.batcher.waiting or self._queue.cost)
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether all commands have been applied or given up."""
-        return not self._requests.command_cost
-
-    def pause(self) -> None:
-        """Refuse all new commands, as under overload. Their clients retry."""
-        self._max_pending = 0
-
-    def resume(self) -> None:
-        """End a `pause`."""
-        self._max_pending = self._usual_max_pending
 
     @property
     def expires_at(self) -> float:
@@ -191,8 +174,6 @@ class Admission:
     def interrupted(self) -> None:
         """Forget the batches in flight, because they may never be applied."""
         self._batches.clear()
-        if self.tried in self.batcher.waiting:
-            self.refuse_all()
 
     def expire(self, now: float) -> None:
         """Refuse the commands that have waited too long."""

@@ -24,6 +24,7 @@ from paxos._engine.once.routing import Route, Routing
 from paxos._engine.once.rows_upkeep import CommitRows, RowsUpkeep
 from paxos._engine.once.runner import Runner, name_of_task
 from paxos._engine.reports.stats import Stats
+from paxos._engine.storage.activations import Activations
 from paxos._wire.rpc import Answered, ClusterFull, Declined, LogReply, Submit, Unclear
 from paxos.heartbeat import NEVER
 from paxos.log.log_node import LogMachine
@@ -35,7 +36,7 @@ from paxos.state_machine._calls.sessions import (
     command_in,
     decode_requests,
 )
-from paxos.state_machine._disk.migrations import scripted_storage_of
+from paxos.state_machine._disk.migrations import next_batch, scripted_storage_of
 from paxos.state_machine._errors import MachineError, words
 from paxos.state_machine._evaluation.schema import SchemaError
 from paxos.state_machine._fenced_calls import FENCE_MARK, Fences, is_for_objects, split_fences
@@ -57,6 +58,12 @@ PART_OVERHEAD: Final = 256
 """The maximum bytes that a part takes besides its data."""
 
 
+_TIMED_OUT: Final = (
+    "the migration to version {} has not ended within the timeout, and was undone: activate again "
+    "with a longer timeout or none, or correct the script and deploy again"
+)
+
+
 class Outlets(NamedTuple):
     """What the pipeline needs from its service."""
 
@@ -73,6 +80,7 @@ class Outlets(NamedTuple):
     """Has the wall clock."""
 
     stats: Stats
+    activations: Activations
 
 
 class Pipeline:
@@ -96,6 +104,7 @@ class Pipeline:
         self._quota = quota
         self._out = out
         self._outlets = outlets
+        self._activations = outlets.activations
         self._clients = WaitingClients(out)
         limits = machine.node.log.slots.limits
         self.admission = new_admission(self._clients)
@@ -128,7 +137,7 @@ class Pipeline:
 
     def review(self) -> None:
         """Look for work after an entry, which may have made a timer due, or voided a record."""
-        if self._upkeep is not None and self._upkeep.has_work:
+        if self._upkeep is not None and (self._upkeep.has_work or self._activations.pending):
             self.has_work = True
         elif not self.has_work and self._requests.is_leading:
             chain = self._runner.chain
@@ -150,8 +159,8 @@ class Pipeline:
         """Do what is possible now. New calls wait for a leader, unless `held_until` is `NEVER`."""
         runner = self._runner
         admission = self.admission
-        if now >= runner.due:
-            runner.abandon_job(now)
+        if now >= runner.due or self._activations.pending:
+            self._enforce_limits(now, leads=leads)
         if held_until != NEVER:
             admission.expire(now)
         elif not leads:
@@ -171,7 +180,33 @@ class Pipeline:
         elif not runner.is_busy:  # otherwise, `end_job` or the entry of a record comes next
             self.review()
         if upkeep is not None:
-            self.due = min(self.due, upkeep.advance(now, is_thread_free=runner.job is None))
+            self.due = min(self.due, self._advance_database(upkeep, now))
+
+    def _advance_database(self, upkeep: RowsUpkeep, now: float) -> float:
+        """Run the chosen steps, and answer the activations. Return the next deadline."""
+        due = upkeep.advance(now, is_thread_free=self._runner.job is None)
+        if not self._activations.pending:
+            return due
+        may_time_out = not self._runner.has_proposed_migration
+        return min(due, self._activations.advance(now, may_time_out=may_time_out))
+
+    def _enforce_limits(self, now: float, *, leads: bool) -> None:
+        """End a command or migration that has run out of time."""
+        runner = self._runner
+        if now >= runner.due:
+            runner.abandon_job(now)
+        if not leads:
+            self._activations.give_up()
+        running = None if runner.job is None else runner.job.tasks[0].cause
+        if not isinstance(running, Migration) or self._is_active(running):
+            return
+        if self._activations.is_overdue(running.first, now):
+            runner.start_over()
+            self._activations.fail(running.first, _TIMED_OUT.format(running.last))
+
+    def _is_active(self, migration: Migration) -> bool:
+        """Whether calls need this migration, because its version is active already."""
+        return migration.last <= own_machine(self._requests.replica.machine).active_version
 
     def end_job(self, job: Evaluate | CommitRows, now: float) -> None:
         """Take the results of a job. Raises `MachineError` if the node must stop."""
@@ -245,7 +280,9 @@ class Pipeline:
         if runner.chain is None:
             self._begin_chain(recorded)
         chain = runner.chain
-        if chain is not None and (runner.waiting or chain.has_work) and chain.may_grow:
+        if chain is None or not chain.may_grow:
+            return
+        if runner.waiting or chain.has_work or self._activations.pending:
             self._start_job(chain, now)
 
     def _begin_chain(self, recorded: Recorded | None) -> None:
@@ -259,18 +296,20 @@ class Pipeline:
         while route is Route.PROPOSE and self._runner.waiting:
             self._forward(self._runner.waiting.popleft().request)
         if route is Route.REFUSE:
+            self._activations.fail(0, self._routing.refusal)
             requests = [task.request for task in self._take_calls()]
             self._clients.give_up(requests, partial(Declined, reason=self._routing.refusal))
             self._answered += len(requests)
 
     def _start_job(self, chain: Chain, now: float) -> None:
         recorded = chain.recorded
-        if not recorded.is_preparing:
+        wanted = self._activations.pending and self._activations.wanted
+        if not recorded.is_preparing and not wanted:
             tasks = self._take_tasks(chain)
-        elif chain.records or (self._has_hook_failed and not self._runner.waiting):
+        elif chain.records or (self._has_hook_failed and not self._runner.waiting and not wanted):
             return
         else:
-            tasks = [Task(_preparation_of(recorded), b"")]
+            tasks = [Task(self._preparation_of(recorded), b"")]
         if not tasks:
             return
         self._denial = self._quota.denial_of_growth()
@@ -285,6 +324,15 @@ class Pipeline:
             rows=None if self._upkeep is None else recorded.rows,
         )
         self._runner.start_job(chain.new_job(tasks, conditions), now)
+
+    def _preparation_of(self, recorded: Recorded) -> Migration | NewCluster:
+        """Return what must run next, before any call."""
+        if versions := recorded.due_migrations:
+            return Migration(versions.start, versions.start)
+        if recorded.new_cluster_at is not None:
+            return NewCluster(recorded.new_cluster_at)
+        versions = next_batch(self._requests.replica.machine, self._activations.wanted)
+        return Migration(versions[0], versions[-1])
 
     def _take_tasks(self, chain: Chain) -> list[Task]:
         """Return the calls and then the timers, which get a job of their own every other time."""
@@ -332,12 +380,16 @@ class Pipeline:
         """Reply that a task was not recorded, because of this error, or else for lack of room."""
         reply: Callable[[int], LogReply] = self._outlets.refusal
         requests = [task.request]
+        if isinstance(task.cause, Migration) and not self._is_active(task.cause):
+            self._activations.fail(task.cause.first, str(error))
+            return
         if error is not None:
             self._has_hook_failed = True
             reason = (
                 f"no command runs until {name_of_task(task)} has succeeded. Fix it, and restart "
                 f"the nodes. It has raised {words(error):.800}"
             )
+            self._activations.fail(0, reason)
             reply = partial(Declined, reason=reason)
             requests = [each.request for each in self._runner.waiting]
             self._runner.waiting.clear()
@@ -345,13 +397,6 @@ class Pipeline:
             reply = partial(ClusterFull, reason=self._quota.reason())
         self._clients.give_up(requests, reply)
         self._answered += len(requests)
-
-
-def _preparation_of(recorded: Recorded) -> Migration | NewCluster:
-    """Return what must run next, before any call."""
-    if versions := recorded.due_migrations:
-        return Migration(versions.start, versions.start)
-    return NewCluster(recorded.new_cluster_at or 0)
 
 
 def _require_fitting_class(recorded: Recorded) -> None:

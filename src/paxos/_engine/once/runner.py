@@ -61,6 +61,12 @@ class Runner:
         """Whether a task is running, or its record is in flight."""
         return self.job is not None or bool(self.chain and self.chain.records)
 
+    @property
+    def has_proposed_migration(self) -> bool:
+        """Whether the record of a migration is in flight. No other record then is."""
+        records = () if self.chain is None else self.chain.records
+        return any(isinstance(each.steps[0].cause, Migration) for each in records)
+
     def begin(self, recorded: Recorded, ballot: ProposalID) -> None:
         """Start a chain on the present state."""
         self.chain = Chain(recorded, self._part_bytes)

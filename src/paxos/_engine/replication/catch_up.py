@@ -27,7 +27,7 @@ from paxos.log.events import Installed
 from paxos.log.messages import Decisions
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._classes.application import StateMachine, name_of
-from paxos.state_machine._disk.stored import adapt, durable_receipts, prepare
+from paxos.state_machine._disk.stored import adapt, durable_receipts, open_storage, prepare
 from paxos.state_machine._errors import causes_of
 from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._once.switch import is_own_active
@@ -126,7 +126,10 @@ def catch_up(
         finally:
             chunks.close()
     adapt(replica.machine)
-    prepare(replica.machine)
+    if executor_of(replica).switch.blueprint is None:
+        prepare(replica.machine)
+    else:
+        open_storage(replica.machine)
     while replica.applied_below < store.chosen_below:
         page = store.entries(replica.applied_below, REPLAY_BYTES)
         apply(replica, [proposal.value for proposal in page])
@@ -558,7 +561,7 @@ class SnapshotFetching:
             raise
         if self._requests.replica.applied_below and is_unsaved(restored.machine, self._store):
             try:
-                yield KeepClassicState()
+                yield KeepClassicState(with_database=True)
             except REFUSALS:
                 self._back_off()
                 raise

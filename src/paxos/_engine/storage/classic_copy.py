@@ -16,6 +16,9 @@ if TYPE_CHECKING:
 class KeepClassicState(DiskTask):
     """Copy the snapshot and the log. A world with a data directory does that before this runs."""
 
+    with_database: bool = False
+    """Whether a peer's snapshot is about to replace the database, which otherwise stays."""
+
     def __call__(self, archive: Archive) -> None:
         pass
 

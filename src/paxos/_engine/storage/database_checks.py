@@ -1,8 +1,7 @@
-"""What the members of a class with a database compare: its migrations, and its adapters. No I/O.
+"""The members' check of a migration, before the leader runs or proposes it. No I/O.
 
-A migration that fails is undone, and the cluster goes on. That is safe only if it fails on every
-node. So before the leader proposes one, each member confirms that it has the same scripts, and that
-its own SQLite accepts them.
+Every node must get the same result from a chosen migration. So each member first confirms that it
+has the same scripts, and that its own SQLite accepts them.
 """
 
 from __future__ import annotations
@@ -12,13 +11,14 @@ from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
-from paxos._engine.events import Client, Note, Outputs
+from msgspec.structs import replace
+
+from paxos._engine.events import Client, Outputs
 from paxos._engine.leadership.preface import newest_objects
-from paxos._engine.storage.migration_trials import MigrationTrials
+from paxos._engine.storage.activations import Activations, activation_request
 from paxos._history.rules import objects_version_of
 from paxos._wire.peers import (
     CheckScripts,
-    Conversions,
     DatabaseMessage,
     ScriptsChecked,
 )
@@ -27,13 +27,13 @@ from paxos._wire.rpc import (
     Answered,
     AskToActivate,
     Declined,
+    Done,
     LogReply,
+    Migrating,
     MigrationFailed,
     Overloaded,
     Submit,
 )
-from paxos.errors import MisuseError
-from paxos.log.log import Log
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import ActivateVersion, Verdict, encode_request
 from paxos.state_machine._disk.migrations import (
@@ -44,6 +44,7 @@ from paxos.state_machine._disk.migrations import (
 )
 from paxos.state_machine._disk.scripted import ScriptedStorage
 from paxos.state_machine._disk.stored import disk_machine_in
+from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._replica.replica import Replica
 from paxos.state_machine._typed.versions import knows, parts_of, version_of
 
@@ -53,10 +54,8 @@ MAX_CHECKS: Final = 16
 MAX_ATTEMPTS: Final = 4
 """How often a member is asked. The wait starts at an election timeout, and then doubles."""
 
-REPORT_INTERVAL: Final = 1.0
-"""Seconds between two looks at this process's adapters."""
-
-_SUCCESSES: Final = (Verdict.ACTIVATED, Verdict.ANSWERED)
+_NO_FAILURES: Final = (Verdict.ACTIVATED, Verdict.ANSWERED, Verdict.TOO_FAR_AHEAD)
+"""The last one makes the client retry."""
 
 
 @dataclass
@@ -66,6 +65,7 @@ class _Check:
     question: CheckScripts
     awaited: list[str]
     ask_at: float
+    ends_at: float
     attempts: int = 0
 
 
@@ -77,15 +77,25 @@ class _Requester(NamedTuple):
     request_id: int = 0
 
     def reply(self, reply: LogReply) -> None:
-        if isinstance(reply, Answered) and reply.outcome.verdict not in _SUCCESSES:
+        if isinstance(reply, Answered) and reply.outcome.verdict not in _NO_FAILURES:
             reason = why_failed(self.replica.machine, self.request_id) or REFUSED
             reply = MigrationFailed(reply.number, reason[:MAX_REASON_LENGTH])
         if self.client is not None:
             self.client.reply(reply)
 
 
+class _Adder(NamedTuple):
+    """Stands in for a client that adds a class to a log, to make it wait for the tables too."""
+
+    client: Client
+
+    def reply(self, reply: LogReply) -> None:
+        if self.client is not None:
+            self.client.reply(Migrating(reply.number) if isinstance(reply, Answered) else reply)
+
+
 class DatabaseChecks:
-    """Both sides of these comparisons."""
+    """Both sides of the check."""
 
     def __init__(
         self,
@@ -93,22 +103,19 @@ class DatabaseChecks:
         connected: Mapping[str, int],
         out: Outputs,
         entry_bytes: int,
-        trials: MigrationTrials,
     ) -> None:
         """`connected` maps each connected peer to the highest version that it supports."""
         self.exists = scripted_storage_of(replica.machine) is not None
         """Whether the machine has a database. If not, there is nothing to do."""
 
+        self.activations = Activations(replica, out)
+        """Those that have passed the check, in a log of records."""
+
         self._replica = replica
         self._connected = connected
         self._out = out
         self._entry_bytes = entry_bytes
-        self._trials = trials
         self._checks: list[_Check] = []
-        self._report_at = 0.0
-        self._reported: dict[str, dict[str, str]] = {}
-        self._uncompared: dict[str, dict[str, str]] = {}
-        """The conversions that each peer was told, and those of its own that await a comparison."""
 
     @property
     def _storage(self) -> ScriptedStorage:
@@ -118,9 +125,6 @@ class DatabaseChecks:
 
     def begin(self, client: Client, call: AskToActivate, now: float) -> None:
         """Start an activation that all nodes support, and that migrates. Call `advance` next."""
-        if not self._all_have_objects():
-            self._trials.begin(client, call)
-            return
         number = call.number
         _, own_version = parts_of(call.version)
         question = CheckScripts(call.request_id, self._checksums(own_version))
@@ -130,17 +134,18 @@ class DatabaseChecks:
             self._decline(client, number, objection)
         else:
             peers = sorted(self._connected)
-            self._checks.append(_Check(client, call, question, peers, now))
+            self._checks.append(_Check(client, call, question, peers, now, now + call.time_limit))
 
     def _all_have_objects(self) -> bool:
-        """Whether no node runs the bare class, whose log cannot carry scripts."""
+        """Whether no node runs the bare class."""
         versions = (self._replica.machine.version, *self._connected.values())
         return all(knows(version, version_of(1, 1)) for version in versions)
 
-    def _has_newest_rules(self) -> bool:
-        """Whether the log follows the newest version of the objects, which has rules for SQL."""
+    def _lacks_rules(self) -> bool:
+        """Whether the log can activate a newer version of the objects, which has rules for SQL."""
         newest, _ = parts_of(self._replica.machine.version)
-        return objects_version_of(self._replica.machine, self._replica.origin) >= newest
+        followed = objects_version_of(self._replica.machine, self._replica.origin)
+        return followed < newest and self._all_have_objects()
 
     def receive(self, sender: str, message: DatabaseMessage) -> None:
         """Handle a peer's message."""
@@ -151,28 +156,15 @@ class DatabaseChecks:
                 self._send(sender, ScriptsChecked(message, self._objection(message)))
             case ScriptsChecked():
                 self._on_answer(sender, message)
-            case Conversions():
-                self._uncompared[sender] = dict(message.by_type)
 
-    def forget(self, node_id: str) -> None:
-        """Handle a peer that has connected or disconnected, and so may run other code now."""
-        self._reported.pop(node_id, None)
-        self._uncompared.pop(node_id, None)
-
-    def advance(
-        self, log: Log[bytes], now: float, timeout: float
-    ) -> Iterator[tuple[Client, Submit]]:
+    def advance(self, now: float, timeout: float) -> Iterator[tuple[Client, Submit]]:
         """Send what is due, and yield the requests to propose. Heartbeats cause enough calls."""
         for check in self._checks.copy():
-            if not check.awaited and self._has_newest_rules():
-                yield from self._finish(check)
+            if not check.awaited and not self._lacks_rules():
+                yield from self._finish(check, now)
             elif now >= check.ask_at:
                 check.ask_at = now + timeout * 2**check.attempts
                 yield from self._ask(check)
-        yield from self._trials.advance(log, timeout)
-        if self.exists and now >= self._report_at:
-            self._report_at = now + REPORT_INTERVAL
-            self._compare_conversions()
 
     def _ask(self, check: _Check) -> Iterator[tuple[Client, Submit]]:
         if check.attempts == MAX_ATTEMPTS:
@@ -184,7 +176,7 @@ class DatabaseChecks:
         check.attempts += 1
         for node_id in check.awaited:
             self._send(node_id, check.question)
-        if not self._has_newest_rules() and self._all_have_objects():
+        if self._lacks_rules():
             request = encode_request(ActivateVersion(newest_objects(self._replica), 0))
             yield _Requester(None, self._replica), Submit(0, request)
 
@@ -198,23 +190,40 @@ class DatabaseChecks:
             else:
                 check.awaited.remove(sender)
 
-    def _finish(self, check: _Check) -> Iterator[tuple[Client, Submit]]:
+    def _finish(self, check: _Check, now: float) -> Iterator[tuple[Client, Submit]]:
         machine = self._replica.machine
         self._checks.remove(check)
+        call = check.call
+        if disk_machine_in(machine) is None:
+            request = activation_request(self._replica, call.version, call.number)
+            yield _Adder(check.client), Submit(call.number, request)
+        elif recorded_of(machine) is None:
+            yield from self._propose_scripts(check)
+        else:
+            time_left = max(0.0, check.ends_at - now)
+            self.activations.add(check.client, replace(call, time_limit=time_left), now)
+
+    def _propose_scripts(self, check: _Check) -> Iterator[tuple[Client, Submit]]:
+        """Let every node run the migrations of a classic class."""
+        machine = self._replica.machine
         number = check.call.number
         request_id = check.call.request_id
+        versions = range(own_machine(machine).active_version + 1, len(check.question.checksums) + 1)
+        request = encode_request(request_for(self._storage, versions, request_id))
         # A slow migration makes its client resend the request, which must not block all again.
         if request_id and (failure := why_failed(machine, request_id)):
             reply = MigrationFailed(number, failure[:MAX_REASON_LENGTH])
             self._out.replies.append((check.client, reply))
-            return
-        versions = range(own_machine(machine).active_version + 1, len(check.question.checksums) + 1)
-        request = encode_request(request_for(self._storage, versions, request_id))
-        is_active = disk_machine_in(machine) is not None
-        if is_active and versions and len(request) <= self._entry_bytes:
+        elif not versions:
+            self._out.replies.append((check.client, Done(number)))
+        elif len(request) > self._entry_bytes:
+            reason = (
+                f"the compressed scripts have {len(request)} bytes, but an entry has room for "
+                f"{self._entry_bytes}: activate one version at a time, or raise value_bytes"
+            )
+            self._decline(check.client, number, reason)
+        else:
             yield _Requester(check.client, self._replica, request_id), Submit(number, request)
-        else:  # each node runs its own scripts, as in a new cluster
-            self._trials.begin(check.client, check.call)
 
     def _objection(self, question: CheckScripts) -> str:
         version = len(question.checksums)
@@ -232,23 +241,6 @@ class DatabaseChecks:
         scripts = map(self._storage.script, range(1, version + 1))
         encoded = (script.encode(errors="replace") for script in scripts)
         return tuple(blake2b(data, digest_size=16).digest() for data in encoded)
-
-    def _compare_conversions(self) -> None:
-        own = self._storage.conversions()
-        for node_id in self._connected:
-            if self._reported.get(node_id) != own:
-                self._reported[node_id] = own
-                self._send(node_id, Conversions(own))
-        for node_id, theirs in self._uncompared.items():
-            for name in sorted(own.keys() & theirs.keys()):
-                conversion = theirs.pop(name)
-                if conversion != own[name]:
-                    text = (
-                        f"has a different sqlite3 adapter for {name} than {node_id}, so their "
-                        f"rows may diverge: it {own[name]}, but {node_id} {conversion}. Register "
-                        "the same adapters on all nodes, or convert the value in the command"
-                    )
-                    self._out.notes.append(Note(text, MisuseError(text)))
 
     def _send(self, node_id: str, message: DatabaseMessage) -> None:
         self._out.parts.append((node_id, message))

@@ -7,6 +7,7 @@ from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
 from paxos.state_machine._disk.stored import disk_machine_in, fitted
 from paxos.state_machine._errors import words
+from paxos.state_machine._once.switch import Switch
 from paxos.state_machine._replica.replica import Make
 
 
@@ -27,8 +28,9 @@ def _why_not_restore(
 ) -> str:
     try:
         restored = fitted(make(), version)
+        switch = Switch(restored)
         restored.active_version = version
-        restored.restore(read())
+        switch.restore(restored, iter(read()))
         is_same = all(new == old for new, old in zip_longest(restored.snapshot(), read()))
         if is_same or restored.has_converted(read()):
             return ""

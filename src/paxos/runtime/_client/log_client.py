@@ -32,6 +32,7 @@ from paxos._wire import rpc
 from paxos._wire.reports import NodeInfo
 from paxos.codec._decision import MalformedError
 from paxos.errors import FaultError, MisuseError
+from paxos.heartbeat import NEVER
 from paxos.log.entries import Member
 from paxos.messages import MAX_NUMBER
 from paxos.runtime._client.client_driver import UNNUMBERED, ClientDriver
@@ -39,7 +40,10 @@ from paxos.runtime._client.inquiries import allowing_one_try
 from paxos.runtime._client.member_wait import MemberWait
 from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._errors import (
+    OverloadedError,
     RefusedError,
+    UnknownOutcomeError,
+    UnreachableError,
 )
 from paxos.runtime._message_network.network import MessageNetwork
 from paxos.runtime._sockets import log_protocol as wire
@@ -274,8 +278,13 @@ class LogClient(ClientDriver):
         """
         await self._request(rpc.AskForTransfer(UNNUMBERED, node_id), timeout, changes=False)
 
-    async def activate_version(self, version: int, *, timeout: float = DEFAULT_TIMEOUT) -> None:
+    async def activate_version(self, version: int, *, timeout: float | None = None) -> None:
         """Activate a command version, and return once it is active. The call is idempotent.
+
+        Args:
+            version: A version that the code of all members supports.
+            timeout: Seconds to keep trying. A migration that has not ended by then is undone. By
+                default, the leader must answer within 10 s, but a migration may take any time.
 
         Raises:
             RefusedError: Some members are not connected to the leader, or their code does not
@@ -283,8 +292,22 @@ class LogClient(ClientDriver):
         """
         if not 1 <= version <= MAX_NUMBER:
             raise MisuseError(f"{version} is not a valid command version: versions start at 1")
+        clock = asyncio.get_running_loop().time
+        deadline = NEVER if timeout is None else clock() + timeout
         request_id = self.rng.randrange(1, MAX_NUMBER)
-        reply = await self._request(rpc.AskToActivate(UNNUMBERED, version, request_id), timeout)
+
+        def request() -> rpc.AskToActivate:
+            return rpc.AskToActivate(UNNUMBERED, version, request_id, max(0.0, deadline - clock()))
+
+        reply = await self._request(request(), DEFAULT_TIMEOUT if timeout is None else timeout)
+        while isinstance(reply, rpc.Migrating):
+            try:
+                reply = await self._request(request(), DEFAULT_TIMEOUT)
+            except (RefusedError, OverloadedError, UnreachableError) as error:
+                raise UnknownOutcomeError(
+                    "the leader was lost during the migration: check the active version with "
+                    f"`paxos status`, and activate again. The last attempt has failed: {error}"
+                ) from error
         if isinstance(reply, rpc.MigrationFailed):
             raise RefusedError(reply.reason)
         if isinstance(reply, rpc.Answered) and reply.outcome.verdict is Verdict.REJECTED:

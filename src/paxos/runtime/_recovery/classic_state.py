@@ -4,15 +4,18 @@ import logging
 from pathlib import Path
 from typing import Final
 
+from paxos._engine.storage.classic_copy import KeepClassicState
 from paxos.durable.disk import Disk
 from paxos.durable.errors import StorageError
 from paxos.log.entries import Commands
 from paxos.messages import Proposal
 from paxos.runtime._driver.disk_thread import on_the_loop
+from paxos.runtime._recovery.earlier_database import files_to_keep, request_keeping
 from paxos.runtime._recovery.earlier_state import copy_log
 from paxos.state_machine._calls.sessions import ClientRequest, StartRecords, decode_requests
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.mode import Mode
+from paxos.state_machine._disk.storage import STORAGE_DIR
 from paxos.state_machine._errors import is_from_signal, words
 from paxos.state_machine._fenced_calls import is_for_objects
 from paxos.state_machine._once.recorded import recorded_of
@@ -28,10 +31,12 @@ CLASSIC_STATE: Final = "classic-state"
 log = logging.getLogger("paxos.runtime")
 
 
-def keep_classic_state(disk: Disk, data_dir: Path, node_id: str) -> None:
+def keep_classic_state(disk: Disk, data_dir: Path, node_id: str, task: KeepClassicState) -> None:
     """Copy the snapshot and the log. This call blocks, and raises `TaskRefusedError`."""
     try:
         copy_log(disk, data_dir, CLASSIC_STATE)
+        if task.with_database and not files_to_keep(data_dir / STORAGE_DIR):
+            request_keeping(data_dir)
     except (OSError, StorageError) as error:
         raise TaskRefusedError(
             f"the converted state is not saved, because the old one cannot be copied to "

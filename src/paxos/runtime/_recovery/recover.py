@@ -91,13 +91,13 @@ class Recovered:
     """By these, the workers of `join(shared=True)` recognize their node."""
 
     revocations: Revocations
-    keep_classic_state: Callable[[], None]
+    keep_classic_state: Callable[[KeepClassicState], None]
 
     def perform(self, task: DiskTask) -> object:
         """Run a disk task. This call blocks."""
         self.checked_replay.before_task(task)
         if isinstance(task, KeepClassicState):
-            self.keep_classic_state()
+            self.keep_classic_state(task)
         return self.archive.perform(task)
 
     def commit(self) -> None:

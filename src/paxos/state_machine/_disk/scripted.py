@@ -1,11 +1,12 @@
 """The interface to a storage whose migrations are scripts, which an entry can carry."""
 
 from abc import abstractmethod
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from paxos.state_machine._disk.rows import Rows
 from paxos.state_machine._disk.storage import Progress, Storage
+from paxos.state_machine._errors import MachineError
 
 NEW_INDEX_RELEASE: Final = 3_044_000
 """SQLite 3.44. An earlier release must optimize a full-text index that this one has written."""
@@ -19,6 +20,11 @@ class MigrationTrial(NamedTuple):
     """How long they would block a node."""
 
     warnings: Sequence[str] = ()
+
+
+def lacks_migration(version: int) -> MachineError:
+    """Return the error of code that is older than its database."""
+    return MachineError(f"this class lacks migration {version}: install newer code")
 
 
 class ScriptedStorage(Storage):
@@ -37,12 +43,15 @@ class ScriptedStorage(Storage):
         """Replace the open state with a new one, which has run no migration."""
 
     @abstractmethod
-    def batch_size(self, scripts: Sequence[str]) -> int:
-        """Return how many of these scripts, from the first, can run as one transaction."""
+    def sample(self) -> Iterator[bytes]:
+        """Return all of the last commit if it is small, and else a part that favors new data.
+
+        Equal states have equal chunks, in every release.
+        """
 
     @abstractmethod
-    def rejects(self, first: int, scripts: Sequence[str]) -> bool:
-        """Whether this code rejects a batch, because no node could complete it."""
+    def batch_size(self, scripts: Sequence[str]) -> int:
+        """Return how many of these scripts, from the first, can run as one transaction."""
 
     @abstractmethod
     def run_scripts(self, first: int, scripts: Sequence[str]) -> str:
@@ -58,22 +67,6 @@ class ScriptedStorage(Storage):
     @abstractmethod
     def try_migrations(self, version: int) -> MigrationTrial:
         """Run the migrations up to a version on a copy of the last commit."""
-
-    @abstractmethod
-    def try_activation(self, version: int) -> MigrationTrial:
-        """Like `try_migrations`, but under the log's present rules, and not its newest ones."""
-
-    @abstractmethod
-    def may_fail_on_rows(self, version: int) -> bool:
-        """Whether the migrations up to a version depend on more than the `layout`."""
-
-    @abstractmethod
-    def layout(self) -> object:
-        """Return the present definitions of the tables, to compare them with later ones."""
-
-    @abstractmethod
-    def conversions(self) -> dict[str, str]:
-        """Describe how this process stores each Python type that is in use, by its name."""
 
     @abstractmethod
     def index_release(self) -> int:

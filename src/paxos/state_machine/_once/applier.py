@@ -137,7 +137,7 @@ class Applier:
 
     def _apply_migration(self, step: RecordStep, migration: Migration) -> Outcome | None:
         receipts = self._recorded.receipts
-        if receipts is None or migration.first != receipts.migrated + 1:
+        if receipts is not None and migration.first != receipts.migrated + 1:
             return None
         self._has_taken_effect = True
         self._recorded.append_statements(step.statements, migration.last)

@@ -18,7 +18,8 @@ from paxos.state_machine._classes.backing import BACKING, HEAD
 from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 from paxos.state_machine._disk.receipts import Receipts
 from paxos.state_machine._disk.rows import Rows
-from paxos.state_machine._errors import UnknownCommandError
+from paxos.state_machine._disk.scripted import lacks_migration
+from paxos.state_machine._errors import MachineError, UnknownCommandError
 from paxos.state_machine._evaluation.blueprint import Blueprint
 from paxos.state_machine._evaluation.evaluator import Context, Evaluator
 from paxos.state_machine._evaluation.schema import SCHEMA
@@ -163,11 +164,16 @@ class Recorded:
 
     def append_statements(self, statements: bytes, migrated: int) -> None:
         """Pass a step on to the database. `migrated` is its version afterward."""
-        if self.receipts is not None:
-            self.receipts.append(statements, migrated)
-            self._own.active_version = max(self._own.active_version, migrated)
-            if self.on_changes is not None:
-                self.on_changes([_ANY_ROW])
+        if self.receipts is None:
+            raise MachineError(
+                "this log belongs to a subclass of SQLiteStateMachine: start with that class"
+            )
+        if migrated > self._own.version:
+            raise lacks_migration(self._own.version + 1)
+        self.receipts.append(statements, migrated)
+        self._own.active_version = max(self._own.active_version, migrated)
+        if self.on_changes is not None:
+            self.on_changes([_ANY_ROW])
 
     def begin_new_cluster(self, position: int) -> None:
         """Forget the steps of the cluster that was backed up, whose IDs may be used again."""

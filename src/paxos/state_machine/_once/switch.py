@@ -40,9 +40,11 @@ class MissingClass(TypedStateMachine):
     """Takes the place of the user's class in a tool. Records need no code."""
 
 
-def missing_class(name: str) -> type[TypedStateMachine]:
+def missing_class(name: str, base: type[MissingClass] = MissingClass) -> type[TypedStateMachine]:
     """Return a `MissingClass` for the log of this machine, whichever version that has activated."""
-    return type(name, (MissingClass,), {"machine_name": name, "version": MAX_ADDED - 1})
+    cls: type[MissingClass] = type(name, (base,), {"machine_name": name})
+    cls.version = MAX_ADDED - 1  # a class with a database cannot declare its version
+    return cls
 
 
 class Switch:
@@ -119,6 +121,8 @@ class Switch:
         for chunk in chunks:
             digest.update(chunk)
             yield
+        if (own := stored.disk_machine_in(machine)) is not None:
+            digest.update((yield from receipts_of(own).digest_at_boundary()))
         recorded = Recorded(tree)
         recorded.conversion = Conversion(slot, digest.digest())
         recorded.attach(machine, blueprint)

@@ -49,7 +49,7 @@ from paxos.state_machine._calls.sessions import (
 )
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk import stored
-from paxos.state_machine._disk.migrations import apply_migrations, why_refused
+from paxos.state_machine._disk.migrations import apply_migrations, why_refused, without_migrations
 from paxos.state_machine._errors import (
     CommandError,
     MachineError,
@@ -400,11 +400,8 @@ class Executor(Generic[M]):
             case StartRecords():
                 self.switch.start_records(self.machine)
             case AddClass(version, number):
-                may_have_state = is_own_active(self.machine)
-                outcome = self._activate(ActivateVersion(version, number))
-                if not may_have_state:
-                    self.switch.start_records(self.machine)
-                return outcome
+                is_new = not is_own_active(self.machine)
+                return self._activate(ActivateVersion(version, number), starts_records=is_new)
             case KeepCalls():
                 self.sessions.keeps_calls = recorded_of(self.machine) is None
             case Seal():
@@ -592,7 +589,7 @@ class Executor(Generic[M]):
         except BaseException as error:  # noqa: BLE001 - an interrupt also leaves half a change
             self._fail(error)
 
-    def _activate(self, request: ActivateVersion) -> Outcome:
+    def _activate(self, request: ActivateVersion, *, starts_records: bool = False) -> Outcome:
         self.machine = stored.fitted(self.machine, request.version)
         if not knows(self.machine.version, request.version):
             self._failure = OutdatedError(
@@ -601,8 +598,15 @@ class Executor(Generic[M]):
                 "newer code, and restart the node"
             )
             raise self._failure
-        self.machine.active_version = joined(request.version, self.machine.active_version)
+        version = request.version
+        recorded = recorded_of(self.machine)
+        if recorded is not None and recorded.conversion is not None:
+            # It may be from before the boundary. Now, only the record of a migration activates it.
+            version = without_migrations(self.machine, version)
+        self.machine.active_version = joined(version, self.machine.active_version)
         self._follow_log()
+        if starts_records:  # before the storage would run the migrations by itself
+            self.switch.start_records(self.machine)
         try:
             stored.prepare(self.machine)
         except MachineError as error:
