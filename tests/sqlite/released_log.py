@@ -16,6 +16,7 @@ from paxos.state_machine._typed.versions import version_of
 
 
 class Family(SQLiteStateMachine):
+    runs_on_every_node = True
     migrations = (
         """create table p(id integer primary key autoincrement, at default current_timestamp);
         create table c(p references p on delete cascade);

@@ -1,23 +1,20 @@
 """What the members check before a migration, and what its caller learns."""
 
-import asyncio
 import shutil
 import sqlite3
-from decimal import Decimal
 from random import Random
-from unittest.mock import patch
 
 import pytest
 
 from paxos import FaultError
 from paxos._wire import rpc
 from paxos.runtime import RefusedError
-from paxos.sqlite._storage import _checksum
+from paxos.sqlite._scripts import checksum_of
 from paxos.state_machine._disk.migrations import scripted_storage_of
 from paxos.testing import LocalCluster
 from runtime.event_loop import in_event_loop, until
 from sqlite.shop import open_shop
-from sqlite.solo import App, app, index_of
+from sqlite.solo import App
 
 TABLE = "create table t(x); insert into t values (1)"
 INDEX = "create index i on t(x)"
@@ -26,7 +23,20 @@ UNIQUE = "create unique index i on t(x)"
 pytestmark = pytest.mark.long
 
 
-async def deploy(shop, **scripts):
+def running_once(*migrations):
+    return type("App", (App,), {"migrations": migrations, "runs_on_every_node": False})
+
+
+def classic(*migrations):
+    return type("App", (App,), {"migrations": migrations, "runs_on_every_node": True})
+
+
+@pytest.fixture(params=[running_once, classic])
+def app(request):
+    return request.param
+
+
+async def deploy(shop, app, **scripts):
     await shop.nodes["A"].call(App.run.call(""))
     await shop.stop("ABC")
     for name, script in scripts.items():
@@ -42,17 +52,17 @@ def follower_of(shop):
 
 
 @in_event_loop
-async def test_members_with_different_scripts_activate_nothing(tmp_path):
+async def test_members_with_different_scripts_activate_nothing(tmp_path, app):
     async with open_shop(tmp_path, machine=app(TABLE)) as shop:
-        client = await deploy(shop, A=INDEX, B=UNIQUE, C=INDEX)
+        client = await deploy(shop, app, A=INDEX, B=UNIQUE, C=INDEX)
         with pytest.raises(RefusedError, match="script of migration 2 differs"):
             await client.activate_version(2)
 
 
 @in_event_loop
-async def test_a_script_that_one_members_sqlite_rejects_is_not_proposed(tmp_path):
+async def test_a_script_that_one_members_sqlite_rejects_is_not_proposed(tmp_path, app):
     async with open_shop(tmp_path, machine=app(TABLE)) as shop:
-        client = await deploy(shop, **dict.fromkeys("ABC", "update t set x = max(1, 2, 3)"))
+        client = await deploy(shop, app, **dict.fromkeys("ABC", "update t set x = max(1, 2, 3)"))
         follower = follower_of(shop)
         storage = scripted_storage_of(follower.replica.machine)
         limited = storage._new_scratch()
@@ -63,9 +73,9 @@ async def test_a_script_that_one_members_sqlite_rejects_is_not_proposed(tmp_path
 
 
 @in_event_loop
-async def test_a_member_that_does_not_answer_is_named(tmp_path):
+async def test_a_member_that_does_not_answer_is_named(tmp_path, app):
     async with open_shop(tmp_path, machine=app(TABLE)) as shop:
-        client = await deploy(shop, **dict.fromkeys("ABC", INDEX))
+        client = await deploy(shop, app, **dict.fromkeys("ABC", INDEX))
         follower = follower_of(shop)
         follower._service._database.exists = False
         with pytest.raises(RefusedError, match=f"{follower.identity.node_id} did not confirm"):
@@ -74,8 +84,9 @@ async def test_a_member_that_does_not_answer_is_named(tmp_path):
 
 @in_event_loop
 async def test_a_resent_request_does_not_run_a_failed_migration_again(tmp_path, caplog):
+    app = classic
     async with open_shop(tmp_path, machine=app(TABLE)) as shop:
-        client = await deploy(shop, **dict.fromkeys("ABC", UNIQUE))
+        client = await deploy(shop, app, **dict.fromkeys("ABC", UNIQUE))
         await client.call(App.run.call("insert into t values (1)"))
         for _ in range(3):
             reply = await client._request(rpc.AskToActivate(0, 2, request_id=7), 10)
@@ -87,19 +98,20 @@ async def test_a_resent_request_does_not_run_a_failed_migration_again(tmp_path, 
 
 
 @in_event_loop
-async def test_a_client_without_unique_numbers_is_refused_too(tmp_path):
+async def test_a_client_without_unique_numbers_is_refused_too(tmp_path, app):
     async with open_shop(tmp_path, machine=app(TABLE)) as shop:
-        client = await deploy(shop, **dict.fromkeys("ABC", UNIQUE))
+        client = await deploy(shop, app, **dict.fromkeys("ABC", UNIQUE))
         await client.call(App.run.call("insert into t values (1)"))
         reply = await client._request(rpc.AskToActivate(0, 2), 10)
         assert "UNIQUE" in reply.reason
 
 
 @pytest.mark.parametrize(
-    ("witness", "message"), [("database", "was edited"), ("record", "history")]
+    ("witness", "message"), [("database", "was edited"), ("record", "replay differs")]
 )
 @in_event_loop
 async def test_a_completed_migration_cannot_be_rejected(tmp_path, witness, message):
+    app = classic
     async with open_shop(tmp_path, "A", app(TABLE)) as shop:
         await shop.nodes["A"].call(App.run.call(""))
         await shop.stop("A")
@@ -109,13 +121,13 @@ async def test_a_completed_migration_cannot_be_rejected(tmp_path, witness, messa
         if witness == "record":
             shutil.rmtree(tmp_path / "A" / "database")
         with pytest.raises(FaultError, match=message):
-            await shop.start("A", app(TABLE, f"-- rejects {_checksum(INDEX).hex()}"))
+            await shop.start("A", app(TABLE, f"-- rejects {checksum_of(INDEX).hex()}"))
         await shop.start("A", app(TABLE, INDEX))
         select = "select x from t indexed by i"
         assert await shop.nodes["A"].read_local(App, lambda own: own.read(select)) == "[(1,)]"
 
 
-def test_a_corrected_script_is_activated_after_a_refused_one():
+def test_a_corrected_script_is_activated_after_a_refused_one(app):
     with LocalCluster(app(TABLE), seed=1) as cluster:
         cluster.call(App.run.call("insert into t values (1)"))
         cluster.crash(*"ABC")
@@ -129,38 +141,22 @@ def test_a_corrected_script_is_activated_after_a_refused_one():
         cluster.check_replicas()
 
 
-@pytest.mark.parametrize(
-    ("size", "has_entry"), [(5000, True), pytest.param(300_000, False, marks=pytest.mark.long)]
-)
 @in_event_loop
-async def test_a_script_above_value_bytes_is_refused_or_activated(
-    tmp_path, caplog, size, has_entry
-):
-    large = f"{UNIQUE} -- {Random(1).randbytes(size).hex()}"
+async def test_a_script_above_value_bytes_is_refused_or_activated(tmp_path, app):
+    large = f"{UNIQUE} -- {Random(1).randbytes(5000).hex()}"
     async with open_shop(tmp_path, machine=app(TABLE), value_bytes=3000) as shop:
-        client = await deploy(shop, **dict.fromkeys("ABC", large))
+        client = await deploy(shop, app, **dict.fromkeys("ABC", large))
         await client.call(App.run.call("insert into t values (1)"))
         with pytest.raises(RefusedError, match="UNIQUE"):
             await client.activate_version(2)
-        assert ("an activation was refused" in caplog.text) == has_entry
         await client.call(App.run.call("delete from t"))
         await client.activate_version(2)
 
 
-@pytest.mark.parametrize(("adapter", "warnings"), [(str, 0), (float, 4)])
 @in_event_loop
-async def test_members_warn_of_different_adapters_for_a_type_in_use(
-    tmp_path, caplog, adapter, warnings
-):
-    async with open_shop(tmp_path, machine=app(TABLE)) as shop:
-        await shop.nodes["A"].call(App.run.call(""))
-        storage = scripted_storage_of(follower_of(shop).replica.machine)
-        in_own_process = patch.dict(sqlite3.adapters, {(Decimal, sqlite3.PrepareProtocol): adapter})
-        storage.conversions = in_own_process(storage.conversions)
-        await asyncio.sleep(5)
-        assert "adapter for" not in caplog.text
-        await shop.nodes["A"].call(
-            App.do.call(index_of(lambda db: db.execute("select ?", [Decimal(1)]).rowcount))
-        )
-        await asyncio.sleep(5)
-        assert sum("adapter for Decimal" in text for text in caplog.messages) == warnings
+async def test_a_record_carries_a_script_that_exceeds_an_entry(tmp_path):
+    large = f"insert into t values ('{Random(1).randbytes(300_000).hex()}')"  # noqa: S608 - hex digits
+    async with open_shop(tmp_path, machine=running_once(TABLE), value_bytes=3000) as shop:
+        client = await deploy(shop, running_once, **dict.fromkeys("ABC", large))
+        await client.activate_version(2)
+        assert await client.ask(App.read.call("select max(length(x)) from t")) == "[(600000,)]"

@@ -44,7 +44,7 @@ def back_up(shop, *names, **options):
     return create.rescue(paths, shop.root / "backup", with_objects(Orders), **options)
 
 
-async def restored(shop):
+async def restored(shop, *, lost_effects=0):
     """Return the items of the backup, after checking that each has its job and its timer."""
     await shop.stop(shop.nodes)
     shutil.rmtree(shop.root / "A")
@@ -52,8 +52,8 @@ async def restored(shop):
     restore(shop.root / "backup", shop.cluster, "A", shop.root / "A")
     await shop.start("A")
     items = await shop.items("A")
-    assert await shop.nodes["A"].queue[str]("mail").size() == len(items)
-    assert shop.nodes["A"].server.machine.timer_counts().pending == len(items)
+    assert await shop.nodes["A"].queue[str]("mail").size() == len(items) - lost_effects
+    assert shop.nodes["A"].server.machine.timer_counts().pending == len(items) - lost_effects
     return items
 
 
@@ -111,7 +111,7 @@ async def test_a_database_that_is_ahead_needs_salvage(tmp_path, has_other_vote):
         result = back_up(shop, "ahead", salvage=True)
         assert "may be missing" in result.warnings()[0]
         assert not result.has_quorum
-        assert await restored(shop) == [*OLD, "last"]
+        assert await restored(shop, lost_effects=1) == [*OLD, "last"]
 
 
 @in_event_loop
@@ -161,17 +161,23 @@ async def test_an_outvoted_state_is_used_only_if_no_other_is_named(tmp_path):
 
 
 @in_event_loop
-async def test_a_class_that_replays_differently_causes_a_warning(tmp_path, caplog):
-    class Edited(Orders):
+async def test_a_classic_class_that_replays_differently_causes_a_warning(tmp_path, caplog):
+    class Classic(Orders):
+        machine_name = "Orders"
+        runs_on_every_node = True
+
+    class Edited(Classic):
         machine_name = "Orders"
 
         @command
         def place(self, item: str) -> int:
             return 0
 
-    async with open_shop(tmp_path, "A") as shop:
+    async with open_shop(tmp_path, "A", Classic) as shop:
         await shop.place("tea")
-    assert not back_up(shop, "A").differences
+    assert not create.rescue(
+        [tmp_path / "A"], tmp_path / "backup", with_objects(Classic)
+    ).differences
     create.create_backup_from_dir(tmp_path / "A", tmp_path / "backup", with_objects(Edited))
     assert "may not have the state that the node had" in caplog.text
 

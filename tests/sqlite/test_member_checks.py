@@ -1,16 +1,12 @@
 """What the members compare before a migration, step by step, without a network or a clock."""
 
-import sqlite3
-from decimal import Decimal
-from unittest.mock import patch
-
 import pytest
 
 from paxos._engine.events import Outputs
-from paxos._engine.storage.database_checks import MAX_CHECKS, REPORT_INTERVAL, DatabaseChecks
+from paxos._engine.storage.database_checks import MAX_CHECKS, DatabaseChecks
 from paxos._wire.peers import CheckScripts
 from paxos._wire.protocol import MAX_REASON_LENGTH
-from paxos._wire.rpc import Answered, AskToActivate, MigrationFailed, Overloaded
+from paxos._wire.rpc import Answered, AskToActivate, Done, MigrationFailed, Overloaded
 from paxos.objects._machine.machine import Objects
 from paxos.state_machine import ActivateVersion
 from paxos.state_machine._calls.sessions import Migrate, Verdict, decode_request
@@ -33,26 +29,13 @@ class Caller(list):
     reply = list.append
 
 
-class Trials(list):
-    """The versions that are left to a trial on the leader."""
-
-    def begin(self, _client, call):
-        self.append(call.version)
-
-    def advance(self, _log, _timeout):
-        return ()
-
-
 class Member:
     def __init__(self, name, *scripts, peers="A", objects=NEWEST, entry_bytes=1000):
         self.name = name
         self.solo = Solo(*scripts, objects=objects)
         self.connected = dict.fromkeys(peers, self.solo.machine.version)
         self.out = Outputs()
-        self.trials = Trials()
-        self.checks = DatabaseChecks(
-            self.solo.replica, self.connected, self.out, entry_bytes, self.trials
-        )
+        self.checks = DatabaseChecks(self.solo.replica, self.connected, self.out, entry_bytes)
         self.caller = Caller()
 
     def begin(self, version=2, number=NUMBER):
@@ -60,7 +43,7 @@ class Member:
 
     def step(self, now=0):
         """Apply what is proposed, and return those requests."""
-        proposals = list(self.checks.advance(None, now, TIMEOUT))
+        proposals = list(self.checks.advance(now, TIMEOUT))
         for client, submit in proposals:
             client.reply(Answered(submit.number, self.solo.append(decode_request(submit.request))))
         while self.out.replies:
@@ -188,7 +171,7 @@ def test_an_activation_ends_if_its_rules_are_never_chosen():
     (a,) = members(TABLE, INDEX, peers="", objects=7)
     a.begin()
     for now in range(0, 150, TIMEOUT):
-        list(a.checks.advance(None, now, TIMEOUT))
+        list(a.checks.advance(now, TIMEOUT))
     a.step(now=150)
     assert a.caller[0].reason.startswith("a quorum did not confirm")
 
@@ -223,28 +206,27 @@ def test_the_rules_are_not_activated_after_a_member_has_restarted_without_object
     assert a.step() == []
 
 
-def test_a_member_without_objects_gets_no_question_and_no_script():
-    a = Member("A", TABLE, INDEX, peers="BC", objects=6)
-    a.connected["C"] = 2
+def test_a_member_without_objects_is_asked_too_and_gets_the_scripts():
+    a, b = members(TABLE, INDEX, peers="B", objects=6)
+    a.connected["B"] = 2
     a.begin()
     assert a.step() == []
-    assert a.trials == [2]
-    assert a.questioned(now=TIMEOUT) == []
+    assert [type(request) for request in a.ask(b)] == [Migrate]
 
 
-def test_a_script_that_exceeds_an_entry_is_left_to_a_trial():
+def test_a_script_that_exceeds_an_entry_is_declined():
     (a,) = members(TABLE, INDEX, peers="", entry_bytes=10)
     a.begin()
     assert a.step() == []
-    assert a.trials == [2]
+    assert "raise value_bytes" in a.caller[0].reason
 
 
-def test_a_version_that_became_active_meanwhile_gets_no_entry_without_scripts():
+def test_a_version_that_became_active_meanwhile_gets_no_entry():
     (a,) = members(TABLE, INDEX, peers="")
     a.begin()
     a.solo.migrate()
     assert a.step() == []
-    assert a.trials == [2]
+    assert a.caller == [Done(NUMBER)]
 
 
 def test_a_resent_request_gets_the_cause_of_its_failure_without_another_run():
@@ -274,81 +256,3 @@ def test_a_client_without_unique_numbers_cannot_take_a_failure_for_a_success():
     a.begin(number=1)
     a.step()
     assert [type(reply) for reply in a.caller] == [MigrationFailed]
-
-
-# Adapters.
-
-
-def bind_decimal(*members):
-    for member in members:
-        member.solo.do(lambda db: db.execute("select ?", [Decimal(1)]).rowcount)
-
-
-def report(sender, receiver, adapter, now=0):
-    with patch.dict(sqlite3.adapters, {(Decimal, sqlite3.PrepareProtocol): adapter}):
-        sender.step(now)
-    sender.deliver(receiver)
-
-
-def warnings_of(member, now):
-    member.step(now)
-    notes = member.out.notes.copy()
-    member.out.notes.clear()
-    return [note.text for note in notes if note.error]
-
-
-def test_another_adapter_causes_one_warning_that_says_who_stores_what():
-    a, b = members(TABLE, peers="B")
-    bind_decimal(a, b)
-    report(b, a, float)
-    (warning,) = warnings_of(a, 0)
-    assert "it stores 9.90 as '9.90', but B stores 9.90 as 9.9." in warning
-    report(b, a, float, now=REPORT_INTERVAL)
-    assert warnings_of(a, REPORT_INTERVAL) == []
-
-
-def test_an_adapter_with_the_same_results_causes_no_warning():
-    a, b = members(TABLE, peers="B")
-    bind_decimal(a, b)
-    report(b, a, "{}".format)
-    assert warnings_of(a, 0) == []
-
-
-@pytest.mark.parametrize("is_first", [False, True])
-def test_a_type_is_compared_once_both_members_have_used_it(is_first):
-    a, b = members(TABLE, peers="B")
-    bind_decimal(a if is_first else b)
-    report(b, a, float)
-    assert warnings_of(a, 0) == []
-    bind_decimal(a, b)
-    report(b, a, float, now=REPORT_INTERVAL)
-    assert len(warnings_of(a, REPORT_INTERVAL)) == 1
-
-
-def test_a_member_that_reconnects_is_told_the_adapters_again():
-    a, b = members(TABLE, peers="B")
-    bind_decimal(a, b)
-    report(b, Member("A", TABLE), float)
-    b.checks.forget("A")
-    report(b, a, float, now=REPORT_INTERVAL)
-    assert len(warnings_of(a, 0)) == 1
-
-
-def test_the_adapters_of_a_member_that_has_left_are_not_compared():
-    a, b = members(TABLE, peers="B")
-    bind_decimal(a, b)
-    report(b, a, float)
-    a.checks.forget("B")
-    assert warnings_of(a, 0) == []
-
-
-def test_a_type_of_the_program_is_compared_by_the_name_of_its_adapter(monkeypatch):
-    a, b = members(TABLE, peers="B")
-    for member, adapter in (a, str), (b, repr):
-        monkeypatch.setitem(sqlite3.adapters, (complex, sqlite3.PrepareProtocol), adapter)
-        member.solo.do(lambda db: db.execute("select ?", [1j]).rowcount)
-    b.step()
-    b.deliver(a)
-    monkeypatch.setitem(sqlite3.adapters, (complex, sqlite3.PrepareProtocol), str)
-    (warning,) = warnings_of(a, 0)
-    assert "it uses str, but B uses repr" in warning

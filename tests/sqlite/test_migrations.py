@@ -5,13 +5,11 @@
 import pytest
 
 from paxos.sqlite import _fork_delay, _trials
-from paxos.sqlite._storage import _checksum
+from paxos.sqlite._scripts import checksum_of
 from paxos.state_machine import ActivateVersion, CommandError, MachineError, Replica
 from paxos.state_machine._calls.sessions import NO_REQUEST, Migrate, decode_request
 from paxos.state_machine._disk.migrations import (
-    basis_of_trial,
     scripted_storage_of,
-    try_activation,
     try_migrations,
 )
 from paxos.state_machine._replica.executor import OutdatedError
@@ -414,7 +412,7 @@ def test_a_migration_sees_neither_the_history_nor_the_settings_of_an_earlier_one
 def test_a_rejection_names_one_script_of_one_version():
     logged = Solo("", "create table t(x)", "create table u(x)")
     logged.migrate()
-    first, second = (_checksum(it).hex() for it in logged.machine.own.migrations[1:])
+    first, second = (checksum_of(it).hex() for it in logged.machine.own.migrations[1:])
 
     def version_with(*scripts):
         return Solo("", *scripts, log=logged.log).version
@@ -432,25 +430,23 @@ def test_a_trial_runs_every_batch_on_the_uncommitted_rows_and_changes_nothing():
     assert try_migrations(solo.machine).failure == ""
     solo.run("insert into c values (3, 1)")
     assert "migration 3 would fail" in try_migrations(solo.machine).failure
-    assert "migration 3 would fail" in try_activation(solo.machine, 3).failure
     assert solo.rows("select * from sqlite_master where name = 'new'") == []
 
 
 @pytest.mark.parametrize("objects", [6, 8])
 def test_a_trial_refuses_to_lose_children(objects):
     solo = Solo(CASCADE, REBUILD, objects=objects)
-    assert OFF in try_activation(solo.machine, 2).failure
+    assert OFF in try_migrations(solo.machine).failure
     assert solo.rows("select * from c") == CHILDREN
 
 
 @pytest.mark.parametrize(
     ("objects", "script"), [(6, "begin; commit"), (7, "create virtual table t using fts5(a)")]
 )
-def test_only_the_trial_of_a_deploy_assumes_the_newest_rules(objects, script):
+def test_a_trial_assumes_the_newest_rules(objects, script):
     solo = Solo("", script, objects=objects)
     assert scripted_storage_of(solo.machine).why_unfit(2) == ""
     assert try_migrations(solo.machine).failure == ""
-    assert "is refused" in try_activation(solo.machine, 2).failure
 
 
 def test_a_log_without_objects_is_warned_of_a_default_that_reads_the_clock(caplog):
@@ -478,22 +474,7 @@ def test_a_member_does_not_object_to_a_script_that_only_its_lack_of_rows_would_f
 
 
 def test_a_member_does_not_object_to_a_script_that_takes_too_long_to_check(monkeypatch):
-    monkeypatch.setattr(_trials, "SCHEMA_SECONDS", 0)
+    monkeypatch.setattr(_trials, "SCHEMA_STEPS", 1000)
     numbers = "with recursive n(i) as (select 1 union all select i + 1 from n where i < 1000)"
     solo = Solo("", f"create table big as {numbers} select i from n; select missing")
     assert scripted_storage_of(solo.machine).why_unfit(2) == ""
-
-
-@pytest.mark.parametrize(
-    ("last", "write", "is_outdated"),
-    [
-        (UNIQUE, "delete from c", True),
-        ("create view v as select 1", "delete from c", False),
-        ("create view v as select 1", "create table v(x)", True),
-    ],
-)
-def test_a_trial_is_outdated_by_the_writes_that_could_change_its_result(last, write, is_outdated):
-    solo = Solo(family(), "", last)
-    before = basis_of_trial(solo.machine, 3)
-    solo.run(write)
-    assert (basis_of_trial(solo.machine, 3) != before) == is_outdated

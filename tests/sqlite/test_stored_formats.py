@@ -65,7 +65,6 @@ def test_a_data_directory_replays_with_the_results_in_its_record(tmp_path):
     assert trial.has_record
     assert trial.entries == 4
     assert trial.difference is None
-    assert trial.unversioned_commands == []
 
 
 @in_event_loop
@@ -76,7 +75,9 @@ async def test_a_migrated_data_directory_opens_with_its_timers(tmp_path):
             assert await cluster.ask(PricedOrders.total.call()) == 10
             machine = cluster.server.machine
             assert machine.timer_counts().pending == 1
-            assert [timer.call for timer in machine.objects.list_failed(None)] == ["place('bug')"]
+            assert [timer.call for timer in machine.objects.list_failed(None)] == [
+                "place(item='bug')"
+            ]
 
 
 def test_a_migrated_data_directory_replays_with_the_results_in_its_record(tmp_path):

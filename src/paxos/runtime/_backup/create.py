@@ -495,8 +495,8 @@ def _salvage_database(replica: Replica[M]) -> str:
     skip_ahead(replica.machine)
     return (
         f"The database is ahead of the log, which ends before slot {replica.applied_below}. Its "
-        "rows are saved, with the timers and jobs that it has recorded. Later changes of shared "
-        "objects may be missing, and timers and jobs that have run since may run again"
+        "rows are saved. Later timers, jobs and changes of shared objects may be missing, and "
+        "timers and jobs that have run since may run again"
     )
 
 

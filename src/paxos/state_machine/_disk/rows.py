@@ -9,8 +9,14 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from datetime import datetime
 from typing import Any, NamedTuple
+from zlib import crc32
 
 from paxos.state_machine._disk.storage import Space
+
+
+def step_mark(statements: bytes) -> bytes:
+    """Return what a commit stores of its last step, to reveal a log that has another one."""
+    return crc32(statements).to_bytes(4)
 
 
 class Written(NamedTuple):
