@@ -8,12 +8,13 @@ from uuid import UUID, uuid4
 
 import pytest
 
-from paxos import FaultError
+from paxos import FaultError, MisuseError
+from paxos.runtime import RefusedError
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import CommandError, command, query
 from paxos.state_machine._trust import Doubt
 from paxos.testing import LocalCluster
-from runtime.event_loop import in_event_loop, until, with_threads
+from runtime.event_loop import in_event_loop, in_real_time, until, with_threads
 from sqlite.shop import Orders, open_shop
 
 ENDLESS = """
@@ -28,7 +29,9 @@ SLOW = """
 
 
 class Tickets(SQLiteStateMachine):
-    migrations = ("create table tickets(id, luck default (random()), at default current_timestamp)",)
+    migrations = (
+        "create table tickets(id, luck default (random()), at default current_timestamp)",
+    )
 
     @command
     def issue(self) -> UUID:
@@ -101,7 +104,7 @@ def test_a_leader_that_is_cut_off_shows_nothing_that_is_not_chosen(cluster):
 
 
 def test_a_function_given_to_read_local_cannot_write(cluster):
-    with pytest.raises(Exception, match="query"):
+    with pytest.raises(MisuseError, match="only a command"):
         cluster.program("A").read_local(Tickets, lambda tickets: tickets.issue())
     assert rows_on(cluster, "A") == []
 
@@ -112,7 +115,7 @@ def test_a_first_migration_that_fails_stops_no_node():
         machine_name = "Tickets"
 
     with LocalCluster(Misspelled) as cluster:
-        with pytest.raises(Exception, match=r"migration 1 .*syntax error"):
+        with pytest.raises(RefusedError, match=r"migration 1 .*syntax error"):
             cluster.call(Tickets.issue.call())
         cluster.stop("A", "B", "C")
         cluster.start("A", "B", "C", machine=Tickets)
@@ -131,7 +134,7 @@ async def test_an_endless_statement_costs_one_call(tmp_path):
 
 
 @pytest.mark.long
-@with_threads
+@in_real_time
 async def test_a_long_statement_blocks_no_event_loop(tmp_path):
     async with open_shop(tmp_path, max_command_seconds=120) as shop:
         await shop.place("before")

@@ -15,5 +15,8 @@ The life of such a command:
 5. **Reply.** The leader answers the callers of the steps that took effect. It runs the other calls
    again, on a new fork.
 
+With a database, the fork is an open transaction, and a step carries SQL statements
+(`_disk/rows.py`). Applying it queues them for a worker thread.
+
 So the body of a command may run more than once, but it takes effect exactly once.
 """
