@@ -8,6 +8,7 @@ from typing import Protocol
 
 from paxos.sqlite._guard import Guard
 from paxos.sqlite._recording import is_migration, replay
+from paxos.state_machine._disk.rows import step_mark
 from paxos.state_machine._disk.storage import Progress
 
 
@@ -76,7 +77,7 @@ class Transaction:
     def commit(self, progress: Progress) -> None:
         """Commit the chosen steps, and only those."""
         self.hold(self.chosen)
-        self._storage.commit(progress, b"")
+        self._storage.commit(progress, step_mark(self.steps[self.chosen - 1]))
         has_migrated = is_migration(self.steps[self.chosen - 1])
         del self.steps[: self.chosen]
         self.chosen = 0

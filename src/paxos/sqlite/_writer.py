@@ -34,7 +34,9 @@ STUCK: Final = 5.0
 class Files(Connected, Protocol):
     """What a writer needs from its storage."""
 
-    def script(self, version: int) -> str: ...
+    def migrate_with(
+        self, recording: Recording, first: int, last: int, *, is_new: bool
+    ) -> None: ...
     def space(self) -> Space: ...
     def export(self) -> Iterator[bytes]: ...
     def forget_receipts(self, commands: int) -> None: ...
@@ -413,8 +415,7 @@ class _Fork(RowsFork):
             self._is_migrating = True
             recording = self._new_recording(now)
             try:
-                scripts = [writer.storage.script(each) for each in range(first, last + 1)]
-                recording.migrate(first, scripts, is_new=is_new)
+                writer.storage.migrate_with(recording, first, last, is_new=is_new)
             except ScriptError as error:
                 return Written(error=CommandError(str(error)))
             except Exception as error:  # noqa: BLE001 - the caller sorts them out
