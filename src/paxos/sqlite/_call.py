@@ -35,7 +35,7 @@ _PLAIN: Final = sqlite3.Cursor
 _ROWCOUNT: Final[Callable[[sqlite3.Cursor], int]] = vars(_PLAIN)["rowcount"].__get__
 
 
-class Call(ABC):
+class DatabaseCall(ABC):
     """It holds the guard's lock during each `use` of the connection, and never in between."""
 
     role: Role
@@ -163,7 +163,7 @@ class CallCursor(sqlite3.Cursor):
     # The slot `row_factory` hides that of the base class, which would run with the lock.
     __slots__ = ("_call", "count", "rest", "row_factory")
 
-    def __init__(self, call: Call, connection: sqlite3.Connection) -> None:
+    def __init__(self, call: DatabaseCall, connection: sqlite3.Connection) -> None:
         super().__init__(connection)
         self.row_factory = call.row_factory
         self._call = call
@@ -176,9 +176,9 @@ class CallCursor(sqlite3.Cursor):
         call.cursors.add(ref(self, call.cursors.discard))
 
     @property
-    def connection(self) -> NoReturn:
+    def connection(self) -> Any:
         reason = "a cursor's connection is refused, because it is unchecked: use self.db"
-        self._call.use(self._call.guard.refuse, reason)
+        return self._call.use(self._call.guard.refuse, reason)
 
     @property
     def rowcount(self) -> int:

@@ -162,7 +162,7 @@ class _Cursor(sqlite3.Cursor):
 
 
 class ClassicCalls:
-    """Stands in for a `Call`, in all the commands and queries that `ClassicGuard.run` runs."""
+    """Stands in for a `DatabaseCall`, in all the calls that `ClassicGuard.run` runs."""
 
     def __init__(self, guard: ClassicGuard) -> None:
         self.guard = guard

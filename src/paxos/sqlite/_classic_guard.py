@@ -49,7 +49,7 @@ CLOCK_STEPS: Final = 2000
 
 
 class ClassicGuard(Guard):
-    """Follows the classic rules, except during a `Call` or a replay of its statements."""
+    """Follows the classic rules, except during a `DatabaseCall` or a replay of its statements."""
 
     _had_transaction: bool
     """As of the latest `call`. Calls can nest, and a search in a row factory commits."""

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final, Self
 
-from paxos.sqlite._call import Call, RowFactory
+from paxos.sqlite._call import DatabaseCall, RowFactory
 from paxos.sqlite._classic import ClassicCalls
 from paxos.sqlite._classic_guard import ClassicGuard
 from paxos.sqlite._context import Context
@@ -27,7 +27,7 @@ class Database:
 
     __slots__ = ("__weakref__", "_call")
 
-    def __init__(self, user: Call | ClassicGuard, /) -> None:
+    def __init__(self, user: DatabaseCall | ClassicGuard, /) -> None:
         """Use `SQLiteStateMachine.db` instead of calling this directly."""
         self._call = ClassicCalls(user) if isinstance(user, ClassicGuard) else user
 
@@ -47,13 +47,17 @@ class Database:
     @property
     def _savepoints(self) -> Sequence[str]:
         """The `folded` names of the command's open savepoints, oldest first."""
-        return self._call.savepoints if isinstance(self._call, Call) else ()
+        return self._call.savepoints if isinstance(self._call, DatabaseCall) else ()
 
     @property
     def _schema(self) -> Schema:
         """The present definitions. This is a new object whenever they may have changed."""
         call = self._call
-        return call.use(call.guard.load_schema) if isinstance(call, Call) else call.guard.schema
+        return (
+            call.use(call.guard.load_schema)
+            if isinstance(call, DatabaseCall)
+            else call.guard.schema
+        )
 
     def cursor(self) -> sqlite3.Cursor:
         """Return a new cursor."""

@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NoReturn, override
+from typing import Any, Final, NoReturn, Protocol, override
 
 from paxos.errors import MisuseError
 from paxos.sqlite import _rows, _search
@@ -56,9 +56,6 @@ from paxos.sqlite._search_depth import CHECK_SEARCH, why_refuse_search, with_che
 from paxos.sqlite._sql import SCHEMA_VERBS, alters_rowid_name, confined, names_in, uncached_if_blank
 from paxos.state_machine._errors import CommandError
 
-if TYPE_CHECKING:
-    from paxos.sqlite._call import Call
-
 MAX_STATEMENTS: Final = 1024
 """For how many statements a guard remembers, between two commands, which tables they write."""
 
@@ -84,11 +81,23 @@ _STOPPED: Final = {sqlite3.SQLITE_AUTH, sqlite3.SQLITE_INTERRUPT}
 _WRITES: Final = {sqlite3.SQLITE_DELETE, sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE}
 
 
+class ActiveCall(Protocol):
+    """What a guard needs from a `DatabaseCall`."""
+
+    role: Role
+    is_revoked: bool
+
+    def must_stop(self) -> bool: ...
+    def raise_ended(self) -> NoReturn: ...
+    def revoke(self) -> None: ...
+    def settle(self) -> None: ...
+
+
 @dataclass(slots=True)
 class PausedCall:
     """What a guard knows about a call, while something else uses the connection."""
 
-    call: Call | None
+    call: ActiveCall | None
     role: Role
     refusal: BaseException | None
     reason: str
@@ -117,7 +126,7 @@ class Guard(OwnedConnection):
     ) -> None:
         super().__init__(connection, path)
         self.context = context
-        self.active: Call | None = None
+        self.active: ActiveCall | None = None
         self.refusal: BaseException | None = None
         """Why the running command or query fails, even if it catches the error."""
 
@@ -238,12 +247,12 @@ class Guard(OwnedConnection):
             self.forget_schema()
         self.load_schema()
 
-    def begin_call(self, call: Call) -> None:
+    def begin_call(self, call: ActiveCall) -> None:
         """Apply the rules for this call until `end_call`."""
         self.settle()
         self.active = call
         self.role = call.role
-        self.written = set()
+        self.written = set[str]()
         self.prepare()
 
     def end_call(self) -> None:

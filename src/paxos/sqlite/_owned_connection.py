@@ -50,7 +50,7 @@ class OwnedConnection:
         self.connection = connection
         self.role = READER
         self.lock = _thread.RLock()
-        """Held during each use of the connection by a `Call`. gevent does not patch this kind."""
+        """Held during each use by a `DatabaseCall`. gevent does not patch this kind."""
 
         self.failure: MachineError | None = None
         """An error that may be specific to this node. The connection stays unusable."""

@@ -40,7 +40,8 @@ def shielded(row: Any) -> Any:
 
 def bound(sql: str, parameters: Any) -> Row:
     """Apply the adapters to the parameters of one statement, and copy them."""
-    kind: type = type(parameters)  # pyright: ignore[reportUnknownVariableType] - any type
+    given: object = parameters
+    kind = type(given)
     if kind is tuple or kind is list:
         values = tuple(parameters)
         if _PLAIN.issuperset(map(type, values)) and not adapts_plain_types():

@@ -9,7 +9,7 @@ from pathlib import Path
 from time import monotonic, thread_time
 from typing import Any, Final
 
-from paxos.sqlite._call import Call, CallCursor
+from paxos.sqlite._call import CallCursor, DatabaseCall
 from paxos.sqlite._changes import Row
 from paxos.sqlite._context import Context
 from paxos.sqlite._current import run_as_current
@@ -26,7 +26,7 @@ CLOCK_STEPS: Final = 5000
 """How many steps of SQLite's virtual machine a query takes between checks of its time."""
 
 
-class _Query(Call):
+class _Query(DatabaseCall):
     """Counts the time in SQL. Waits for other threads do not count, as far as it can tell."""
 
     role = READER
@@ -40,7 +40,7 @@ class _Query(Call):
         self._processor_start = thread_time()
 
     def use[R](self, function: Callable[..., R], *arguments: object) -> R:
-        return Call.use(self, partial(self._timed, function, arguments))
+        return DatabaseCall.use(self, partial(self._timed, function, arguments))
 
     def _timed[R](self, function: Callable[..., R], arguments: tuple[object, ...]) -> R:
         if self._is_late(self._spent):

@@ -9,7 +9,7 @@ from operator import length_hint
 from typing import Any, Final
 
 from paxos.errors import MisuseError
-from paxos.sqlite._call import Call, CallCursor
+from paxos.sqlite._call import CallCursor, DatabaseCall
 from paxos.sqlite._changes import Changes, Kind, Row, Statement, encode, is_migration
 from paxos.sqlite._children import check_parents
 from paxos.sqlite._connection_state import can_probe_keys, history_of, set_history
@@ -66,7 +66,7 @@ class _Write:
         """The connection's `total_changes` at the start."""
 
 
-class Recording(Call):
+class Recording(DatabaseCall):
     """One run of one command, in a savepoint that the caller opens, and releases or undoes.
 
     An error can make SQLite roll back the whole transaction. `check` then raises.
@@ -198,7 +198,8 @@ class Recording(Call):
         batch.record(may_lose_rows=is_new, may_leave_orphans=is_new and not is_last)
         for version, script in enumerate(scripts, start=first):
             row = f"{version}, x'{checksum_of(script).hex()}'"
-            self._run_own(f"insert into _paxos_migrations values ({row})")  # noqa: S608 - numbers
+            insert = f"insert into _paxos_migrations values ({row})"  # noqa: S608 - only digits
+            self._run_own(insert)
 
     def _run_own(self, sql: str) -> None:
         """Run and record a statement of the library."""
