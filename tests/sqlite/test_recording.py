@@ -137,7 +137,7 @@ def test_no_savepoint_of_a_command_outlives_it(pair):
 def test_the_savepoint_of_an_inner_command_is_recorded(pair):
     def command(db):
         db.execute("insert into t values (1)")
-        with suppress(KeyError), db.savepoint():
+        with suppress(KeyError), db._savepoint():
             db.execute("insert into t values (2)")
             raise KeyError
 

@@ -32,11 +32,8 @@ class Database:
         self._call = ClassicCalls(user) if isinstance(user, ClassicGuard) else user
 
     @property
-    def owner(self) -> Context:
-        """Identifies the machine.
-
-        :meta private:
-        """
+    def _owner(self) -> Context:
+        """Identifies the machine."""
         return self._call.guard.context
 
     @property
@@ -89,11 +86,8 @@ class Database:
             self.execute(f"rollback to {_BLOCK}")
         self.execute(f"release {_BLOCK}")
 
-    def savepoint(self) -> AbstractContextManager[None]:
-        """Like `with self.db:` in a command, but an exception also closes the block's cursors.
-
-        :meta private:
-        """
+    def _savepoint(self) -> AbstractContextManager[None]:
+        """Like `with self.db:` in a command, but an exception also closes the block's cursors."""
         return self._call.savepoint()
 
     def execute(self, sql: str, parameters: Parameters = (), /) -> sqlite3.Cursor:

@@ -562,12 +562,12 @@ class SQLiteStorage(ScriptedStorage):
             guard.control("release _paxos_command")
 
     def savepoint(self) -> AbstractContextManager[None]:
-        return self.running_database().savepoint()
+        return self.running_database()._savepoint()  # pyright: ignore[reportPrivateUsage] - hidden from users
 
     def running_database(self) -> Database:
         """Return the database of the call that runs on this thread, or else one that can read."""
         database = current()
-        if database is not None and database.owner is self.context:
+        if database is not None and database._owner is self.context:  # pyright: ignore[reportPrivateUsage] - as above
             return database
         return self.readers.direct() if self._has_records else self.database
 
