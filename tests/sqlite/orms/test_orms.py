@@ -12,6 +12,7 @@ from sqlalchemy.exc import StatementError
 
 from paxos import blocking
 from paxos.errors import MisuseError
+from paxos.runtime import RefusedError
 from paxos.state_machine import CommandError
 from paxos.testing import LocalCluster
 from support.hosts import Hosts
@@ -112,6 +113,27 @@ def test_the_caller_gets_the_error_of_the_orm(orm):
         assert isinstance(caught.value, CommandError)
         assert "UNIQUE" in repr(caught.value)
         assert cluster.ask(orm.Shop.serials.call()) == {}
+
+
+def test_a_query_reports_a_missing_row(orm):
+    with pytest.raises(orm.Missing):
+        orm.Shop().order_of("cup")
+    with LocalCluster(orm.Shop) as cluster, pytest.raises(RefusedError, match=orm.Missing.__name__):
+        cluster.ask(orm.Shop.order_of.call("cup"))
+
+
+def test_a_model_that_is_ahead_of_its_migration_fails_until_the_activation(orm):
+    old = type("Shop", (orm.Shop,), {"migrations": [""]})
+    new = type("Shop", (orm.Shop,), {"migrations": ["", *orm.Shop.migrations]})
+    with LocalCluster(old) as cluster:
+        cluster.call(old.compare_rows.call())
+        cluster.crash(*"ABC")
+        cluster.start(*"ABC", machine=new)
+        with pytest.raises(CommandError, match="paxos activate"):
+            cluster.call(new.place.call(["cup"]))
+        cluster.activate(2)
+        order = cluster.call(new.place.call(["cup"]))
+        assert cluster.ask(new.order_of.call("cup")) == order
 
 
 @pytest.mark.long
