@@ -8,6 +8,7 @@ from contextlib import closing
 from copy import copy
 from functools import cache, lru_cache
 from operator import methodcaller
+from sqlite3 import Connection
 from types import new_class
 from typing import Any, Self, cast
 
@@ -21,7 +22,7 @@ from paxos.sqlite._dbapi.statements import Kind, in_place_of_setting, kind_of
 from paxos.sqlite._sql import folded, routines_in, statements_in
 
 
-def connect(*_: object, **options: Any) -> sqlite3.Connection:
+def connect(*_: object, **options: Any) -> Connection:
     """Return a DB-API connection to the database of the command or query on this thread.
 
     Give this function to an ORM, which may keep the connection for later calls. `commit` and
@@ -39,7 +40,7 @@ def connect(*_: object, **options: Any) -> sqlite3.Connection:
     adapt_orms()  # the command itself may have imported one
     is_autocommit = options.get("autocommit") is True
     level = None if is_autocommit else options.get("isolation_level", "")
-    return cast("sqlite3.Connection", ScopedConnection(level, options.get("detect_types", 0)))
+    return cast("Connection", ScopedConnection(level, options.get("detect_types", 0)))
 
 
 class ScopedConnection:
@@ -216,9 +217,9 @@ class ScopedCursor(sqlite3.Cursor):
             rows.row_factory = converting(self.row_factory, sql, rows, schema, detect_types)
 
     @property
-    def connection(self) -> sqlite3.Connection:
+    def connection(self) -> Connection:
         """The connection that has created this cursor."""
-        return cast("sqlite3.Connection", self._connection)
+        return cast("Connection", self._connection)
 
     @property
     def description(self) -> Any:
@@ -269,5 +270,5 @@ def _cursor_class(factory: type[sqlite3.Cursor]) -> type[ScopedCursor]:
 
 @cache
 def _limit(category: int) -> int:
-    with closing(sqlite3.Connection(":memory:")) as connection:
+    with closing(Connection(":memory:")) as connection:
         return connection.getlimit(category)
