@@ -107,5 +107,5 @@ def test_a_value_that_cannot_be_decoded_is_reported_only_when_it_is_reached(
     refused.add(2)
     changes = parts.watch()
     assert next(changes) == Changed("bolt", Part(1))
-    with pytest.raises(MisuseError, match="no longer supported"):
+    with pytest.raises(MisuseError, match=r"key 'nut'.*a validator raised ValueError"):
         next(changes)
