@@ -9,6 +9,7 @@ from dataclasses import replace
 from itertools import product
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -27,6 +28,7 @@ from paxos.runtime import (
     read_cluster_file,
     write_cluster_file,
 )
+from paxos.runtime._client.client_driver import NodeConnection
 from paxos.state_machine import Replica
 from paxos.state_machine._calls.sessions import (
     WINDOW_BYTES,
@@ -102,20 +104,24 @@ async def test_pop_returns_a_large_value_although_its_reply_is_lost(
     cluster: AsyncLocalCluster,
 ) -> None:
     pages, jobs = cluster.dict[str, bytes]("pages"), cluster.queue[bytes]("jobs")
-    heard, lost = cluster.client.heard, list[Any]()
+    deliver, lost = NodeConnection._deliver, list[Any]()
 
-    def lose_first(connection: Any, reply: Any) -> None:
+    def lose_first(reply: Any) -> Any:
         is_write = isinstance(reply, Answered) and reply.outcome.session is not None
         is_first = is_write and not reply.outcome.repeated
         if is_first and len(reply.outcome.answer) > len(LARGE):
             lost.append(reply := Unclear(reply.number))
-        heard(connection, reply)
+        return reply
 
-    cluster.client.heard = lose_first
-    async with cluster.lock("lock") as held:
-        for holding in (None, held):
-            await asyncio.gather(pages.set("a", LARGE), jobs.put(LARGE))
-            assert await pages.pop("a", holding=holding) == await jobs.pop(holding=holding) == LARGE
+    def deliver_with_losses(connection: NodeConnection, replies: Any) -> None:
+        deliver(connection, map(lose_first, replies))
+
+    with patch.object(NodeConnection, "_deliver", deliver_with_losses):
+        async with cluster.lock("lock") as held:
+            for holding in (None, held):
+                await asyncio.gather(pages.set("a", LARGE), jobs.put(LARGE))
+                assert await pages.pop("a", holding=holding) == LARGE
+                assert await jobs.pop(holding=holding) == LARGE
     assert len(lost) == 4
 
 
