@@ -140,6 +140,17 @@ async def test_a_new_key_does_not_count_earlier_downtime(cluster):
     assert await tokens.ttl("new") == pytest.approx(55, abs=0.1)
 
 
+@on_local_nodes
+async def test_a_new_key_counts_no_earlier_downtime_even_without_a_tick(cluster):
+    tokens = await with_tokens(cluster)
+    await asyncio.sleep(6)  # so that the last tick is from before the downtime
+    await restart_after(cluster, HOUR)
+    await tokens.set("new", 3, ttl=60)
+    await restart_after(cluster, 0)
+    await asyncio.sleep(5)
+    assert await tokens.get("new") == 3
+
+
 @pytest.mark.parametrize("suspension", [HOUR, 30 * DAY])
 @in_virtual_time
 async def test_a_key_that_is_set_right_after_a_suspension_has_its_whole_ttl(suspension):
@@ -155,11 +166,12 @@ async def test_a_key_that_is_set_right_after_a_suspension_has_its_whole_ttl(susp
         assert await tokens.get("new") is None
 
 
-@on_local_nodes
-async def test_a_lease_ignores_downtime(cluster):
-    async with cluster.lock("invoices") as held:
+@pytest.mark.parametrize("downtime", [HOUR, 30 * DAY])
+@in_virtual_time
+async def test_a_lease_ignores_downtime(downtime):
+    async with AsyncLocalCluster() as cluster, cluster.lock("invoices") as held:
         await asyncio.sleep(1)
-        await restart_after(cluster, 30 * DAY)
+        await restart_after(cluster, downtime)
         await asyncio.sleep(3)
         await cluster.counter("count").add(holding=held)
 

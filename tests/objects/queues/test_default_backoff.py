@@ -47,7 +47,7 @@ async def test_other_jobs_pass_one_that_times_out(local: AsyncLocalCluster) -> N
     jobs, seen = local.queue[str]("jobs"), []
     await jobs.put("slow")
     await jobs.put("quick")
-    while "quick" not in seen:
+    for _ in range(4):
         with suppress(TimeoutError):
             async with asyncio.timeout(0.5), jobs.take() as job:
                 seen.append(job)
