@@ -30,7 +30,8 @@ class Listing(QueueAdminStore, KeyStore):
         A page may be empty. The last one has the cursor 0.
         """
         label, end, names = self._names_at(cursor)
-        page = self._page(self._sized_info(name) for name in names)
+        has_overdue = next(self._overdue_candidates(), None) is not None
+        page = self._page(self._sized_info(name, has_overdue=has_overdue) for name in names)
         end -= len(page)
         if not end:
             self._views.names.pop(label, None)
@@ -51,11 +52,11 @@ class Listing(QueueAdminStore, KeyStore):
             names = self._views.copy_names(label, self.objects)
         return label, end, names[max(end - self.page_items, 0) : end][::-1]
 
-    def _sized_info(self, name: str) -> tuple[int, ObjectInfo | None]:
+    def _sized_info(self, name: str, *, has_overdue: bool) -> tuple[int, ObjectInfo | None]:
         stored = self.objects.get(name)
         if stored is None:
             return 0, None
-        size = self.size(name, stored.kind) if name in self.timers_of else len(stored.entries)
+        size = self.size(name, stored.kind) if has_overdue else len(stored.entries)
         return size_of(name + stored.kind, None, None), ObjectInfo(name, stored.kind, size)
 
     @query

@@ -1,7 +1,6 @@
 """The replicated state of all objects, and what its subjects share."""
 
 from abc import abstractmethod
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sized
 from hashlib import blake2b
 from itertools import chain, islice
@@ -386,7 +385,7 @@ class ObjectState(TypedStateMachine):
     @abstractmethod
     def _count_overdue_keys(self, stored: Stored, name: str) -> int: ...
     @abstractmethod
-    def _overdue_by_object(self) -> Counter[str]: ...
+    def _overdue_candidates(self) -> Iterator[Timer]: ...
     @abstractmethod
     def _without_overdue(
         self, name: str, entries: list[tuple[bytes, bytes]]
