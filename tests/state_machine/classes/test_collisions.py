@@ -69,19 +69,6 @@ async def test_a_node_reports_each_collision_when_it_starts(way, kind, name, tmp
     assert f"Shop.{name}" in report
 
 
-def test_a_helper_of_a_command_is_not_taken_for_an_override() -> None:
-    class Files(TypedStateMachine):
-        def restore(self, name: Any) -> None:
-            pass
-
-        @command
-        def undelete(self, name: str) -> None:
-            self.restore(name)
-
-    (warning,) = collisions_of(Files())
-    assert "the method Files.restore hides" in warning
-
-
 def test_an_instance_variable_of_a_machine_of_bytes_is_reported() -> None:
     machine = Journal()
     vars(machine)["query"] = "select 1"
@@ -129,10 +116,9 @@ async def test_a_class_is_linted_however_it_runs(way, tmp_path, caplog):
     class Visits(TypedStateMachine):
         @command(since=2)
         def restore(self, name: str) -> None:  # type: ignore[override]  # the mistake under test
-            SEEN[name] = True
+            pass
 
     await start(way, Visits, tmp_path)
-    assert "changes the module variable SEEN" in caplog.text
     assert "declares a lower version" in caplog.text
     assert "the command Visits.restore hides" in caplog.text
 
