@@ -101,12 +101,12 @@ OBJECT_FEATURES = [
     calls({"asyncio": "with_asyncio", "blocking": "blocking"}, "client", "connect", "connect", 1),
     # The remaining ones leave work behind: snapshots, compactions and watchers.
     on_objects("write 100 keys", "update", 100),
-    on_objects("write 10,000 keys", "update", 10_000),
-    on_objects("set 250 kB", "set", 250_000),
     on_objects("notify 1 watcher", "watch", 1),
     on_objects("notify 100 watchers", "watch", 100),
     on_objects("mirror 100 keys", "mirror", 100),
     on_objects("mirror 100,000 keys", "mirror", LARGE),
+    on_objects("write 10,000 keys", "update", 10_000),
+    on_objects("set 250 kB", "set", 250_000),
 ]
 CLASS_FEATURES = [
     on_classes("query", "get", 100),

@@ -21,6 +21,7 @@ from paxos.sqlite._guard import Guard
 from paxos.sqlite._owned_connection import READER
 from paxos.sqlite._sql import may_count_table
 from paxos.sqlite._timer import NativeTimer
+from paxos.state_machine._errors import MachineError
 
 CLOCK_STEPS: Final = 5000
 """How many steps of SQLite's virtual machine a query takes between checks of its time."""
@@ -97,15 +98,15 @@ class _Query(DatabaseCall):
         guard = self.guard
         self.use(lambda: guard.run_text(cursor.start_many, guard.rewritten(sql, ""), (), ""))
 
-    def finish(self) -> None:
-        """End the read transaction, and raise any error that the query has hidden."""
+    def finish(self, *, keeps_transaction: bool) -> None:
+        """End the query, and raise any error that it has hidden."""
         guard = self.guard
         with guard.lock:
             self._end()
             self.settle()
             if self.is_revoked:
                 self.raise_ended()
-            if guard.failure is None and guard.connection.in_transaction:
+            if not keeps_transaction and guard.failure is None and guard.connection.in_transaction:
                 guard.control("rollback")
             guard.raise_hidden()
 
@@ -130,8 +131,13 @@ class Reader:
             self._guard.close()
             raise
 
-    def read[R](self, method: Callable[[], R], seconds: float) -> R:
-        """Run a query on the last commit. It fails after this many seconds in SQL."""
+    def read[R](
+        self, method: Callable[[], R], seconds: float, *, keeps_transaction: bool = False
+    ) -> R:
+        """Run a query on the last commit. It fails after this many seconds in SQL.
+
+        With `keeps_transaction`, later queries see the same commit, until `end_transaction`.
+        """
         guard = self._guard
         query = _Query(guard, seconds)
         self._query = query
@@ -140,16 +146,27 @@ class Reader:
                 if self._is_closed:
                     query.revoke()
                     query.raise_ended()
-                guard.control("begin")
+                is_new = not guard.connection.in_transaction
+                guard.has_ever_changed_schema = is_new  # it is constant within a transaction
+                if is_new:
+                    guard.control("begin")
                 guard.begin_call(query)  # this reads, and so fixes what the transaction sees
             return run_as_current(Scope(Database(query)), method)
         finally:
             try:
-                query.finish()
+                query.finish(keeps_transaction=keeps_transaction)
             finally:
                 self._query = None
                 if self._is_closed:
                     self.close()
+
+    def end_transaction(self) -> bool:
+        """Let the next query see the last commit. Return whether this reader is still usable."""
+        guard = self._guard
+        with guard.lock, suppress(MachineError):
+            if guard.failure is None and guard.connection.in_transaction:
+                guard.control("rollback")
+        return guard.failure is None and not self._is_closed
 
     def direct(self) -> Database:
         """Return a database without a transaction or a time limit. Do not mix this with `read`."""

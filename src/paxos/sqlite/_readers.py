@@ -1,6 +1,8 @@
 """The connections on which the queries of one database file run."""
 
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
 from pathlib import Path
 
 from paxos.sqlite._context import Context
@@ -8,6 +10,11 @@ from paxos.sqlite._database import Database
 from paxos.sqlite._failures import is_damage
 from paxos.sqlite._reader import Reader
 from paxos.state_machine._errors import MachineError
+
+
+class _Thread(threading.local):
+    shared: list[Reader] | None = None
+    """Inside `one_transaction`, the readers that keep theirs open between two queries."""
 
 
 class Readers:
@@ -19,28 +26,50 @@ class Readers:
 
         self._path = path
         self._context = context
+        self._thread = _Thread()
         self._idle: list[Reader] = []
         self._all: set[Reader] = set()
         self._direct: Reader | None = None
         self._is_closed = False
 
     def read[R](self, query: Callable[[], R], seconds: float) -> R:
-        """Run a query on the last commit."""
-        reader = self._take()
+        """Run a query on the last commit, or on that of the first query of `one_transaction`."""
+        shared = self._thread.shared
+        reader = shared.pop() if shared else self._take()
         is_usable = True
         try:
-            return reader.read(query, seconds)
+            return reader.read(query, seconds, keeps_transaction=shared is not None)
         except BaseException as error:
             is_usable = isinstance(error, Exception) and not isinstance(error, MachineError)
             if isinstance(error, MachineError) and error.__cause__ and is_damage(error.__cause__):
                 self.damage = error.__cause__
             raise
         finally:
-            if is_usable and not self._is_closed:
+            if not is_usable or self._is_closed:
+                self._discard(reader)
+            elif shared is None:
                 self._idle.append(reader)
             else:
-                self._all.discard(reader)
-                reader.close()
+                shared.append(reader)
+
+    @contextmanager
+    def one_transaction(self) -> Generator[None]:
+        """Let the queries of this thread share a transaction, which costs more than a lookup."""
+        shared: list[Reader] = []
+        try:
+            self._thread.shared = shared
+            yield
+        finally:
+            self._thread.shared = None
+            for reader in shared:
+                if reader.end_transaction() and not self._is_closed:
+                    self._idle.append(reader)
+                else:
+                    self._discard(reader)
+
+    def _discard(self, reader: Reader) -> None:
+        self._all.discard(reader)
+        reader.close()
 
     def open_spare(self) -> None:
         """Open a connection now, so that queries work even if the files are deleted later."""

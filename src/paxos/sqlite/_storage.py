@@ -324,6 +324,12 @@ class SQLiteStorage(ScriptedStorage):
         with delaying_forks():
             return self.readers.read(query, self._query_seconds)
 
+    @contextmanager
+    def one_read_transaction(self) -> Generator[None]:
+        """Let this thread's calls of `read_committed` in the block see the same commit."""
+        with delaying_forks(), self.readers.one_transaction():
+            yield
+
     # Migrations.
 
     def migrate(self, version: int) -> None:

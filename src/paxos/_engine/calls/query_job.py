@@ -68,6 +68,13 @@ class RunQueries(CodeJob):
             self.is_waiting = False
             if self._rows.mismatch:  # the node is about to send its clients elsewhere
                 return
+            if len(self.queries) > 1:
+                with self._rows.one_read_transaction():
+                    self._run_all(must_stop)
+                return
+        self._run_all(must_stop)
+
+    def _run_all(self, must_stop: Callable[[], bool]) -> None:
         size = 0
         result: Outcome | MachineError
         for index, query in enumerate(self.queries):
