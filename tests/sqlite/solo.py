@@ -56,14 +56,18 @@ def app(*migrations):
     return type("App", (App,), {"migrations": migrations})
 
 
+def classic(*migrations):
+    return type("App", (App,), {"migrations": migrations, "runs_on_every_node": True})
+
+
 def index_of(function):
     functions.append(function)
     return len(functions) - 1
 
 
 class Solo:
-    def __init__(self, *migrations, directory=None, log=None, objects=8):
-        self._make = with_objects(app(*migrations))
+    def __init__(self, *migrations, directory=None, log=None, objects=8, make=app):
+        self._make = with_objects(make(*migrations))
         place = Place(str(directory or ""), "the owner")
         self.replica = Replica(partial(stored.made_at, place, self._make))
         self.machine = self.replica.machine

@@ -14,7 +14,7 @@ from paxos.state_machine._disk.migrations import scripted_storage_of
 from paxos.testing import LocalCluster
 from runtime.event_loop import in_event_loop, until
 from sqlite.shop import open_shop
-from sqlite.solo import App
+from sqlite.solo import App, classic
 
 TABLE = "create table t(x); insert into t values (1)"
 INDEX = "create index i on t(x)"
@@ -25,10 +25,6 @@ pytestmark = pytest.mark.long
 
 def running_once(*migrations):
     return type("App", (App,), {"migrations": migrations, "runs_on_every_node": False})
-
-
-def classic(*migrations):
-    return type("App", (App,), {"migrations": migrations, "runs_on_every_node": True})
 
 
 @pytest.fixture(params=[running_once, classic])

@@ -18,8 +18,8 @@ from paxos.state_machine import (
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.storage import Place
 from runtime.event_loop import in_event_loop, until
-from sqlite.solo import App
-from sqlite.test_activations import app, classic
+from sqlite.solo import App, classic
+from sqlite.test_activations import app
 from state_machine.replicas import run, submit
 
 __all__ = ["app"]  # a fixture

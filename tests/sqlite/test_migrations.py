@@ -13,7 +13,7 @@ from paxos.state_machine._disk.migrations import (
     try_migrations,
 )
 from paxos.state_machine._replica.executor import OutdatedError
-from sqlite.solo import App, Solo, app
+from sqlite.solo import App, Solo, app, classic
 from state_machine.replicas import run, submit
 
 OFF = "PRAGMA foreign_keys = OFF;"
@@ -335,7 +335,7 @@ WARNINGS = {
 @pytest.mark.parametrize(("script", "text"), WARNINGS.items())
 def test_a_default_or_trigger_that_would_be_refused_gives_a_warning(script, text, caplog):
     harmless = "create table snippet(random, a default current_date, b default 'random()');"
-    solo = Solo(family(), harmless + script)
+    solo = Solo(family(), harmless + script, make=classic)
     (warning,) = try_migrations(solo.machine).warnings
     assert text in warning
     solo.migrate()
@@ -343,7 +343,12 @@ def test_a_default_or_trigger_that_would_be_refused_gives_a_warning(script, text
 
 
 def test_a_warning_is_not_repeated_for_a_later_migration():
-    assert try_migrations(Solo(next(iter(WARNINGS)), "create table u(x)").machine).warnings == []
+    assert (
+        try_migrations(
+            Solo(next(iter(WARNINGS)), "create table u(x)", make=classic).machine
+        ).warnings
+        == []
+    )
 
 
 @pytest.mark.parametrize(("table", "count"), [("T", 1), ("u", 0)])
@@ -450,7 +455,7 @@ def test_a_trial_assumes_the_newest_rules(objects, script):
 
 
 def test_a_log_without_objects_is_warned_of_a_default_that_reads_the_clock(caplog):
-    replica = Replica(app("", "create table t(x default current_date)"))
+    replica = Replica(classic("", "create table t(x default current_date)"))
     run(replica, App.run.call(""))
     (warning,) = try_migrations(replica.machine).warnings
     submit(replica, ActivateVersion(2, 0))

@@ -304,7 +304,7 @@ async def test_code_that_lacks_an_active_migration_does_not_start(tmp_path):
 async def test_a_trial_warns_only_of_calls_that_records_cannot_carry(tmp_path, call, warnings):
     async with open_shop(tmp_path, "A", tables(TABLE)) as shop:
         await run(shop, "")
-    machine = tables(TABLE, f"create table u(x default ({call}))")
+    machine = tables(TABLE, f"create trigger g after delete on t begin select {call}; end")
     trial = try_deploy(tmp_path / "A", with_objects(machine))
     assert not trial.failed_migration
     assert sum("can make commands fail" in note for note in trial.notes) == warnings

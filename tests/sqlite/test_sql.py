@@ -28,7 +28,7 @@ from paxos.state_machine import (
     query,
 )
 from paxos.state_machine._disk.machine import receipts_of
-from paxos.state_machine._disk.migrations import try_activation
+from paxos.state_machine._disk.migrations import try_migrations
 
 FOREVER = "with recursive n(i) as (select 1 union all select i + 1 from n) select max(i) from n"
 
@@ -597,7 +597,7 @@ def test_the_rowids_of_a_table_are_checked_after_its_drop_was_undone(replica):
     [
         ("alter tabel t add column y", "syntax error"),
         ("insert into t values (1)", "UNIQUE"),
-        ("insert into t values (random())", "random() is refused"),
+        ("insert into t values (total_changes())", "total_changes() is refused"),
         ("alter table t add column y as (json(x))", "could not be restored"),
         ("select '\0';", "null character"),
     ],
@@ -608,10 +608,9 @@ def test_a_trial_finds_the_error_of_a_migration_and_changes_nothing(script, caus
 
     replica = Replica(Broken)
     apply(replica, Scripts.run.call("insert into t values (1)"))
-    reason = try_activation(replica.machine, 3).failure
+    reason = try_migrations(replica.machine).failure
     assert "migration 3 would fail" in reason
     assert cause in reason
-    assert try_activation(replica.machine, 2).failure == ""
     apply(replica, Scripts.run.call("insert into t values (3)"))
     assert values(replica) == ["earlier", 1, 3]
 
@@ -626,7 +625,7 @@ def test_a_trial_runs_for_longer_than_a_query_may():
 
     replica = Replica(Slow)
     apply(replica, Scripts.run.call("insert into t values (1)"))
-    assert "UNIQUE" in try_activation(replica.machine, 2).failure
+    assert "UNIQUE" in try_migrations(replica.machine).failure
 
 
 def test_a_failed_migration_stops_the_node_with_the_remedy():

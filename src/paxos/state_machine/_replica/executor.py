@@ -600,6 +600,9 @@ class Executor(Generic[M]):
             raise self._failure
         version = request.version
         recorded = recorded_of(self.machine)
+        machine: object = self.machine
+        if recorded is not None and isinstance(machine, Composite):  # it may have just been fitted
+            recorded.host = machine.record_host
         if recorded is not None and recorded.conversion is not None:
             # It may be from before the boundary. Now, only the record of a migration activates it.
             version = without_migrations(self.machine, version)
@@ -614,7 +617,6 @@ class Executor(Generic[M]):
             raise
         if self.savepoint is not None:
             self.savepoint.steps.append(self.machine.active_version)
-        machine: object = self.machine
         if self.sessions.origin is not None and isinstance(machine, WithObjects):
             machine.start_tokens_at(self.sessions.origin.position)
         return Outcome(None, request.number, Verdict.ACTIVATED)
