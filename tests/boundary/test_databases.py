@@ -13,6 +13,7 @@ from boundary.old_books import TABLES, Books
 from paxos import FaultError
 from paxos.cli import main
 from paxos.runtime import RefusedError, create_backup, create_backup_from_dir
+from paxos.runtime._backup.create import _anchor_in
 from paxos.runtime._backup.database import database_in
 from paxos.runtime._data_dir.results import RESULTS_FILE
 from paxos.runtime._recovery.classic_state import CLASSIC_STATE
@@ -221,3 +222,55 @@ async def test_the_old_release_refuses_a_directory_with_records(old):
     assert result.returncode
     assert "has format 2" in result.stderr
     assert titles_in(database_in(nodes.root / "A")) == [*OLD, "Walden"]
+
+
+async def copies_of_each_step(nodes):
+    """Cross the boundary under writes. Return what a kill of all nodes leaves at each step."""
+    acknowledged = list(OLD)
+    copies = {}
+
+    async def write():
+        for title in "Walden", "Dune":
+            await nodes.call(Books.add.call(title))
+            acknowledged.append(title)
+
+    def copy_new_step():
+        step = [len(acknowledged)]
+        for server in nodes.servers.values():
+            step += [server.status().applied_below, server.status().snapshot_below]
+        if (key := str(step)) not in copies:
+            copy = shutil.copytree(nodes.root, nodes.root.with_name(f"kill {len(copies)}"))
+            copies[key] = copy, list(acknowledged)
+        return writing.done()
+
+    await nodes.start("ABC", Books)
+    writing = asyncio.create_task(write())
+    await until(copy_new_step)
+    await nodes.stop(*"ABC")
+    return copies.values()
+
+
+def lose_unsynced_commits(root, original):
+    """Only a snapshot syncs a database, so a power cut may undo all later commits."""
+    for name in "ABC":
+        if _anchor_in(root / name).snapshot == _anchor_in(original / name).snapshot:
+            shutil.rmtree(root / name / "database")
+            shutil.copytree(original / name / "database", root / name / "database")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_power_cut", [False, True])
+@in_event_loop
+async def test_no_acknowledged_row_is_lost_whenever_all_nodes_die(old, old_books, is_power_cut):
+    async with old("bare") as nodes:
+        copies = await copies_of_each_step(nodes)
+    assert len(copies) > 8
+    for root, acknowledged in copies:
+        if is_power_cut:
+            lose_unsynced_commits(root, old_books / "bare")
+        async with Nodes(root, has_objects=False) as nodes:
+            await nodes.start("ABC", Books)
+            await nodes.call(Books.add.call("Last"))
+            titles = await nodes.ask(Books.titles.call())
+            assert len(acknowledged) < len(titles) <= len(acknowledged) + 2
+            await assert_titles(nodes, [*[*OLD, "Walden", "Dune"][: len(titles) - 1], "Last"])

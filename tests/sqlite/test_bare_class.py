@@ -60,7 +60,7 @@ async def test_nodes_switch_between_the_two(tmp_path, phases, writes):
             await until(lambda: all(is_at_rest(server.replica) for server in servers.values()))
             assert servers["A"].replica.state_digest() == servers["B"].replica.state_digest()
             for node in bare:
-                assert type(servers[node].machine) is Orders
+                assert isinstance(servers[node].machine, Orders)
                 assert servers[node].replica.machine.count() == number * writes
 
 
