@@ -69,11 +69,9 @@ def test_migrations_copies_and_rescues_delay_forks(tmp_path):
     with calls_of_sqlite() as lines:
         solo = Solo("create virtual table t using fts5(a)", "create table u(a)", directory=tmp_path)
         storage = scripted_storage_of(solo.machine)
-        for ask in storage.why_unfit, storage.may_fail_on_rows, storage.try_activation:
-            ask(2)
+        storage.why_unfit(2)
         storage.try_migrations(2)
         solo.migrate()
-        storage.layout()
         solo.check_copy()
         list(storage.peek())
         storage.export().close()

@@ -264,7 +264,8 @@ def test_a_trial_of_migrations_waits_for_a_slow_restart_of_the_wal(tmp_path, mon
     with closing(storage), closing(sqlite3.connect(tmp_path / "state-1.sqlite")) as syncing:
         syncing.execute("begin immediate")
         storage._write_lock = finishing_first(syncing)
-        assert storage._try_as_commands(1).failure == ""
+        storage.begin()
+        assert storage.guard.connection.in_transaction
 
 
 def test_a_copy_is_synced_while_it_is_loaded(tmp_path, monkeypatch):

@@ -37,7 +37,7 @@ class Node:
         self.fork = self.rows.fork()
 
     def migrate(self):
-        self.fork.prepare()
+        self.fork.run_series(list)
         statements = self.fork.migrate(1, 1, NOW, is_new=True).statements
         self.fork.end(statements)
         return statements
@@ -53,7 +53,7 @@ class Node:
                     return True
             return False
 
-        self.fork.prepare()
+        self.fork.run_series(list)
         statements = self.fork.run(command, NOW).statements
         self.fork.end(statements)
         return statements

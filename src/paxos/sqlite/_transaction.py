@@ -4,36 +4,45 @@ SQLite cannot commit a part of a transaction. So before steps that are not chose
 savepoint, a *mark*. Before a commit, it rolls back to one, and later runs those steps again.
 """
 
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
 from typing import Protocol
 
 from paxos.sqlite._guard import Guard
-from paxos.sqlite._recording import is_migration, replay
+from paxos.sqlite._recording import Recording, is_migration, replay
 from paxos.state_machine._disk.rows import step_mark
-from paxos.state_machine._disk.storage import Progress
+from paxos.state_machine._disk.storage import Progress, Space
 
 
-class Connected(Protocol):
-    """The owner of the connection."""
+class Files(Protocol):
+    """What `SQLiteStorage` does for its writer."""
 
     @property
-    def guard(self) -> Guard:
-        """The present connection."""
-        ...
-
-    def begin(self) -> None:
-        """Begin a transaction, unless one is open."""
-
-    def commit(self, progress: Progress, receipts: bytes) -> None:
-        """Commit it."""
-
-    def reconnect(self) -> None:
-        """Replace the connection, and so drop its transaction and its settings."""
+    def guard(self) -> Guard: ...
+    def begin(self) -> None: ...
+    def commit(self, progress: Progress, receipts: bytes) -> None: ...
+    def reconnect(self) -> None: ...
+    def migrate_with(
+        self, recording: Recording, first: int, last: int, *, is_new: bool
+    ) -> None: ...
+    def space(self) -> Space: ...
+    def export(self) -> Iterator[bytes]: ...
+    def forget_receipts(self, commands: int) -> None: ...
+    def read_committed[R](self, query: Callable[[], R]) -> R: ...
+    def savepoint(self) -> AbstractContextManager[None]: ...
+    def open_reader(self) -> sqlite3.Connection: ...
+    def missing_files(self) -> list[str]: ...
+    def rescue(self) -> None: ...
+    def use_rescued(self) -> None: ...
+    def sync(self) -> None: ...
+    def close(self) -> None: ...
 
 
 class Transaction:
     """The steps since the last commit. The connection holds the first few of them."""
 
-    def __init__(self, storage: Connected) -> None:
+    def __init__(self, storage: Files) -> None:
         self.steps: list[bytes] = []
         self.chosen = 0
         """How many of the first `steps` are chosen."""
@@ -106,6 +115,20 @@ class Transaction:
         self.has_open_run = False
         if statements:
             self.steps.append(statements)
+
+    def begin_migration(self) -> None:
+        """Leave a new connection to a migration, which begins a transaction of its own."""
+        self.marks.clear()
+        self.is_torn = True
+
+    def end_migration(self, statements: bytes) -> None:
+        """Make the migration the only step, or undo it if it has no statements."""
+        if statements:
+            self.steps.append(statements)
+            self.held = 1
+            self.is_torn = False
+        else:
+            self._start_over()
 
     def _run(self, statements: bytes) -> None:
         if self.held == self.chosen:

@@ -3,20 +3,19 @@
 import _thread
 import sqlite3
 from collections import deque
-from collections.abc import Callable, Generator, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from datetime import datetime
-from secrets import randbits
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import partial
 from threading import Thread
-from typing import Final, NamedTuple, Protocol, override
+from typing import Final, NamedTuple, override
 
 from paxos._forks import delaying_forks
-from paxos.sqlite._recording import MismatchError, Recording, is_migration
-from paxos.sqlite._scripts import ScriptError
-from paxos.sqlite._transaction import Connected, Transaction
-from paxos.state_machine._disk.rows import Rows, RowsFork, Written
-from paxos.state_machine._disk.storage import Progress, Space
-from paxos.state_machine._errors import CommandError, MachineError
+from paxos.sqlite._fork import Fork
+from paxos.sqlite._recording import MismatchError, is_migration
+from paxos.sqlite._transaction import Files, Transaction
+from paxos.state_machine._disk.rows import Rows, RowsFork
+from paxos.state_machine._disk.storage import Progress
+from paxos.state_machine._errors import MachineError
 from paxos.store._task_results import TaskRefusedError
 
 COMMIT_STEPS: Final = 2048
@@ -29,25 +28,6 @@ BRIEF: Final = 0.05
 
 STUCK: Final = 5.0
 """Seconds after which an interrupted statement counts as stuck."""
-
-
-class Files(Connected, Protocol):
-    """What a writer needs from its storage."""
-
-    def migrate_with(
-        self, recording: Recording, first: int, last: int, *, is_new: bool
-    ) -> None: ...
-    def space(self) -> Space: ...
-    def export(self) -> Iterator[bytes]: ...
-    def forget_receipts(self, commands: int) -> None: ...
-    def read_committed[R](self, query: Callable[[], R]) -> R: ...
-    def savepoint(self) -> AbstractContextManager[None]: ...
-    def open_reader(self) -> sqlite3.Connection: ...
-    def missing_files(self) -> list[str]: ...
-    def rescue(self) -> None: ...
-    def use_rescued(self) -> None: ...
-    def sync(self) -> None: ...
-    def close(self) -> None: ...
 
 
 class _Step(NamedTuple):
@@ -69,7 +49,7 @@ class Writer(Rows):
         self.storage = storage
         self.transaction = Transaction(storage)
         self.space = storage.space()
-        self.present_fork: _Fork | None = None
+        self._present_fork: Fork | None = None
         """The owner of the steps that are not chosen."""
 
         self._lock = _thread.RLock()  # gevent does not patch this kind
@@ -104,7 +84,7 @@ class Writer(Rows):
     def uncommitted(self) -> int:
         if self.mismatch:
             return 0
-        fork = self.present_fork
+        fork = self._present_fork
         must_undo = fork is not None and fork.is_stale
         return self._appended - self._committed + len(self._exports) + must_undo
 
@@ -155,7 +135,7 @@ class Writer(Rows):
 
     @override
     def fork(self) -> RowsFork:
-        return _Fork(self)
+        return Fork(self)
 
     @override
     def forget_receipts(self) -> None:
@@ -164,8 +144,8 @@ class Writer(Rows):
     @override
     def close(self) -> None:
         self._failure = self._failure or MachineError("the database is closed")
-        if self.present_fork is not None:
-            self.present_fork.abandon()
+        if self._present_fork is not None:
+            self._present_fork.abandon()
         while not self._lock.acquire(timeout=BRIEF):
             with suppress(sqlite3.ProgrammingError):  # it was replaced just now
                 self.storage.guard.connection.interrupt()
@@ -179,14 +159,14 @@ class Writer(Rows):
 
     # Other threads.
 
-    @contextmanager
-    def exclusive(self) -> Generator[None]:
-        """Keep the other threads from the connection, even a command between its statements."""
-        with self._lock, delaying_forks():
+    def use[R](self, function: Callable[..., R], *arguments: object) -> R:
+        """Call a function that needs the connection, even between the statements of a command."""
+        with self._lock:
             lock = self.storage.guard.lock
-            self._wait_for(lock)
+            if self._failure is not None or not lock.acquire(blocking=False):
+                self._wait_for(lock)
             try:
-                yield
+                return function(*arguments)
             except MachineError as error:
                 self._failure = self._failure or error
                 raise
@@ -202,7 +182,7 @@ class Writer(Rows):
         while self._failure is None:
             if lock.acquire(timeout=BRIEF):
                 return
-            if self.present_fork is not None and self.present_fork.is_stale:
+            if self._present_fork is not None and self._present_fork.is_stale:
                 stale_seconds += BRIEF
             if stale_seconds > STUCK:
                 self._failure = MachineError(
@@ -213,32 +193,34 @@ class Writer(Rows):
 
     @override
     def catch_up(self) -> None:
-        self._advance(must_commit=False)
+        with delaying_forks():
+            self.use(self._take_queued)
 
     @override
     def commit(self) -> None:
         if self.uncommitted:
-            self._advance(must_commit=True)
+            with delaying_forks():
+                self.use(partial(self._take_queued, must_commit=True))
 
-    def _advance(self, *, must_commit: bool) -> None:
-        with self.exclusive():
-            if self.mismatch:
-                return
-            try:
-                for _ in range(len(self._queue)):  # the event loop may keep appending
-                    self._take(self._queue[0])
-                    self._queue.popleft()
-                if self.present_fork is not None and self.present_fork.is_stale:
-                    self.drop_fork()
-                if must_commit or self._is_commit_due:
-                    self._commit()
-            except MismatchError as error:
-                self.mismatch = str(error)
-                self._queue.clear()
-                self.storage.reconnect()
-            except BaseException as error:
-                self._failure = self._failure or _stopped_by(error)
-                raise
+    def _take_queued(self, *, must_commit: bool = False) -> None:
+        """Run the queued steps, and commit if that is due."""
+        if self.mismatch:
+            return
+        try:
+            for _ in range(len(self._queue)):  # the event loop may keep appending
+                self._take(self._queue[0])
+                self._queue.popleft()
+            if self._present_fork is not None and self._present_fork.is_stale:
+                self._drop_fork()
+            if must_commit or self._is_commit_due:
+                self._commit()
+        except MismatchError as error:
+            self.mismatch = str(error)
+            self._queue.clear()
+            self.storage.reconnect()
+        except BaseException as error:
+            self._failure = self._failure or _stopped_by(error)
+            raise
 
     def _take(self, item: _Step | _Export) -> None:
         if isinstance(item, _Export):
@@ -249,7 +231,7 @@ class Writer(Rows):
         transaction = self.transaction
         migrates = is_migration(item.statements)
         if transaction.steps[transaction.chosen : transaction.chosen + 1] != [item.statements]:
-            self.drop_fork()
+            self._drop_fork()
             if migrates:
                 self._commit()
             transaction.steps.append(item.statements)
@@ -261,11 +243,20 @@ class Writer(Rows):
         if migrates or self._is_commit_due:
             self._commit()
 
-    def drop_fork(self) -> None:
+    def adopt(self, fork: Fork) -> None:
+        """Within `use`, let a fork continue from the chosen steps, unless it is stale."""
+        self._take_queued()
+        if self.mismatch:
+            fork.abandon()
+        if not fork.is_stale and self._present_fork is not fork:
+            self._drop_fork()
+            self._present_fork = fork
+
+    def _drop_fork(self) -> None:
         """Undo all that is not chosen."""
-        if self.present_fork is not None:
-            self.present_fork.abandon()
-            self.present_fork = None
+        if self._present_fork is not None:
+            self._present_fork.abandon()
+            self._present_fork = None
             self.transaction.drop_unchosen()
 
     @property
@@ -279,7 +270,7 @@ class Writer(Rows):
         transaction = self.transaction
         if not transaction.chosen:
             return
-        fork = self.present_fork
+        fork = self._present_fork
         with nullcontext() if fork is None else fork.set_aside():
             transaction.hold(transaction.chosen)
             if self._has_receipts_to_forget:
@@ -296,18 +287,18 @@ class Writer(Rows):
         if self.mismatch:  # the log must keep the steps that the rows lack
             raise TaskRefusedError("the database differs from the leader's")
         if self.storage.missing_files():
-            self._replace_files()
+            with delaying_forks():
+                self.use(self._replace_files)
         self.storage.sync()
         if self.storage.missing_files():
             raise TaskRefusedError("the copy of the database was deleted too")
 
     def _replace_files(self) -> None:
-        with self.exclusive():
-            self.drop_fork()
-            self.commit()
-            self.storage.rescue()
-            self.storage.use_rescued()
-            self.transaction.is_torn = True
+        self._drop_fork()
+        self.commit()
+        self.storage.rescue()
+        self.storage.use_rescued()
+        self.transaction.is_torn = True
 
     @override
     def read[R](self, query: Callable[[], R]) -> R:
@@ -320,152 +311,12 @@ class Writer(Rows):
 
     @override
     def request_scan(self) -> None:
-        if self.present_fork is not None:
-            self.present_fork.wants_scan = True
+        if self._present_fork is not None:
+            self._present_fork.wants_scan = True
 
     @override
     def open_reader(self) -> sqlite3.Connection:
         return self.storage.open_reader()
-
-
-class _Fork(RowsFork):
-    """It has the connection from `run` to `end`, but lends it between two statements."""
-
-    def __init__(self, writer: Writer) -> None:
-        self.wants_scan = False
-        self._writer = writer
-        self._transaction = writer.transaction
-        self._recording: Recording | None = None
-        self._begins_series = True
-        self._is_migrating = False
-
-    @override
-    def abandon(self) -> None:
-        self.is_stale = True
-        recording = self._recording
-        if recording is not None:
-            recording.revoke()
-
-    @override
-    def prepare(self) -> None:
-        writer = self._writer
-        with writer.exclusive():
-            writer.catch_up()
-            if writer.mismatch:
-                self.is_stale = True
-            if not self.is_stale and writer.present_fork is not self:
-                writer.drop_fork()
-                writer.present_fork = self
-            self._begins_series = True
-            if not self.is_stale:
-                with self._own_steps():
-                    self._transaction.hold(len(self._transaction.steps))
-
-    @contextmanager
-    def _own_steps(self) -> Generator[None]:
-        """Surround SQL whose failure need only cost this fork."""
-        try:
-            yield
-        except MismatchError:  # if that step is chosen, it differs again, and then counts
-            self.abandon()
-        except MachineError:
-            if not self.is_stale:
-                raise
-            # The end of an abandoned thread has reached a callback of SQLite.
-            self._writer.storage.guard.failure = None
-            self._transaction.is_torn = True
-
-    def _new_recording(self, now: datetime) -> Recording:
-        self.wants_scan = False
-        self._recording = Recording(self._writer.storage.guard, now, randbits(63))
-        if self.is_stale:  # `abandon` may have missed it
-            self._recording.revoke()
-        return self._recording
-
-    @override
-    def run(self, command: Callable[[], bool], now: datetime) -> Written:
-        with self._writer.exclusive(), self._own_steps():
-            if not self.is_stale:
-                self._transaction.open_run(begins_series=self._begins_series)
-                self._begins_series = False
-                self._new_recording(now)
-        recording = self._recording
-        if recording is None:
-            return Written()
-        try:
-            with delaying_forks():
-                is_undone = recording.run(command)
-                recording.check(is_undone=is_undone)
-            if is_undone:
-                return Written()
-            return Written(recording.changes(), wants_scan=self.wants_scan)
-        except Exception as error:  # noqa: BLE001 - the caller sorts them out
-            return Written(error=error)
-
-    @override
-    def migrate(self, first: int, last: int, now: datetime, *, is_new: bool) -> Written:
-        writer = self._writer
-        with writer.exclusive():
-            writer.commit()
-            if self.is_stale:
-                return Written()
-            writer.storage.reconnect()
-            self._transaction.marks.clear()
-            self._transaction.is_torn = True
-            self._is_migrating = True
-            recording = self._new_recording(now)
-            try:
-                writer.storage.migrate_with(recording, first, last, is_new=is_new)
-            except ScriptError as error:
-                return Written(error=CommandError(str(error)))
-            except Exception as error:  # noqa: BLE001 - the caller sorts them out
-                return Written(error=error)
-            return Written(recording.changes())
-
-    @override
-    def used_bytes(self) -> int:
-        with self._writer.exclusive():
-            return 0 if self.is_stale else self._writer.storage.space().used
-
-    @override
-    def end(self, statements: bytes) -> None:
-        transaction = self._transaction
-        with self._writer.exclusive(), self._own_steps():
-            self._recording = None
-            was_migrating = self._is_migrating
-            self._is_migrating = False
-            if self.is_stale:
-                return
-            if not was_migrating:
-                transaction.end_run(statements)
-            elif statements:
-                transaction.steps.append(statements)
-                transaction.held = 1
-                transaction.is_torn = False
-            else:
-                transaction.hold(0)
-
-    @contextmanager
-    def set_aside(self) -> Generator[None]:
-        """Let a block undo the running command, and then restore that."""
-        recording = self._recording
-        transaction = self._transaction
-        if recording is not None and transaction.is_lost:
-            self.abandon()
-        if recording is None or self.is_stale:
-            yield
-            return
-        is_restoring = False
-        try:
-            with recording.suspended():
-                yield
-                is_restoring = True
-                transaction.open_run(begins_series=True)
-        except MismatchError, sqlite3.Error:
-            if not is_restoring:
-                raise
-            transaction.is_torn = True
-            self.abandon()
 
 
 def _stopped_by(error: BaseException) -> MachineError:

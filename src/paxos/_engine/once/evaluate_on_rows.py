@@ -1,6 +1,7 @@
 """The job that runs commands or a migration on the leader's database."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import override
 
 from msgspec.structs import replace
@@ -35,10 +36,11 @@ class EvaluateOnRows(Evaluate):
 
     @override
     def perform(self, must_stop: Callable[[], bool]) -> None:
-        self._rows.prepare()
+        self._rows.run_series(partial(self._run_tasks, must_stop))
         self.is_fork_lost = self._rows.is_stale
-        # No command is to blame for the time that the database has needed to catch up.
-        if not self.is_fork_lost and not must_stop():
+
+    def _run_tasks(self, must_stop: Callable[[], bool]) -> None:
+        if not must_stop():  # no command is to blame for the time that the database has needed
             super().perform(must_stop)
 
     @override

@@ -36,8 +36,8 @@ class RowsFork(ABC):
     """Whether its steps were undone. Then it runs nothing more."""
 
     @abstractmethod
-    def prepare(self) -> None:
-        """Run the chosen steps that are queued. Call this before each series of commands."""
+    def run_series(self, series: Callable[[], None]) -> None:
+        """Run the chosen steps that are queued. Unless stale, then let a function run commands."""
 
     @abstractmethod
     def run(self, command: Callable[[], bool], now: datetime) -> Written:
