@@ -102,8 +102,9 @@ def test_an_abandoned_command_cannot_disturb_the_next_one(pair, pool, use):
     assert pair.do(next_one) == [(1,), (2,), (3,)]
 
 
+@pytest.mark.parametrize("has_progress_handler", [True, False])
 @pytest.mark.parametrize("verb", ["", "insert into t"])
-def test_revoking_interrupts_a_statement_and_no_later_one(pair, pool, verb):
+def test_revoking_interrupts_a_statement_and_no_later_one(pair, pool, verb, has_progress_handler):
     def command(db):
         _unfinished = db.execute("select * from notes('a')")
         db.create_function("started", 1, lambda _: started.set())
@@ -111,6 +112,8 @@ def test_revoking_interrupts_a_statement_and_no_later_one(pair, pool, verb):
             db.execute(f"{verb} {NUMBERS} select max(i) from n where i > 1 or started(i)")
 
     started = Event()
+    if not has_progress_handler:  # as within a step that reads a whole table
+        pair.leader.guard.connection.set_progress_handler(None, 0)
     recording, future = start_recording(pair.leader, pool, command)
     started.wait(TIMEOUT)
     recording.revoke()
@@ -188,6 +191,16 @@ def test_a_suspended_command_goes_on_unaware(pair):
         return history, cursor.fetchall()
 
     assert pair.do(command) == ((4, 2, 7), [(1,), (2,), (3,)])
+
+
+def test_a_suspended_command_sees_nothing_of_the_statements_in_between(pair):
+    def command(db):
+        guard = pair.leader.guard
+        with guard.lock, pair.leader.recording.suspended():
+            guard.control("savepoint s", "insert into t values (4), (5)", "rollback to s")
+        return db.execute("select last_insert_rowid(), changes()").fetchone()
+
+    assert pair.do(command) == (0, 1)
 
 
 def test_a_commit_during_a_suspension_has_nothing_of_the_command(pair):

@@ -2,12 +2,15 @@
 
 # ruff: noqa: S608 - the tests build their own SQL
 
+import inspect
 import sqlite3
+import sys
 import time
 from collections import defaultdict
 from contextlib import closing, suppress
 from decimal import Decimal
 from enum import IntEnum, StrEnum
+from functools import partial
 from itertools import count
 from types import SimpleNamespace
 
@@ -16,8 +19,10 @@ import pytest
 from paxos import MisuseError
 from paxos.sqlite import _guard, _recording
 from paxos.sqlite._changes import decode
+from paxos.sqlite._classic_guard import ClassicGuard
 from paxos.sqlite._connection_state import can_probe_keys
 from paxos.sqlite._constraints import violation_in
+from paxos.sqlite._files import connect
 from paxos.sqlite._scripts import ScriptError
 from paxos.state_machine import MachineError
 from sqlite.recorder import Pair
@@ -545,23 +550,31 @@ def test_a_full_disk_stops_the_node(pair, monkeypatch):
 
 
 def test_a_function_that_runs_out_of_stack_leaves_no_unexplained_failure(pair):
-    def command(db):
+    def insert_with(frames, db):
         db.create_function("f", 0, lambda: 1)
+        limit = sys.getrecursionlimit()
+        sys.setrecursionlimit(len(inspect.stack(0)) + frames)
+        try:
+            with suppress(sqlite3.Error, RecursionError):
+                db.execute("insert into t values (f())")
+        finally:
+            sys.setrecursionlimit(limit)
 
-        def descend():
-            with suppress(RecursionError):
-                descend()
-                return
-            with suppress(sqlite3.Error):  # it is tried at each depth until it fits
-                db.execute("insert or ignore into t values (f())")
-                return
-            raise RecursionError
+    for frames in range(40, 3, -1):
+        pair.run("delete from t")
+        with suppress(MisuseError, RecursionError, sqlite3.Error):
+            pair.do(partial(insert_with, frames))
+    assert pair.leader.guard.failure is None
 
-        descend()
 
-    with suppress(MisuseError, RecursionError):
-        pair.do(command)
-    pair.run("insert into t values (2)")
+def test_the_triggers_of_an_old_log_do_not_affect_a_failed_statement(pair):
+    leader = pair.leader
+    leader.guard.close()
+    leader.guard = ClassicGuard(connect(leader.path, "rw"), leader.path, leader.context)
+    leader.guard.control("pragma foreign_keys = on")
+    leader.guard.watch_counters()
+    pair.do(hidden("insert or ignore into parent(id) values (1), ('text')"))
+    assert leader.rows("select name from sqlite_temp_master where type = 'trigger'") == []
 
 
 STALE = """
@@ -578,6 +591,16 @@ def test_a_stale_index_costs_one_command(pair, order):
         pair.do(hidden(f"select 1 as kind, body from words('tea') order by {order}"))
     assert pair.leader.file_checks
     pair.run("insert into words(words) values ('rebuild')")
+    pair.leader.commit()
+
+
+def test_an_index_that_looks_like_a_damaged_file_leaves_the_database_writable(pair):
+    pair.migrate(STALE)
+    pair.run("insert into words(words, rowid, body) values ('delete', 1, 'milk')")
+    pair.leader.commit()
+    with pytest.raises(MisuseError, match="'rebuild'"):
+        pair.do(hidden("select 'note' as kind, rowid from words('tea') order by kind, rank"))
+    pair.run("insert into t values (1)")
     pair.leader.commit()
 
 
