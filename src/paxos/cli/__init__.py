@@ -94,10 +94,16 @@ def _start_quickly(options: argparse.Namespace) -> None:
     # The garbage collector would scan the modules, both during their import and at the exit.
     gc.set_threshold(_OBJECTS_PER_COLLECTION)
     atexit.register(gc.freeze)
-    # Not for a command that forks, or that runs a user's code, which may rely on eager imports.
-    if options.command == "objects":
+    if _may_import_lazily(options):
         sys.set_lazy_imports_filter(_is_own_module)
         sys.set_lazy_imports("all")
+
+
+def _may_import_lazily(options: argparse.Namespace) -> bool:
+    """Whether the command neither forks, nor runs a user's class, as a rescue of data may."""
+    if options.command == "backup":
+        return not options.data_dir
+    return options.command in {"objects", "restore", "status"}
 
 
 def _is_own_module(importer: str | None, _name: str, _from_list: object) -> bool:
