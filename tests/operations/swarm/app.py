@@ -41,6 +41,7 @@ class Environment:
 
 
 ENVIRONMENT = ContextVar("ENVIRONMENT")
+BREAK = ContextVar("BREAK")
 
 
 def surcharge(number):
@@ -87,6 +88,12 @@ def run_statements(database, statements):
         except Exception as error:  # noqa: BLE001 - a careless application
             results.append(type(error).__name__)
     return results
+
+
+def pause():
+    """A command calls this between two statements. On a slow host, its node goes on meanwhile."""
+    if take_break := BREAK.get(None):
+        take_break()
 
 
 def compute(seconds):

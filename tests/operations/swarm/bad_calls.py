@@ -23,8 +23,8 @@ REFUSED_SQL = (
 FAILING_MIGRATIONS = (
     ("failing_migration", "CHECK"),
     ("orphans", "would fail"),
-    ("random_status", "random()"),
 )
+CLASSIC_FAILING_MIGRATIONS = (*FAILING_MIGRATIONS, ("random_status", "random()"))
 
 
 @action("!once objects !v2_active")
@@ -79,7 +79,8 @@ async def migrate_over_duplicate(operator):
 @action("sqlite objects !v2", weight=3)
 async def run_failing_migration(operator):
     """Its last statement fails, which undoes the others. The corrected script then succeeds."""
-    edit, cause = operator.rng.choice(FAILING_MIGRATIONS)
+    failing = FAILING_MIGRATIONS if "once" in operator.release else CLASSIC_FAILING_MIGRATIONS
+    edit, cause = operator.rng.choice(failing)
     await operator.clients.order("basic")
     await operator.deploy(operator.release | {"v2", edit})
     assert not await _activate(operator, cause), f"missed refusal: {edit} is activated"
@@ -162,14 +163,14 @@ async def forget_to_activate(operator):
     await operator.until_logged("run `paxos activate 2`")
 
 
-@action("sqlite objects")
+@action("!once sqlite objects")
 async def use_refused_sql(operator):
     statement, reason = operator.rng.choice(REFUSED_SQL)
     error = await error_of(operator.clients.call(operator.clients.shop.run_sql.call(statement)))
     assert reason in str(error), f"missed refusal: {statement} gives {error!r}"
 
 
-@action("sqlite idioms !v2")
+@action("!once sqlite idioms !v2")
 async def add_refused_default(operator):
     await operator.deploy(operator.release | {"v2", "random_default"})
     async with operator.admin() as client:

@@ -5,6 +5,7 @@ from unittest.mock import patch
 from weakref import WeakKeyDictionary
 
 from paxos.sqlite._guard import Guard
+from paxos.sqlite._storage import RECORDS_FORMAT
 from paxos.state_machine._disk.storage import STORAGE_DIR
 
 _execute = Guard.execute
@@ -16,6 +17,7 @@ class Commit(NamedTuple):
     last_receipt: int | None
     events: int
     definitions: int
+    format: int
 
 
 _SELECT_COMMIT = """
@@ -23,7 +25,8 @@ _SELECT_COMMIT = """
         (select count(*) from _paxos_migrations),
         (select max(commands) from _paxos_receipts),
         (select count(*) from events),
-        (select count(*) from sqlite_master where name not glob 'sqlite_*')
+        (select count(*) from sqlite_master where name not glob 'sqlite_*'),
+        format
     from _paxos
 """
 
@@ -36,9 +39,17 @@ def _problem_between(old, new):
     return "changes without their count" if has_changed and new.migrations == old.migrations else ""
 
 
+def _problem_among(commits, cluster, new):
+    """With records, the number of steps determines the rows, on any node and at any time."""
+    first = commits.setdefault((cluster, new.commands), new)
+    is_same = (first.events, first.migrations) == (new.events, new.migrations)
+    return "" if is_same else f"{new}, but another commit was {first}"
+
+
 def checking_commits(site):
     """Check each commit of a node, and let `crash_before_sync` also strike right after it."""
     latest = WeakKeyDictionary()
+    by_steps = {}
 
     def execute(guard, sql, parameters=()):
         rows = _execute(guard, sql, parameters)
@@ -48,7 +59,11 @@ def checking_commits(site):
         node = next((it for it in site.nodes if it.path / STORAGE_DIR == guard._path.parent), None)
         if node and _is_shop(guard):
             commit = Commit(*_execute(guard, _SELECT_COMMIT)[0])
-            if problem := _problem_between(latest.get(guard, commit), commit):
+            if commit.format != RECORDS_FORMAT:
+                problem = _problem_between(latest.get(guard, commit), commit)
+            else:
+                problem = _problem_among(by_steps, node.settings.name, commit)
+            if problem:
                 site.report(AssertionError(f"wrong replica: {node} commits {problem}"))
             latest[guard] = commit
             site.disks.before_sync()

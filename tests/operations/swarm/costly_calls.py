@@ -16,6 +16,7 @@ from operations.swarm.stalls import Stalls
 from paxos.runtime._driver.interrupts import QueryTimeout
 from paxos.runtime._monitors import slow_queries
 from paxos.sqlite._classic_guard import ClassicGuard
+from paxos.sqlite._readers import Readers
 from paxos.state_machine._typed import containers, item_index, undo
 from paxos.testing._virtual_network import current_host
 
@@ -89,13 +90,20 @@ async def _write_soon(operator):
 async def ask_endless_sql(operator):
     """SQLite is interrupted, in real time, while the latest orders may be uncommitted."""
     run_limited = ClassicGuard.run_limited
+    read = Readers.read
 
     def run_briefly(guard, role, method, _seconds):
         return run_limited(guard, role, method, 0.002)
 
+    def read_briefly(readers, query, _seconds):
+        return read(readers, query, 0.002)
+
     clients = operator.clients
     await clients.order("basic")
-    with patch.object(ClassicGuard, "run_limited", run_briefly):
+    with (
+        patch.object(ClassicGuard, "run_limited", run_briefly),
+        patch.object(Readers, "read", read_briefly),
+    ):
         error = await error_of(clients.ask(clients.shop.count_to.call(2_000_000)))
     assert "took more than" in str(error), f"missed refusal: endless SQL gives {error!r}"
 

@@ -65,7 +65,7 @@ async def check_refused_start(operator, release, reason):
     operator.start(node)
 
 
-@action("sqlite", weight=1.5)
+@action("!once sqlite", weight=1.5)
 async def edit_migration(operator):
     await check_refused_start(operator, operator.release | {"edited_migration"}, "was edited")
 

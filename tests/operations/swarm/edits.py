@@ -102,7 +102,7 @@ async def _roll_back(operator, old, new):
     await _check_price(operator)
 
 
-@action("natural", weight=2)
+@action("natural !sqlite", weight=2)
 async def start_unsafe_edit(operator):
     edit, reason = operator.rng.choice(UNSAFE_EDITS)
     await operator.clients.order("basic")

@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 FEATURES = {
     # The application: see `shop.template`.
-    "once": 0.45,
+    "once": 0.65,
     "keeps_changes": 0.3,
     "sqlite": 0.55,
     "timers": 0.5,
@@ -28,6 +28,7 @@ FEATURES = {
     "idioms": 0.3,
     "bare_rebuild": 0.3,
     "search": 0.7,
+    "orm": 0.4,
     # The cluster.
     "old_data": 0.3,
     "previous_release": 0.6,  # otherwise, the cluster begins with an older one
@@ -44,6 +45,7 @@ FEATURES = {
     # The hosts.
     "slow_disks": 0.4,
     "slow_code": 0.5,
+    "slow_rows": 0.5,
     "clock_skew": 0.3,
     "returns_memory": 0.7,
     "kills": 0.7,
@@ -65,11 +67,14 @@ FEATURES = {
     "small_headroom": 0.25,
     "small_ticks": 0.3,
     "small_leaves": 0.5,
+    "short_queue": 0.2,
 }
 """The share of the seeds that have each feature."""
 
-CLASSIC_ONLY = ("sqlite", "atomic", "unmarked", "tries_deploys")
-ONCE_ONLY = frozenset({"keeps_changes", "was_flagged", "slow_code", "small_leaves"})
+CLASSIC_ONLY = ("atomic", "unmarked", "tries_deploys")
+ONCE_ONLY = frozenset(
+    {"keeps_changes", "was_flagged", "slow_code", "slow_rows", "small_leaves", "orm"}
+)
 
 CONFLICTS = {
     **{feature: {"once"} for feature in CLASSIC_ONLY},
@@ -87,7 +92,12 @@ THRESHOLDS = {
         "_engine.divergence.sampler.SMALL_BYTES": 1,
         "state_machine._replica.snapshots.MAX_COMPARED": 2,
     },
-    "small_commits": {"state_machine._disk.receipts.COMMIT_BYTES": 2000},
+    "small_commits": {
+        "state_machine._disk.receipts.COMMIT_BYTES": 2000,
+        "sqlite._writer.COMMIT_BYTES": 2000,
+        "sqlite._writer.COMMIT_MARKS": 3,
+    },
+    "short_queue": {"_engine.once.rows_upkeep.MAX_QUEUED_BYTES": 1000},
     "frequent_samples": {
         "_engine.divergence.sampler.MIN_STRIDE": 8,
         "_engine.divergence.sampler.BYTES_PER_SLOT": 1000,

@@ -67,10 +67,16 @@ async def depose_during_large_command(operator):
         tasks.create_task(clients.call(clients.shop.stock_up.call(b"x", LARGE_BYTES)))
         await _depose(operator, leader, 0.002, 0.004, 0.01, 0.2)
     await operator.check_replicas()
-    sizes = list(map(len, operator.members[0].shop.stock))
+    sizes = _sizes_of_stock(operator.members[0].shop)
     assert sizes == [LARGE_BYTES], f"wrong replica: a large command has stored {sizes}"
     await clients.call(clients.shop.sell_out.call())
     await operator.until_saved()
+
+
+def _sizes_of_stock(shop):
+    if hasattr(shop, "stock"):
+        return list(map(len, shop.stock))
+    return [size for (size,) in shop.db.execute("select length(items) from stock")]
 
 
 @action("once", weight=4)

@@ -64,7 +64,20 @@ def state_of(machine):
     return State(events, jobs, timers, alarms, tables, sales)
 
 
+def _sales_in_rows(shop):
+    confirmations = shop.confirmations()
+    rows = shop.db.execute("select number, followed, coupon from receipts order by id").fetchall()
+    tags = [{"paid", "followed"} if is_followed else {"paid"} for _, is_followed, _ in rows]
+    sold = {number for number, _, _ in rows}
+    recent = [it.key for it in confirmations[-3:]]
+    restores = shop.db.execute("select * from restores").fetchall()
+    redeemed = Counter(coupon for _, _, coupon in rows if coupon) if shop.has_coupons() else None
+    return Sales(confirmations, tags, sold, recent, restores, redeemed)
+
+
 def _sales_of(shop):
+    if hasattr(shop, "migrations"):
+        return _sales_in_rows(shop)
     tags = [receipt.tags for receipt in shop.receipts.values()]
     redeemed = getattr(shop, "redeemed", None)
     return Sales(shop.confirmations(), tags, shop.sold, list(shop.recent), shop.restores, redeemed)

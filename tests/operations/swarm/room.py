@@ -17,8 +17,9 @@ _headroom_with = SnapshotSchedule.headroom_with
 
 
 def _database_bytes(schedule):
+    """With records, a node measures its last commit, and measures again after the next."""
     upkeep = schedule._taking.storage
-    return upkeep.receipts.storage.space().used if upkeep and upkeep.is_active else 0
+    return upkeep.receipts.space().used if upkeep and upkeep.is_active else 0
 
 
 def _most_disk_room(free, usage, database):

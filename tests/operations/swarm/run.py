@@ -53,6 +53,7 @@ from operations.swarm.upgrades import older_library_simulated, remove_flag, upgr
 from paxos.objects._machine.state import ObjectState
 from paxos.proof.rules.breakage import UNBROKEN
 from paxos.runtime._recovery import recover
+from paxos.sqlite import _fork, _writer
 
 ACTIONS_PER_SEED = (1, 1, 2, 2, 3)
 MAX_SECONDS = 1000
@@ -92,6 +93,8 @@ def run_seed(seed, switches=None, actions=None):
         patch("paxos.runtime._config.cluster_file.MAX_ENTRY_BYTES", ENTRY_BYTES),
         patch.object(ObjectState, "max_removed", 2) if "small_ticks" in switches else nullcontext(),
         patch.object(os, "urandom", Random(f"{seed} uuid").randbytes),
+        patch.object(_fork, "randbits", Random(f"{seed} SQL").getrandbits),
+        patch.object(_writer, "Thread", threads.ImmediateThread),
         patch.object(asyncio, "to_thread", threads.to_thread),
         patch.object(asyncio, "run_coroutine_threadsafe", threads.run_coroutine_threadsafe),
         patch.object(recover, "collisions_of", lambda _: ()),  # it is slow, and only warns

@@ -144,7 +144,7 @@ class ShopSite(Site):
         self.expected_errors = []
         self.acknowledgment = None
         self.first_runs = {}
-        self.code = CodeJobs(rng, is_slow="slow_code" in switches)
+        self.code = CodeJobs(rng, switches)
         self.object_bytes = 1 << 30
         self._switches = switches
         self._timing = Timing(HEARTBEAT, ELECTION_TIMEOUT, seed=rng.getrandbits(32))

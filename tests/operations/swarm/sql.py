@@ -43,13 +43,18 @@ STATEMENTS = (
 )
 """Each # stands for a small random number."""
 
-REFUSED = (
+REFUSED_IF_CLASSIC = (
     "select random()",
     "select randomblob(8)",
     "select datetime('2030-01-01', 'LocalTime')",
     "select strftime('%s', '2030-01-01', 'utc')",
-    "select total_changes()",
     "select sqlite_version()",
+    "create virtual table x_search using fts5(text)",
+    "create table x_dice(a default (random())); insert into x_dice default values",
+)
+
+REFUSED = (
+    "select total_changes()",
     "select * from _paxos",
     "delete from _paxos_receipts",
     "commit",
@@ -60,13 +65,11 @@ REFUSED = (
     "analyze",
     "pragma page_count",
     "pragma foreign_keys = off",
-    "create virtual table x_search using fts5(text)",
     "create table x_hidden(rowid, oid, _rowid_)",
     "create table x_flags(flag text default true)",
     "alter table x_uses add column oid",
     "insert into x_uses(rowid) values (9223372036854775807)",
     "update x_uses set rowid = 9223372036854775807 where count = -1",
-    "create table x_dice(a default (random())); insert into x_dice default values",
     "update sqlite_sequence set seq = 9223372036854775807; insert into x_parts default values",
 )
 
@@ -82,8 +85,9 @@ async def run_random_sql(operator):
         await _run(operator, SCHEMA, "returns")
     for _ in range(2):
         await _run(operator, _draw_statements(operator), operator.rng.choice(ENDINGS))
-    if "objects" in operator.situation:
-        scripts = operator.rng.sample(REFUSED, 4)
+    if operator.situation & {"objects", "once"}:
+        refused = REFUSED if "once" in operator.release else REFUSED + REFUSED_IF_CLASSIC
+        scripts = operator.rng.sample(refused, 4)
         await asyncio.gather(*(_check_refused(clients, script) for script in scripts))
     await clients.call_with_ending(clients.shop.run_batch.call([CHANGE], "crashes"), "crashes")
     error = await error_of(clients.ask(clients.shop.select.call(CHANGE)))
@@ -95,7 +99,7 @@ def _draw_statements(operator):
     rng = operator.rng
     templates = rng.choices(STATEMENTS, k=5)
     statements = [re.sub("#", lambda _: str(rng.randrange(5)), template) for template in templates]
-    if "objects" in operator.situation:
+    if operator.situation & {"objects", "once"}:
         for control in rng.sample(["savepoint a", "savepoint a", "rollback to a", "release a"], 3):
             statements.insert(rng.randrange(len(statements)), control)
     return statements
@@ -139,7 +143,7 @@ async def _check_refused(clients, script):
     assert isinstance(error, CommandError), f"missed refusal: {script} gives {error!r}"
 
 
-@action("sqlite search")
+@action("sqlite search !once")
 async def change_layout_of_index(operator):
     """One node's full-text indexes get another layout, as with another release of SQLite."""
     await operator.clients.order("basic")

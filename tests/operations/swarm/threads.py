@@ -28,6 +28,51 @@ class _Thread(threading.Thread):
         self.requests.put(None)
 
 
+class ImmediateThread:
+    """Has ended by the time that it has started."""
+
+    def __init__(self, target, **_options):
+        self.start = target
+
+    def join(self, _timeout):
+        pass
+
+    def is_alive(self):
+        return False
+
+
+class PausingThread(threading.Thread):
+    """Runs only while the event loop waits in `resume`."""
+
+    def __init__(self, call):
+        super().__init__(daemon=True)
+        self._call = call
+        self._variables = copy_context()
+        self._loop = asyncio.get_running_loop()
+        self._resumptions = SimpleQueue()
+        self._pauses = SimpleQueue()
+        self.start()
+
+    def run(self):
+        asyncio._set_running_loop(self._loop)  # a simulated crash can strike in a commit
+        self._resumptions.get()
+        try:
+            self._variables.run(self._call)
+        finally:
+            self._pauses.put(None)
+
+    def pause(self, seconds):
+        """Call this on the thread."""
+        self._pauses.put(seconds)
+        if error := self._resumptions.get():
+            raise error
+
+    def resume(self, error=None):
+        """Return the length of its next pause, or None if it has ended."""
+        self._resumptions.put(error)
+        return self._pauses.get()
+
+
 @contextmanager
 def _errors_to(future):
     try:

@@ -178,6 +178,10 @@ async def _cross_beside_wrong_node(operator, release):
         for node in operator.members:
             node.release = release
         wrong.may_refuse = True
+        if "short_log" in operator.switches:
+            # A member that lags behind a leader's log must take its snapshot, sealed or not.
+            operator.start(*operator.others(wrong))
+            await operator.check_replicas(operator.others(wrong))
         operator.start(*operator.members)
         await operator.clients.order()
         await operator.check_replicas(operator.others(wrong))

@@ -1,7 +1,8 @@
 """A node that a quorum has outvoted never serves, spreads its state or gets backed up."""
 
 import asyncio
-from contextlib import suppress
+import sqlite3
+from contextlib import closing, suppress
 
 from operations.swarm import messages
 from operations.swarm.backups import merge_directories, take_backup, take_snapshots
@@ -9,6 +10,10 @@ from operations.swarm.faults import ORDERS_TO_TRIM, add_member, join, start_new_
 from operations.swarm.features import action
 from operations.swarm.operator import COMPARISON_SECONDS, VERDICT_SECONDS
 from paxos.runtime import RefusedError
+from paxos.sqlite._files import current_in
+from paxos.state_machine._disk.storage import STORAGE_DIR
+
+FOREIGN_ID = 1_000_000
 
 SCAN_SECONDS = 120
 """With `frequent_scans`, a node reads only 2,000 bytes per second."""
@@ -154,6 +159,40 @@ async def back_up_beside_wrong_node(operator, wrong):
 async def _lead_if_allowed(operator, wrong):
     if "stop_serving" not in operator.switches:
         await operator.make_leader(wrong)
+
+
+@action("once sqlite peers !message_network", weight=4)
+async def edit_database(operator):
+    """Another program adds a row on one node, whose next insert therefore gets another rowid."""
+    await operator.clients.order("basic")
+    await operator.check_replicas()
+    wrong = await operator.follower()
+    await operator.end(wrong, way="stops")
+    with closing(sqlite3.connect(current_in(wrong.path / STORAGE_DIR))) as plain, plain:
+        plain.execute("insert into events(id, kind) values (?, 'foreign')", [FOREIGN_ID])
+    await operator.clients.order("basic")
+    async with operator.expecting_alarms():
+        with operator.expecting("differs from the leader's"):
+            operator.start(wrong)
+            await operator.until(lambda: operator.has_caught_up(wrong), f"{wrong} has caught up")
+            await asyncio.sleep(1)
+            await _check_stopped_by_mismatch(operator, wrong)
+            await operator.repair(wrong, operator.rng.choice(operator.others(wrong)))
+
+
+async def _check_stopped_by_mismatch(operator, wrong):
+    with closing(sqlite3.connect(current_in(wrong.path / STORAGE_DIR))) as plain:
+        ((last_id,),) = plain.execute("select max(id) from events")
+    if last_id < FOREIGN_ID:  # it has fetched a snapshot
+        return
+    assert last_id == FOREIGN_ID, "wrong replica: it goes on after a statement has differed"
+    assert not wrong.is_ready, "wrong replica serves: a statement has differed"
+    assert wrong.has_logged("paxos repair"), "no remedy: a statement has differed"
+    absent = operator.rng.choice(operator.others(wrong))
+    await operator.end(absent)
+    await operator.clients.order("basic")  # which needs its vote
+    operator.start(absent)
+    await operator.check_replicas(operator.others(wrong))
 
 
 @action("peers", weight=0.5)
