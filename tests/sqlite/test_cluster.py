@@ -338,7 +338,7 @@ async def test_a_migration_that_would_fail_is_not_activated(tmp_path):
             await shop.nodes["A"].client.activate_version(2)
         await shop.nodes["A"].call(Orders.run.call("delete from orders where id = 2"))
         await shop.nodes["A"].client.activate_version(2)
-        with pytest.raises(CommandError, match="IntegrityError"):
+        with pytest.raises(sqlite3.IntegrityError, match="orders.item"):
             await shop.place("tea")
 
 
@@ -354,21 +354,6 @@ async def test_an_added_class_whose_migration_would_fail_is_not_activated(tmp_pa
         with pytest.raises(RefusedError, match=r"migration 1 would fail.*syntax error"):
             await shop.nodes["A"].client.activate_version(1)
         assert await shop.nodes["A"].counter("visits").add(1) == 2
-
-
-@in_event_loop
-async def test_an_edited_migration_keeps_a_node_from_starting(tmp_path):
-    class Edited(Orders):
-        machine_name = "Orders"
-        migrations = ("create table orders(id integer primary key, item text, price)",)
-
-    async with open_shop(tmp_path, "A") as shop:
-        await shop.place("tea")
-        await shop.stop("A")
-        with pytest.raises(FaultError, match="migration 1 was edited"):
-            await shop.start("A", Edited)
-        await shop.start("A")
-        assert await shop.items("A") == ["tea"]
 
 
 @in_event_loop

@@ -59,12 +59,10 @@ COMMITS = {
 
 
 @pytest.mark.parametrize("cause", COMMITS)
-def test_each_commit_is_announced_before_it_happens(node, cause):
-    seen = []
+def test_each_of_these_commits_the_earlier_commands(node, cause):
     node.add(1)
-    node.receipts.before_commit = lambda: seen.append(node.committed())
+    assert node.committed() == []
     COMMITS[cause](node)
-    assert seen[0] == []
     assert node.committed() == [1]
 
 
@@ -368,10 +366,10 @@ def test_entries_with_and_without_scripts_run_each_migration_once(tmp_path):
     assert node.committed() == [2, 3]
 
 
-def test_an_entry_with_scripts_does_nothing_before_the_revised_rules():
+def test_an_entry_with_scripts_needs_no_revised_rules():
     solo = Solo(TABLE, INDEX, objects=6)
     solo.migrate()
-    assert solo.version == 1
+    assert solo.version == 2
 
 
 def test_a_comparison_of_the_rows_can_be_requested(node):

@@ -27,7 +27,7 @@ from paxos.state_machine import (
     encode_description,
     encode_request,
 )
-from paxos.state_machine._classes.application import command_table_of
+from paxos.state_machine._classes.methods import as_classic
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.storage import Place
 from paxos.state_machine._typed.versions import version_of
@@ -36,15 +36,14 @@ from sqlite.shop import Orders, runs
 FIXTURES = Path(__file__).parent / "fixtures"
 
 CALLS = [
-    Orders.place.call("tea"),
-    Orders.place.call("refused"),
-    Orders.place.call("bug"),
-    Orders.remind.call("later", 60),
+    as_classic(Orders.place.call, "tea"),
+    as_classic(Orders.place.call, "refused"),
+    as_classic(Orders.place.call, "bug"),
+    as_classic(Orders.remind.call, "later", 60),
 ]
-OLD_CALLS = [command_table_of(Orders()).by_position(call.payload) for call in CALLS]
 LOG = [
     Commands((encode_request(ActivateVersion(version_of(6, 1), 0)),)),
-    *[Commands((encode_request(ClientRequest(None, 0, 0, old)),)) for old in OLD_CALLS],
+    *[Commands((encode_request(ClientRequest(None, 0, 0, call.payload)),)) for call in CALLS],
 ]
 
 
@@ -250,7 +249,7 @@ def test_a_sync_does_not_disturb_an_open_transaction(tmp_path):
     assert replica.machine.own.items() == ["tea", "refused"]
 
 
-def test_a_trial_of_migrations_waits_for_a_slow_restart_of_the_wal(tmp_path, monkeypatch):
+def test_a_transaction_waits_for_a_slow_restart_of_the_wal(tmp_path, monkeypatch):
     @contextmanager
     def finishing_first(connection):
         """A lock that is acquired only after the other thread's commit."""

@@ -11,14 +11,14 @@ from typing import Protocol, override
 from paxos._forks import delaying_forks
 from paxos.sqlite._recording import MismatchError, Recording
 from paxos.sqlite._scripts import ScriptError
-from paxos.sqlite._transaction import Files, Transaction
+from paxos.sqlite._transaction import Files, OpenSteps
 from paxos.state_machine._disk.rows import RowsFork, Written
 from paxos.state_machine._errors import CommandError, MachineError
 
 
 class _Writer(Protocol):
     storage: Files
-    transaction: Transaction
+    transaction: OpenSteps
 
     def use[R](self, function: Callable[..., R], *arguments: object) -> R: ...
     def adopt(self, fork: Fork) -> None: ...

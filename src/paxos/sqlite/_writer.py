@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, override
 from paxos._forks import delaying_forks
 from paxos.sqlite._fork import Fork
 from paxos.sqlite._recording import MismatchError, is_migration
-from paxos.sqlite._transaction import Files, Transaction
+from paxos.sqlite._transaction import Files, OpenSteps
 from paxos.state_machine._disk.rows import Rows, RowsFork
 from paxos.state_machine._disk.storage import Progress
 from paxos.state_machine._errors import MachineError
@@ -47,7 +47,7 @@ class Writer(Rows):
     def __init__(self, storage: Files, progress: Progress) -> None:
         """The storage has committed this progress."""
         self.storage = storage
-        self.transaction = Transaction(storage)
+        self.transaction = OpenSteps(storage)
         self.space = storage.space()
         self._present_fork: Fork | None = None
         """The owner of the steps that are not chosen."""
@@ -304,6 +304,10 @@ class Writer(Rows):
     def read[R](self, query: Callable[[], R]) -> R:
         self._require_match()
         return self.storage.read_committed(query)
+
+    @override
+    def one_read_transaction(self) -> AbstractContextManager[None]:
+        return self.storage.one_read_transaction()
 
     @override
     def savepoint(self) -> AbstractContextManager[None]:

@@ -6,7 +6,7 @@ one never blocks the event loop. So the rows are *behind* their replica until `c
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager
 from datetime import datetime
 from typing import Any, NamedTuple
 from zlib import crc32
@@ -131,9 +131,9 @@ class Rows(ABC):
     def read[R](self, query: Callable[[], R]) -> R:
         """Run a query on the last commit."""
 
+    @abstractmethod
     def one_read_transaction(self) -> AbstractContextManager[None]:
         """Let this thread's calls of `read` in the block see the same commit, which is faster."""
-        return nullcontext()
 
     # For the running command or query.
 
