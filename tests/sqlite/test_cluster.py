@@ -338,7 +338,7 @@ async def test_a_migration_that_would_fail_is_not_activated(tmp_path):
             await shop.nodes["A"].client.activate_version(2)
         await shop.nodes["A"].call(Orders.run.call("delete from orders where id = 2"))
         await shop.nodes["A"].client.activate_version(2)
-        with pytest.raises(sqlite3.IntegrityError, match="orders.item"):
+        with pytest.raises(sqlite3.IntegrityError, match="UNIQUE"):
             await shop.place("tea")
 
 
