@@ -21,6 +21,7 @@ from paxos.runtime._try_deploy.trial import try_deploy
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import ActivateVersion, MachineError, command, encode_request, query
 from paxos.state_machine._calls.sessions import Migrate
+from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from runtime.event_loop import in_event_loop, in_real_time, until
 from sqlite.shop import open_shop
 
@@ -308,3 +309,31 @@ async def test_a_trial_warns_only_of_calls_that_records_cannot_carry(tmp_path, c
     trial = try_deploy(tmp_path / "A", with_objects(machine))
     assert not trial.failed_migration
     assert sum("can make commands fail" in note for note in trial.notes) == warnings
+
+
+@pytest.mark.parametrize("script", [f"insert into t values (1); {UNIQUE}", ENDLESS])
+@in_real_time
+async def test_a_new_cluster_recovers_once_its_script_is_corrected(tmp_path, script):
+    async with open_shop(tmp_path, "A", tables(TABLE, script)) as shop:
+        await shop.nodes["A"].dict[str, int]("prices").set("tea", 3)
+        with pytest.raises((RefusedError, UnknownOutcomeError), match=r"UNIQUE|no answer in time"):
+            await run(shop, "", timeout=0.5)
+        await redeploy(shop, tables(TABLE, COLUMN))
+        await run(shop, "")
+        assert await rows(shop) == "[(1, 2)]"
+
+
+@pytest.mark.long
+def test_a_timeout_ends_a_migration_in_virtual_time():
+    async def activate_endless():
+        async with AsyncLocalCluster(tables(TABLE), seed=1) as cluster:
+            await cluster.call(Tables.run.call(""))
+            await cluster.stop(*"ABC")
+            await cluster.start(*"ABC", machine=tables(TABLE, ENDLESS))
+            await cluster.advance(2)
+            with pytest.raises(RefusedError, match="was undone"):
+                await cluster.client.activate_version(2, timeout=1)
+            await cluster.call(Tables.run.call("insert into t values (3)"))
+            cluster.check_replicas()
+
+    run_in_virtual_time(activate_endless())
