@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import shutil
+import socket
 from collections.abc import Generator
 from contextlib import AsyncExitStack
 from dataclasses import replace
@@ -23,6 +24,7 @@ from paxos.log.entries import Member
 from paxos.proof.sim.disk_state import old
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.runtime import TLS, LogClient, LogServer, RefusedError, log_status, serve_log
+from paxos.runtime._bootstrap import first_start
 from paxos.runtime._bootstrap.first_start import discover_members, inspect_bootstrap, prepare
 from paxos.runtime._bootstrap.protocol import SilentError, ask
 from runtime.config.test_tls import ours, tls
@@ -375,3 +377,24 @@ async def test_a_node_that_must_be_replaced_is_told_that_this_needs_a_quorum(
         async with AsyncExitStack() as stack:
             with pytest.raises(durable.StorageError, match=r"replace.* needs a quorum"):
                 await started(stack, log, "A")
+
+
+@on_real_sockets
+async def test_a_single_node_opens_its_port_only_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    accepted: list[bool] = []
+
+    async def save(*arguments: Any, real: Any = first_start._save) -> None:
+        address = one.cluster.addresses["A"]
+        with socket.socket() as probe:
+            accepted.append(probe.connect_ex((address.host, address.port)) == 0)
+        await real(*arguments)
+
+    monkeypatch.setattr(first_start, "_save", save)
+    with log_loopback(tmp_path, "A") as one:
+        shutil.rmtree(one.data_dir("A"))
+        async with AsyncExitStack() as stack:
+            await started(stack, one, "A")
+            assert await add(one, "tea") == 1
+    assert set(accepted) == {False}

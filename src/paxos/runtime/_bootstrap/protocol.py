@@ -145,6 +145,12 @@ async def _read_reply(cluster: Cluster, reader: asyncio.StreamReader) -> bytes:
         return await read_frame(reader, ANSWER_BYTES)
 
 
+async def _stay_closed(listener: asyncio.Server) -> None:
+    """Keep a socket bound, without accepting connections."""
+    if not listener.sockets:  # an in-memory network checks the address only now
+        await listener.start_serving()
+
+
 class BootstrapServer:
     """Answers requests at a node's address during bootstrap, until the log server starts."""
 
@@ -170,7 +176,11 @@ class BootstrapServer:
             on_refusal=partial(self._refusals.log, "a connection"),
             timing=self._cluster.timing,
         )
-        listener = await listen(self._cluster, node_id, protocol, start=accepting.start)
+        # A node that waits for nobody only checks its address. If it accepted connections for a
+        # moment, a script that waits for the port would go on, and then be refused.
+        is_asked = self._bootstrapper.others or self._bootstrapper.awaits_init
+        start = accepting.start if is_asked else _stay_closed
+        listener = await listen(self._cluster, node_id, protocol, start=start)
         warn_if_open(self._cluster, node_id, tls)
         async with AsyncExitStack() as stack:
             stack.callback(self._abort_connections)
