@@ -8,9 +8,12 @@ from contextlib import suppress
 import pytest
 from msgspec.msgpack import encode
 
+from paxos._engine.divergence.sampler import Sampler
 from paxos.objects._machine import listing
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import ObjectState
+from paxos.objects._node import combined
+from paxos.state_machine import Replica
 from paxos.state_machine._classes.application import changes_of
 from paxos.state_machine._encoding import chunking
 from support.scale import newest
@@ -142,3 +145,17 @@ def test_the_names_of_queues_follow_deletions_undos_and_restores():
     restored = newest()
     restored.restore(objects.snapshot())
     assert list(objects.sizes.queues) == list(restored.sizes.queues) == ["jobs/1", "jobs/2"]
+
+
+def test_a_sample_for_the_status_does_not_start_to_read_many_small_objects(monkeypatch):
+    replica = Replica(combined.with_objects())
+    replica.machine.active_version = replica.machine.version
+    sampler = Sampler(replica, clock=lambda: 0.0)
+    for number in range(200):
+        replica.machine.objects.add(f"hits/{number}", "counter", 1)
+    snapshots = []
+    monkeypatch.setattr(Objects, "snapshot", lambda _: snapshots.append(1) or iter([b"x"]))
+    sampler.take(max_bytes=50_000)  # their snapshot has about half as many
+    assert snapshots == []
+    sampler.take(max_bytes=100_000)
+    assert snapshots == [1]

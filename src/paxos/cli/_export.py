@@ -35,7 +35,7 @@ CONCURRENT_OBJECTS: Final = 16
 
 _NIL: Final = msgpack.encode(None)
 _encode: Final = msgpack.Encoder().encode
-_decode: Final = msgpack.Decoder().decode
+_decode: Final = msgpack.decode
 
 
 async def read_all(settings: Cluster, timeout: float) -> list[Line]:
