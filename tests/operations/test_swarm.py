@@ -21,8 +21,9 @@ def run_seeds(switches, seeds):
         run_seed(seed, switches, actions=3)
 
 
-def test_a_database_survives_power_cuts():
-    run_seeds(frozenset(CRASHING_DATABASE.split()), seeds=5)
+@pytest.mark.parametrize("kind", ["", "once"], ids=["classic", "once"])
+def test_a_database_survives_power_cuts(kind):
+    run_seeds(frozenset(f"{kind} {CRASHING_DATABASE}".split()), seeds=5)
 
 
 @pytest.mark.parametrize("mutant", MUTANTS.values(), ids=MUTANTS)

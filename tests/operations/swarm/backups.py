@@ -62,6 +62,13 @@ async def back_up_cluster(operator):
         operator.backup = await take_backup(operator, node)
 
 
+@action("once sqlite")
+async def back_up_after_order(operator):
+    """The node's database has yet to run the order that its snapshot must contain."""
+    await operator.clients.order("basic")
+    operator.backup = await take_backup(operator, operator.rng.choice(operator.members))
+
+
 def merge_directories(operator, nodes):
     """Run `paxos backup --data-dir`, with the directory of each of these nodes."""
     operator.note(f"  back up the directories of {' '.join(map(str, nodes))}")

@@ -24,7 +24,7 @@ _SELECT_COMMIT = """
     select commands,
         (select count(*) from _paxos_migrations),
         (select max(commands) from _paxos_receipts),
-        (select count(*) from events),
+        (select count(*) from events where kind is not 'foreign'),
         (select count(*) from sqlite_master where name not glob 'sqlite_*'),
         format
     from _paxos

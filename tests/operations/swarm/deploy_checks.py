@@ -22,7 +22,7 @@ class Change(NamedTuple):
 
 
 CHANGES = (
-    Change("removed_reminder", "timers", "cannot decode the command remind"),
+    Change("removed_reminder", "timers", "cannot decode the command remind|running place"),
     Change("edited_migration", "sqlite", "was edited after it ran"),
     Change("failing_migration v2", "sqlite !v2", "migration 2"),
 )

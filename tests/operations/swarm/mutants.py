@@ -1,14 +1,17 @@
 """Bugs that the swarm must find. Each is a context manager that plants one."""
 
 from collections.abc import Callable
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from math import inf
 from types import SimpleNamespace
 from typing import NamedTuple
 from unittest.mock import AsyncMock, patch
 from zlib import adler32
 
+from msgspec.structs import replace
+
 from operations.swarm import sqlite_syncs
+from paxos._engine.calls.query_job import RunQueries
 from paxos._engine.capacity import footprint
 from paxos._engine.capacity.footprint import Footprint
 from paxos._engine.capacity.quota import Quota
@@ -29,16 +32,23 @@ from paxos.runtime._monitors.slow_queries import SlowQueries
 from paxos.runtime._net.outbound import Link
 from paxos.runtime._sockets import dial
 from paxos.runtime._try_deploy import trial
-from paxos.sqlite import _classic_guard, _files, _lint, _rows, _storage
+from paxos.sqlite import _classic_guard, _files, _lint, _replay, _rows, _storage
+from paxos.sqlite._changes import is_migration
 from paxos.sqlite._classic_guard import ClassicGuard
+from paxos.sqlite._inputs import RecordedInputs
+from paxos.sqlite._recording import Recording
+from paxos.sqlite._transaction import Transaction
+from paxos.sqlite._writer import Writer
 from paxos.state_machine._disk.receipts import Receipts
 from paxos.state_machine._evaluation.evaluator import Evaluator
 from paxos.state_machine._inspection import checksums as _checksums
 from paxos.state_machine._tree.tree import Tree
+from paxos.state_machine._trust import Doubt, Trust
 from paxos.state_machine._typed.item_index import ItemIndex
 from paxos.state_machine._typed.undo import Journal
 
 CRASHING_DATABASE = "sqlite one_node frequent_snapshots power_cuts restart crash_before_sync"
+BUSY_DATABASE = "once sqlite slow_code slow_rows frequent_snapshots depose_during_burst"
 
 
 class Mutant(NamedTuple):
@@ -67,7 +77,7 @@ def _without(owner, function):
 
 # Databases.
 
-database_mutant = mutant(CRASHING_DATABASE, "wrong|diverged|database")
+database_mutant = mutant(CRASHING_DATABASE, "wrong|diverged|database|replay differs")
 
 
 @database_mutant
@@ -198,6 +208,93 @@ def reports_retry_too_early():
     return patch.object(_timers, "_have_run", AsyncMock(return_value=True))
 
 
+# Databases that follow records.
+
+
+@mutant(BUSY_DATABASE, "wrong replica|differs")
+def commits_unchosen_steps():
+    real_commit = Transaction.commit
+
+    def commit(transaction, progress):
+        transaction.hold(len(transaction.steps))
+        transaction.held = transaction.chosen
+        real_commit(transaction, progress)
+
+    return patch.object(Transaction, "commit", commit)
+
+
+@mutant(BUSY_DATABASE, "wrong replica|differs")
+def keeps_steps_of_deposed_leader():
+    def drop_unchosen(transaction):
+        transaction.held = min(transaction.held, transaction.chosen)
+        del transaction.steps[transaction.chosen :]
+
+    return patch.object(Transaction, "drop_unchosen", drop_unchosen)
+
+
+@mutant(BUSY_DATABASE, "wrong|differs|savepoint")
+def loses_half_of_running_command():
+    """A commit between two statements does not restore the earlier ones."""
+    return patch.object(Recording, "suspended", lambda _: nullcontext())
+
+
+@mutant("once sqlite slow_rows one_node watch_journal", "lacks an acknowledged|a watch")
+def queries_skip_commit():
+    real_perform = RunQueries.perform
+
+    def perform(job, must_stop):
+        job._rows = None
+        real_perform(job, must_stop)
+
+    return patch.object(RunQueries, "perform", perform)
+
+
+@mutant("once sqlite slow_rows one_node back_up_after_order", "wrong replica|differs")
+def exports_lagging_rows():
+    return patch.object(Writer, "export", lambda writer: writer.storage.export())
+
+
+@mutant("once sqlite one_node restart", "wrong replica|differs")
+def runs_step_twice():
+    real_append = Receipts.append
+
+    def append(receipts, statements, migrated):
+        if not is_migration(statements):
+            receipts._stored = receipts.applied
+        real_append(receipts, statements, migrated)
+
+    return patch.object(Receipts, "append", append)
+
+
+@mutant(f"once {CRASHING_DATABASE}", "older copy")
+def trims_before_rows_are_synced():
+    return patch.object(Writer, "sync", Writer.commit)
+
+
+@mutant("once sqlite", "was confirmed as")
+def draws_own_random_numbers():
+    def inputs(statement):
+        return RecordedInputs(replace(statement, seed=statement.seed[::-1]))
+
+    return patch.object(_replay, "RecordedInputs", inputs)
+
+
+@mutant("once sqlite edit_database", "goes on after")
+def goes_on_after_mismatch():
+    return _without(_replay, "_raise_mismatch")
+
+
+@mutant("once sqlite large_state edit_database", "wrong replica serves")
+def serves_after_mismatch():
+    real_set = Trust.set
+
+    def set_doubt(trust, doubt, *arguments):
+        if doubt is not Doubt.DAMAGED:
+            real_set(trust, doubt, *arguments)
+
+    return patch.object(Trust, "set", set_doubt)
+
+
 # Capacity.
 
 
@@ -224,7 +321,7 @@ def never_compacts_early():
 # Old data.
 
 
-@mutant("old_data", "diverged")
+@mutant("old_data", "diverged|replay differs")
 def changes_checksums():
     """Nodes of this release still agree with each other."""
     return patch.object(_checksums, "crc32", adler32)

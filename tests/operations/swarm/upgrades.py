@@ -181,7 +181,7 @@ async def _cross_beside_wrong_node(operator, release):
         if "short_log" in operator.switches:
             # A member that lags behind a leader's log must take its snapshot, sealed or not.
             operator.start(*operator.others(wrong))
-            await operator.check_replicas(operator.others(wrong))
+            await operator.leader()
         operator.start(*operator.members)
         await operator.clients.order()
         await operator.check_replicas(operator.others(wrong))
