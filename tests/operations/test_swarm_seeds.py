@@ -5,7 +5,10 @@ from unittest.mock import patch
 
 import pytest
 
+from operations.swarm import run
+from operations.swarm.faults import ORDERS_TO_TRIM
 from operations.swarm.features import ACTIONS, Action, switches_of
+from operations.swarm.libraries import CURRENT
 from operations.swarm.run import run_seed
 from operations.swarm.sqlite_syncs import CAN_OBSERVE
 from variants import first_quick
@@ -63,3 +66,27 @@ def test_a_slow_scan_finds_a_difference():
 def test_a_retry_reports_the_timers_that_fail_again_on_a_slow_leader(seed):
     switches = frozenset({"once", "timers", "slow_code", "one_node", "fail_timer"})
     assert run_seed(seed, switches, actions=1)["fail_timer"] == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("storage", ["memory", "sqlite"])
+def test_a_member_that_lags_fetches_a_snapshot_across_the_boundary(storage):
+    async def cross_without_one(operator):
+        late = await operator.follower()
+        await operator.end(late)
+        await operator.clients.work(ORDERS_TO_TRIM)
+        await operator.clients.close()
+        await operator.end(*operator.others(late))
+        for node in operator.members:
+            node.is_older = False
+        operator.clients.library = CURRENT
+        operator.start(*operator.others(late))
+        await operator.check_replicas(operator.others(late))
+        await operator.clients.connect(operator.settings())
+        operator.start(late)
+        await operator.until(lambda: late.has_logged("fetching a snapshot"), "it fetches")
+        await operator.check_replicas()
+
+    switches = frozenset({storage, "short_log", "old_data", "previous_release", "once"})
+    with patch.object(run, "upgrade_library", cross_without_one):
+        run_seed(0, switches, actions=1)

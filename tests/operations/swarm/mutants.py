@@ -37,7 +37,7 @@ from paxos.sqlite._changes import is_migration
 from paxos.sqlite._classic_guard import ClassicGuard
 from paxos.sqlite._inputs import RecordedInputs
 from paxos.sqlite._recording import Recording
-from paxos.sqlite._transaction import Transaction
+from paxos.sqlite._transaction import OpenSteps
 from paxos.sqlite._writer import Writer
 from paxos.state_machine._disk.receipts import Receipts
 from paxos.state_machine._evaluation.evaluator import Evaluator
@@ -213,14 +213,14 @@ def reports_retry_too_early():
 
 @mutant(BUSY_DATABASE, "wrong replica|differs")
 def commits_unchosen_steps():
-    real_commit = Transaction.commit
+    real_commit = OpenSteps.commit
 
     def commit(transaction, progress):
         transaction.hold(len(transaction.steps))
         transaction.held = transaction.chosen
         real_commit(transaction, progress)
 
-    return patch.object(Transaction, "commit", commit)
+    return patch.object(OpenSteps, "commit", commit)
 
 
 @mutant(BUSY_DATABASE, "wrong replica|differs")
@@ -229,7 +229,7 @@ def keeps_steps_of_deposed_leader():
         transaction.held = min(transaction.held, transaction.chosen)
         del transaction.steps[transaction.chosen :]
 
-    return patch.object(Transaction, "drop_unchosen", drop_unchosen)
+    return patch.object(OpenSteps, "drop_unchosen", drop_unchosen)
 
 
 @mutant(BUSY_DATABASE, "wrong|differs|savepoint")

@@ -33,9 +33,10 @@ log = logging.getLogger("paxos.runtime")
 
 def keep_classic_state(disk: Disk, data_dir: Path, node_id: str, task: KeepClassicState) -> None:
     """Copy the snapshot and the log. This call blocks, and raises `TaskRefusedError`."""
+    storage = data_dir / STORAGE_DIR
     try:
         copy_log(disk, data_dir, CLASSIC_STATE)
-        if task.with_database and not files_to_keep(data_dir / STORAGE_DIR):
+        if task.with_database and storage.is_dir() and not files_to_keep(storage):
             request_keeping(data_dir)
     except (OSError, StorageError) as error:
         raise TaskRefusedError(
