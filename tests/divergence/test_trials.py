@@ -98,8 +98,9 @@ def test_a_safe_edit_is_approved(verdict, data_dir, name, kind):
 
 
 @pytest.mark.parametrize(("name", "code"), [("unique index", 0), ("failing", 1), ("edited", 1)])
-def test_migrations_are_tried_on_the_rows(verdict, data_dir, name, code):
-    assert verdict(data_dir("sqlite", "later"), MIGRATIONS[name].applied_to("sqlite"))[0] == code
+@pytest.mark.parametrize("when", SECONDS_AFTER_BACKUP)
+def test_migrations_are_tried_on_the_rows(verdict, data_dir, name, code, when):
+    assert verdict(data_dir("sqlite", when), MIGRATIONS[name].applied_to("sqlite"))[0] == code
 
 
 def test_a_directory_without_checksums_is_inconclusive(tmp_path, verdict, data_dir):

@@ -151,14 +151,7 @@ def recover(
         archive = Archive(store, kept=KEPT_BESIDE_STORAGE) if is_on_disk else Archive(store)
         _check_class(replica, store, data_dir, cluster)
         ids = directory_ids(data_dir) | code_ids(replica.machine)
-        check = partial(
-            CheckedReplay,
-            store=store,
-            data_dir=data_dir,
-            disk=disk,
-            accepts_loss=cluster.accept_lost_commands,
-            accepts_changes=cluster.accept_changed_replay,
-        )
+        check = _replay_checker(store, data_dir, cluster, disk)
         checked_replay = check(replica)
         crash_watch = None
         if disk is None:
@@ -191,6 +184,19 @@ def recover(
         ids,
         Revocations(data_dir),
         partial(keep_classic_state, disk or real_disk(), data_dir.absolute(), store.owner.node_id),
+    )
+
+
+def _replay_checker(
+    store: LogStore, data_dir: Path, cluster: Cluster, disk: Disk | None
+) -> Callable[[Replica[StateMachine]], CheckedReplay]:
+    return partial(
+        CheckedReplay,
+        store=store,
+        data_dir=data_dir,
+        disk=disk,
+        accepts_loss=cluster.accept_lost_commands,
+        accepts_changes=cluster.accept_changed_replay,
     )
 
 

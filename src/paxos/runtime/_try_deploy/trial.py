@@ -1,24 +1,27 @@
 """Checks a new class against a copy of a data directory: its schema, migrations and replay."""
 
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from paxos._engine.divergence.findings import Difference
 from paxos._engine.divergence.replay import ReplayCheck
+from paxos._engine.storage.storage_upkeep import is_partial
 from paxos.durable.disk import Directory, real_disk
 from paxos.errors import MisuseError
 from paxos.runtime._backup.create import limits_of, read_directory
+from paxos.runtime._backup.database import database_in, pinned
 from paxos.runtime._backup.merge import merge
 from paxos.runtime._backup.recorded import check_replay, record_of
 from paxos.runtime._backup.survivor import Survivor
-from paxos.runtime._data_dir.machine import machine_for_entries
+from paxos.runtime._data_dir.machine import machine_for_entries, place_in
 from paxos.runtime._data_dir.results import RESULTS_FILE, read_results
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._disk import stored
-from paxos.state_machine._disk.machine import DiskStateMachine
+from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 from paxos.state_machine._disk.migrations import try_migrations
 from paxos.state_machine._fenced_calls import is_for_objects
 from paxos.state_machine._inspection.logged_calls import calls_in
@@ -73,6 +76,7 @@ def _try_on(survivor: Survivor, make: Make[StateMachine]) -> Trial:
     replica = Replica(make, limits=limits, window=survivor.anchor.window)
     check = check_replay(replica, survivor)
     merge([survivor], replica)
+    _check_database(survivor, make)
     stored.skip_ahead(replica.machine)
     check.check_code()
     trial = Trial(
@@ -91,6 +95,20 @@ def _try_on(survivor: Survivor, make: Make[StateMachine]) -> Trial:
         trial.notes.append("The commands run on the leader only, so they were not checked")
     _add_migrations(trial, replica.machine)
     return trial
+
+
+def _check_database(survivor: Survivor, make: Make[StateMachine]) -> None:
+    """Open a copy of the node's database, which knows the migrations that have run."""
+    database = database_in(survivor.path)
+    snapshot = survivor.anchor.snapshot
+    if database is None or (snapshot is not None and is_partial(snapshot)):  # `merge` has done so
+        return
+    with pinned(database) as copy_database:
+        place = place_in(survivor.path, survivor.owner)._replace(borrow=copy_database)
+        own = own_machine(stored.made_at(place, make))
+        if isinstance(own, DiskStateMachine):
+            with closing(receipts_of(own).storage) as storage:
+                storage.open()
 
 
 def _problems_of_replay(trial: Trial) -> Iterator[str]:
