@@ -185,10 +185,16 @@ def _for_json(value: object) -> Any:
         else:
             part = msgspec.to_builtins(part)
         parent[place] = part
-        if isinstance(part, dict | list):
-            inner: Any = part
-            places += zip(repeat(inner), inner if isinstance(part, dict) else range(len(inner)))
+        places += zip(repeat(parent[place]), _places_in(parent[place]))
     return root[0]
+
+
+def _places_in(value: Any) -> Iterable[Any]:
+    """Return the keys of a dict, or the indexes of a list."""
+    inspected: object = value  # so that type checkers do not narrow `value` to unknown item types
+    if isinstance(inspected, dict):
+        return list(value)
+    return range(len(value)) if isinstance(inspected, list) else ()
 
 
 def _as_object(entries: list[tuple[Any, Any]]) -> dict[str, Any] | list[tuple[Any, Any]]:

@@ -14,6 +14,7 @@ from typing import (
     Self,
     TypeAlias,
     TypeVar,
+    cast,
 )
 
 from msgspec import Struct
@@ -279,7 +280,7 @@ class ObjectState(TypedStateMachine):
         changes.journal.untrack = untracker()
         for attribute in changes.settled.values():
             if isinstance(attribute, dict | list):
-                changes.journal.untrack(attribute)
+                changes.journal.untrack(cast("object", attribute))
         store.sizes = Sizes(changes.journal)
         return store
 
