@@ -4,6 +4,7 @@ import os
 import sqlite3
 from contextlib import closing
 from datetime import UTC, datetime
+from functools import partial
 from random import Random
 
 import pytest
@@ -14,6 +15,8 @@ from paxos.sqlite._current import current
 from paxos.state_machine._disk.machine import receipts_of
 from paxos.state_machine._disk.storage import Place
 from paxos.state_machine._disk.stored import made_at
+from paxos.state_machine._errors import MachineError
+from paxos.store._task_results import TaskRefusedError
 
 SEED = int(os.environ.get("PAXOS_SEED", "0"))
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
@@ -21,7 +24,7 @@ TABLE = "create table items(id integer primary key autoincrement, name unique)"
 
 
 class Items(SQLiteStateMachine):
-    migrations = (TABLE,)
+    migrations = (TABLE, "alter table items add column price default 5")
 
 
 class Node:
@@ -36,9 +39,9 @@ class Node:
     def lead(self):
         self.fork = self.rows.fork()
 
-    def migrate(self):
+    def migrate(self, version=1):
         self.fork.run_series(list)
-        statements = self.fork.migrate(1, 1, NOW, is_new=True).statements
+        statements = self.fork.migrate(version, version, NOW, is_new=version == 1).statements
         self.fork.end(statements)
         return statements
 
@@ -141,6 +144,40 @@ def test_rows_that_differ_stop_changing(nodes):
     with closing(follower.rows.open_reader()) as reader:
         assert reader.execute("select * from items").fetchall() == [(1, "a")]
     assert sqlite3.sqlite_version in follower.rows.mismatch
+
+
+def test_a_former_leader_runs_a_migration_after_a_command_that_was_undone(nodes):
+    old, new = nodes
+    old.run(insert("a"), insert("a"))
+    old.receipts.append(new.migrate(2), 2)
+    old.rows.commit()
+    assert old.rows.read(lambda: current().execute("select price from items").fetchall()) == []
+
+
+def test_an_export_that_cannot_begin_fails_only_its_reader(nodes, tmp_path):
+    leader, follower = nodes
+    follower.rows.commit()
+    follower.choose(leader.run(insert("a")))
+    late = follower.rows.export()
+    next((tmp_path / "b").glob("*-wal")).unlink()
+    assert follower.items() == [(1, "a")]
+    with pytest.raises(MachineError, match="deleted"):
+        next(late)
+
+
+def test_a_command_that_outlives_its_database_only_loses_its_fork(nodes):
+    leader, _ = nodes
+    leader.fork.run_series(partial(leader.run, insert("a"), leader.rows.close, insert("b")))
+    assert leader.fork.is_stale
+
+
+def test_a_closed_database_is_never_reported_as_synced(nodes):
+    leader, follower = nodes
+    follower.choose(leader.run(insert("a")))
+    follower.rows.close()
+    follower.rows.commit()
+    with pytest.raises(TaskRefusedError, match="closed"):
+        follower.rows.sync()
 
 
 class Trial:

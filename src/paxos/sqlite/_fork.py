@@ -19,6 +19,7 @@ from paxos.state_machine._errors import CommandError, MachineError
 class _Writer(Protocol):
     storage: Files
     transaction: OpenSteps
+    is_closed: bool
 
     def use[R](self, function: Callable[..., R], *arguments: object) -> R: ...
     def adopt(self, fork: Fork) -> None: ...
@@ -46,10 +47,15 @@ class Fork(RowsFork):
 
     @override
     def run_series(self, series: Callable[[], None]) -> None:
-        with delaying_forks():
-            self._writer.use(self._prepare)
-            if not self.is_stale:
-                series()
+        try:
+            with delaying_forks():
+                self._writer.use(self._prepare)
+                if not self.is_stale:
+                    series()
+        except MachineError:
+            if not self._writer.is_closed:
+                raise
+            self.abandon()
 
     def _prepare(self) -> None:
         self._writer.adopt(self)
@@ -122,7 +128,8 @@ class Fork(RowsFork):
 
     @override
     def end(self, statements: bytes) -> None:
-        self._writer.use(self._end, statements)
+        if not self.is_stale:  # an abandoned thread must stay away from the next fork's locks
+            self._writer.use(self._end, statements)
 
     def _end(self, statements: bytes) -> None:
         transaction = self._transaction
@@ -136,8 +143,8 @@ class Fork(RowsFork):
         """Let a block undo the running command, and then restore that."""
         recording = self._recording
         transaction = self._transaction
-        if recording is not None and transaction.is_lost:
-            self.abandon()
+        if self.is_stale or (recording is not None and transaction.is_lost):
+            self.abandon()  # another thread may be only halfway through this
         if recording is None or self.is_stale:
             yield
             return

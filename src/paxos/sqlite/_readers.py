@@ -76,13 +76,19 @@ class Readers:
         self._idle.append(self._take())
 
     def _take(self) -> Reader:
-        try:
-            return self._idle.pop()
-        except IndexError:
-            self._require_files()
+        while (reader := self._pop_idle()) is not None:
+            if reader in self._all:  # otherwise, it was revoked just as its query ended
+                return reader
+        self._require_files()
         reader = Reader(self._path, self._context)
         self._all.add(reader)
         return reader
+
+    def _pop_idle(self) -> Reader | None:
+        try:
+            return self._idle.pop()
+        except IndexError:
+            return None
 
     def _require_files(self) -> None:
         if self._is_closed:
@@ -97,16 +103,20 @@ class Readers:
             self._direct = Reader(self._path, self._context)
         return self._direct.direct()
 
+    def revoke_busy(self) -> None:
+        """Interrupt the running queries, and close their connections."""
+        for reader in self._all.difference(self._idle):
+            self._discard(reader)
+
     def retire(self) -> None:
         """Close the connections, each as soon as its query has ended."""
         self._is_closed = True
-        while self._idle:
-            self._idle.pop().close()
+        while (reader := self._pop_idle()) is not None:
+            reader.close()
         if self._direct is not None:
             self._direct.close()
 
     def close(self) -> None:
         """Interrupt the queries, and close their connections."""
         self.retire()
-        for reader in self._all.copy():
-            reader.close()
+        self.revoke_busy()

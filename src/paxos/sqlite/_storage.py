@@ -6,6 +6,7 @@ import weakref
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from functools import partial
+from math import inf
 from pathlib import Path
 from secrets import randbits
 from threading import Lock
@@ -319,10 +320,14 @@ class SQLiteStorage(ScriptedStorage):
         self._file_check = FileCheck(partial(SQLiteStorage.open_reader, weakref.proxy(self)))
         return self.open()
 
-    def read_committed(self, query: Callable[[], R]) -> R:
+    def read_committed(self, query: Callable[[], R], *, is_limited: bool = True) -> R:
         """Run a query on a connection of its own. Any thread may call this."""
         with delaying_forks():
-            return self.readers.read(query, self._query_seconds)
+            return self.readers.read(query, self._query_seconds if is_limited else inf)
+
+    def abandon_queries(self) -> None:
+        """End the running calls of `read_committed`."""
+        self.readers.revoke_busy()
 
     @contextmanager
     def one_read_transaction(self) -> Generator[None]:
@@ -653,7 +658,8 @@ class SQLiteStorage(ScriptedStorage):
                 connection.execute("pragma synchronous = normal")
                 connection.execute("pragma checkpoint_fullfsync = on")
                 connection.execute("pragma wal_checkpoint(passive)").fetchall()
-                self._restart_wal(connection)
+                if not self._has_records:
+                    self._restart_wal(connection)
             # A reader can hold the checkpoint back, which then syncs nothing.
             sync_file(Path(f"{self._path}-wal"))
             self._files.sync(self._path)

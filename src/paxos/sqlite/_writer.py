@@ -10,6 +10,7 @@ from threading import Thread
 from typing import Final, NamedTuple, override
 
 from paxos._forks import delaying_forks
+from paxos.runtime._process.native_threads import is_patched, unpatched
 from paxos.sqlite._fork import Fork
 from paxos.sqlite._recording import MismatchError, is_migration
 from paxos.sqlite._transaction import Files, OpenSteps
@@ -29,6 +30,8 @@ BRIEF: Final = 0.05
 STUCK: Final = 5.0
 """Seconds after which an interrupted statement counts as stuck."""
 
+_CLOSED: Final = "the database is closed: its node has stopped, or installed a snapshot"
+
 
 class _Step(NamedTuple):
     statements: bytes
@@ -39,6 +42,7 @@ class _Export:
     """Waits in the queue, to begin after the steps before it."""
 
     chunks: Iterator[bytes] | None = None
+    error: MachineError | None = None
 
 
 class Writer(Rows):
@@ -65,13 +69,14 @@ class Writer(Rows):
         self._exports = deque[_Export]()
         self._has_receipts_to_forget = False
         self._failure: MachineError | None = None
-        self._committer: Thread | None = None
+        self._committing: _thread.LockType = unpatched("allocate_lock")()
+        """Held while the thread of `commit_briefly` runs."""
 
     # The event loop.
 
     @override
     def append(self, statements: bytes, version: int) -> None:
-        if self.mismatch:
+        if not self.is_following:
             return
         self._appended += 1
         self._appended_bytes += len(statements)
@@ -82,7 +87,7 @@ class Writer(Rows):
     @property
     @override
     def uncommitted(self) -> int:
-        if self.mismatch:
+        if not self.is_following:
             return 0
         fork = self._present_fork
         must_undo = fork is not None and fork.is_stale
@@ -91,19 +96,19 @@ class Writer(Rows):
     @property
     @override
     def queued_bytes(self) -> int:
-        return 0 if self.mismatch else self._appended_bytes - self._taken_bytes
+        return self._appended_bytes - self._taken_bytes if self.is_following else 0
 
     @property
     @override
     def is_export_late(self) -> bool:
-        return bool(self._exports) and not self.mismatch
+        return bool(self._exports) and self.is_following
 
     @override
     def export(self) -> Iterator[bytes]:
         if not self.is_deferred:
             self.commit()
         if not self.uncommitted:
-            self._require_match()
+            self._require_following()
             return self.storage.export()
         export = _Export()
         self._exports.append(export)
@@ -113,25 +118,35 @@ class Writer(Rows):
     def _chunks_of(self, export: _Export) -> Iterator[bytes]:
         if export.chunks is None:
             self.commit()
-            self._require_match()
+            self._require_following()
+        if export.error is not None:
+            raise export.error
         yield from export.chunks or ()
 
-    def _require_match(self) -> None:
+    def _require_following(self, error: type[Exception] = MachineError) -> None:
         if self.mismatch:
-            raise MachineError(f"the database differs from the leader's: {self.mismatch}")
+            raise error(f"the database differs from the leader's: {self.mismatch}")
+        if self.is_closed:
+            raise error(_CLOSED)
 
     @override
     def commit_briefly(self) -> None:
         if not self.is_deferred:
             self.commit()
-        elif self.uncommitted and (self._committer is None or not self._committer.is_alive()):
-            self._committer = Thread(target=self._commit_quietly, name="paxos commit", daemon=True)
-            self._committer.start()
-            self._committer.join(BRIEF)
+        elif self.uncommitted and self._committing.acquire(blocking=False):
+            if is_patched():  # `threading` would start a greenlet, which shares the loop's thread
+                unpatched("start_new_thread")(self._commit_quietly, ())
+            else:
+                Thread(target=self._commit_quietly, name="paxos commit", daemon=True).start()
+            if self._committing.acquire(timeout=BRIEF):
+                self._committing.release()
 
     def _commit_quietly(self) -> None:
-        with suppress(MachineError):  # the next job raises it again
-            self.commit()
+        try:
+            with suppress(MachineError):  # the next job raises it again
+                self.commit()
+        finally:
+            self._committing.release()
 
     @override
     def fork(self) -> RowsFork:
@@ -143,7 +158,8 @@ class Writer(Rows):
 
     @override
     def close(self) -> None:
-        self._failure = self._failure or MachineError("the database is closed")
+        self.is_closed = True
+        self._failure = self._failure or MachineError(_CLOSED)
         if self._present_fork is not None:
             self._present_fork.abandon()
         while not self._lock.acquire(timeout=BRIEF):
@@ -198,9 +214,14 @@ class Writer(Rows):
 
     @override
     def commit(self) -> None:
-        if self.uncommitted:
+        if not self.uncommitted:
+            return
+        try:
             with delaying_forks():
                 self.use(partial(self._take_queued, must_commit=True))
+        except MachineError:
+            if not self.is_closed:  # which has interrupted it
+                raise
 
     def _take_queued(self, *, must_commit: bool = False) -> None:
         """Run the queued steps, and commit if that is due."""
@@ -208,6 +229,7 @@ class Writer(Rows):
             return
         try:
             for _ in range(len(self._queue)):  # the event loop may keep appending
+                self._require_following()
                 self._take(self._queue[0])
                 self._queue.popleft()
             if self._present_fork is not None and self._present_fork.is_stale:
@@ -225,7 +247,10 @@ class Writer(Rows):
     def _take(self, item: _Step | _Export) -> None:
         if isinstance(item, _Export):
             self._commit()
-            item.chunks = self.storage.export()
+            try:
+                item.chunks = self.storage.export()
+            except MachineError as error:  # as for a lack of file descriptors
+                item.error = error
             self._exports.popleft()
             return
         transaction = self.transaction
@@ -284,8 +309,7 @@ class Writer(Rows):
     @override
     def sync(self) -> None:
         self.commit()
-        if self.mismatch:  # the log must keep the steps that the rows lack
-            raise TaskRefusedError("the database differs from the leader's")
+        self._require_following(TaskRefusedError)  # the log must keep the steps that the rows lack
         if self.storage.missing_files():
             with delaying_forks():
                 self.use(self._replace_files)
@@ -301,9 +325,13 @@ class Writer(Rows):
         self.transaction.is_torn = True
 
     @override
-    def read[R](self, query: Callable[[], R]) -> R:
-        self._require_match()
-        return self.storage.read_committed(query)
+    def read[R](self, query: Callable[[], R], *, is_limited: bool = True) -> R:
+        self._require_following()
+        return self.storage.read_committed(query, is_limited=is_limited)
+
+    @override
+    def abandon_queries(self) -> None:
+        self.storage.abandon_queries()
 
     @override
     def one_read_transaction(self) -> AbstractContextManager[None]:

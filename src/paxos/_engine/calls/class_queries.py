@@ -319,6 +319,7 @@ class ClassQueries:
         index = job.running
         if index is None:  # the job is about to end
             return
+        job.abandon()
         self._out.jobs.append(Abandon(job))
         self._evaluator = None
         error = MachineError(

@@ -66,13 +66,18 @@ class RunQueries(CodeJob):
         if self._rows is not None:
             self._rows.commit()
             self.is_waiting = False
-            if self._rows.mismatch:  # the node is about to send its clients elsewhere
+            if not self._rows.is_following:  # the queries go to another node, or to new rows
                 return
             if len(self.queries) > 1:
                 with self._rows.one_read_transaction():
                     self._run_all(must_stop)
                 return
         self._run_all(must_stop)
+
+    def abandon(self) -> None:
+        """Take the database from the running query, whose thread may be blocked for long."""
+        if self._rows is not None:
+            self._rows.abandon_queries()
 
     def _run_all(self, must_stop: Callable[[], bool]) -> None:
         size = 0
@@ -86,6 +91,8 @@ class RunQueries(CodeJob):
                 result = MachineError(f"a query failed: {words(error)}")
                 result.__cause__ = error
             self.running = None
+            if self._rows is not None and not self._rows.is_following:  # so it may have failed
+                return
             self.results.append(result)
             if size >= MAX_RESULT_BYTES or must_stop():
                 return

@@ -27,9 +27,10 @@ from paxos.runtime._driver.disk_thread import is_off_the_loop, on_the_loop
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
 from paxos.state_machine._disk.machine import DiskStateMachine
+from paxos.state_machine._disk.stored import rows_of
 from paxos.state_machine._errors import MachineError, causes_of, is_from_signal, words
 from paxos.state_machine._replica.executor import stream_of
-from paxos.state_machine._replica.replica import Make, Replica, Restored
+from paxos.state_machine._replica.replica import Make, Replica, Restored, executor_of
 from paxos.state_machine._replica.snapshots import Description, SnapshotError, digest_of
 from paxos.store._log_store import LogStore
 from paxos.store._task_results import Chunks
@@ -73,10 +74,18 @@ def replay(replica: Replica[M], store: LogStore, chunks: Chunks | None) -> None:
 
 
 def apply_in_steps(replica: Replica[M], entries: Iterable[Entry[bytes]]) -> None:
-    """Apply the entries of the next slots on the event loop."""
+    """Apply the entries of the next slots on the event loop, and run their SQL on this thread."""
     remaining = deque(entries)
-    while remaining:
-        on_the_loop(partial(_apply_one_step, replica, remaining))
+    executor = executor_of(replica)
+    was_deferring = executor.defers_rows
+    executor.defers_rows = True
+    try:
+        while remaining:
+            on_the_loop(partial(_apply_one_step, replica, remaining))
+    finally:
+        executor.defers_rows = was_deferring
+    if (rows := rows_of(replica.machine)) is not None:
+        rows.commit()
 
 
 def _apply_one_step(replica: Replica[M], remaining: deque[Entry[bytes]]) -> None:

@@ -340,7 +340,8 @@ class TypedStateMachine(StateMachine):
 
     def has_converted(self, chunks: Iterable[bytes]) -> bool:
         """Check that a snapshot has nothing that the restored state lacks."""
-        if self._declaration.why_not_classic:  # `restore` has refused any data
+        # A tree keeps all its bytes, and otherwise `restore` has refused any data.
+        if BACKING in vars(self) or self._declaration.why_not_classic:
             return True
         for shape, parts in self._parts(chunks):
             stored = join_parts(type_info(shape.codec.annotation), parts)

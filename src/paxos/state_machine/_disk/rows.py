@@ -69,8 +69,16 @@ class Rows(ABC):
     mismatch: str = ""
     """How a statement has differed from its record. From then on, the rows no longer change."""
 
+    is_closed: bool = False
+    """Whether the node has stopped, or replaced the rows. That is no error for a running job."""
+
     space: Space = Space()
     """As of the last commit."""
+
+    @property
+    def is_following(self) -> bool:
+        """Whether the rows still get the chosen steps. If not, `commit` does nothing."""
+        return not self.mismatch and not self.is_closed
 
     # These are quick if `is_deferred`.
 
@@ -110,6 +118,10 @@ class Rows(ABC):
         """Drop the receipts of all old calls, with the next commit."""
 
     @abstractmethod
+    def abandon_queries(self) -> None:
+        """Take the connection from each running query, whose transaction would grow the journal."""
+
+    @abstractmethod
     def close(self) -> None:
         """Interrupt what is running, and close the storage without a commit."""
 
@@ -128,8 +140,8 @@ class Rows(ABC):
         """Commit, and block until that survives a power cut. Replace any deleted files."""
 
     @abstractmethod
-    def read[R](self, query: Callable[[], R]) -> R:
-        """Run a query on the last commit."""
+    def read[R](self, query: Callable[[], R], *, is_limited: bool = True) -> R:
+        """Run a query on the last commit. By default, its time in SQL has a limit."""
 
     @abstractmethod
     def one_read_transaction(self) -> AbstractContextManager[None]:

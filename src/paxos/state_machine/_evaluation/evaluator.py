@@ -117,7 +117,7 @@ class Evaluator:
         """Call a function with an instance. Its changes are dropped, and its result has no view."""
         task = Function(function)
         run = partial(self._run, self._layout_for(root), root, context, task, None, None)
-        return run() if context.rows is None else context.rows.read(run)
+        return run() if context.rows is None else context.rows.read(run, is_limited=False)
 
     def _layout_for(self, root: Root) -> Layout:
         layout = self._layout
