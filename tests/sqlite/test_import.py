@@ -2,10 +2,13 @@
 
 # ruff: noqa: S608 - the tests build their own SQL
 
+import asyncio
 import os
 import sqlite3
 import tempfile
+from ast import literal_eval
 from contextlib import closing
+from uuid import uuid4
 
 import pytest
 
@@ -50,6 +53,32 @@ async def test_a_cluster_continues_from_a_file_without_a_temporary_directory(tmp
             assert (
                 await cluster.ask(App.read.call(select)) == "[(2, 2, 4, 'own'), (3, 4, 10, 'own')]"
             )
+
+
+class Marked(Moved):
+    def on_new_cluster(self, _position):
+        self.db.execute("insert into keyed values (?)", [uuid4()])
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_only_the_leader_runs_the_hook_of_a_cluster_from_a_file(tmp_path):
+    backup = imported(tmp_path, "")
+    with log_loopback(tmp_path, "AB") as log:
+        for node in "AB":
+            restore(backup, log.cluster, node, tmp_path / node / "new")
+
+        async def keys_on(node, both):
+            data_dir = tmp_path / node / "new"
+            async with join(log.cluster, node, data_dir=data_dir, machine=Marked) as cluster:
+                keys = await cluster.ask(App.read.call("select k from keyed"))
+                await both.wait()
+                return literal_eval(keys)
+
+        both = asyncio.Barrier(2)
+        first, second = await asyncio.gather(keys_on("A", both), keys_on("B", both))
+    assert len(first) == 1
+    assert first == second
 
 
 @pytest.mark.long

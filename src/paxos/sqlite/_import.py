@@ -26,6 +26,9 @@ from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
 from paxos.state_machine._classes.application import name_of
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.storage import Place
+from paxos.state_machine._once.recorded import Recorded
+from paxos.state_machine._once.switch import Switch
+from paxos.state_machine._tree.tree import Tree
 
 log = logging.getLogger("paxos.runtime")
 
@@ -80,9 +83,12 @@ def import_database(
         with scratch_dir(backup.parent) as scratch:
             instance = stored.made_at(Place(str(scratch), owner=""), machine)
             try:
+                blueprint = Switch(instance).blueprint
                 instance.active_version = machine.version
                 instance.open_reader().close()  # runs the migrations
                 _copy(Path(source), current_in(scratch))
+                if blueprint is not None:  # otherwise, each node would run `on_new_cluster`
+                    Recorded(Tree()).attach(instance, blueprint)
                 write_backup(backup, _metadata_of(instance), instance.snapshot())
             finally:
                 stored.close(instance)
