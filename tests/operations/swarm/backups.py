@@ -143,6 +143,8 @@ def _salvage(operator, nodes):
     operator.performed["salvages"] += 1
     if "may run again" in warnings:
         backup.ledger.revived_timers.update(operator.clients.orders)
+        if "once" in operator.release:  # a classic database has receipts, with timers and jobs
+            backup.ledger.rows_only.update(range(next(operator.clients.numbers)))
     return _without_promises(backup) if "writes may be missing" in warnings else backup
 
 

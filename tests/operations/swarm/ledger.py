@@ -133,6 +133,9 @@ class Ledger:
     revived_timers: set = field(default_factory=set)
     """The timers that may fire again, as `--salvage` has warned."""
 
+    rows_only: set = field(default_factory=set)
+    """The numbers whose records may be lost, with their timers and jobs, although not their rows."""
+
     clock_resets: int = 0
 
     batches: list = field(default_factory=list)
@@ -210,15 +213,16 @@ class Ledger:
             elif event.kind == "canceled":
                 pending.discard(event.number)
             elif event.kind == "fired":
-                if event.number not in pending | revived:
+                if event.number not in pending | revived | self.rows_only:
                     yield f"timer {event.number} has fired, but was not pending"
                 if event.number in self.distant_timers:
                     yield f"timer {event.number} has fired too early"
                 if event.number in self.revived_timers:
                     revived.add(event.number)
                 pending.discard(event.number)
-        timers = [timer for timer in state.timers if timer not in self._payloads(revived)]
-        if timers != self._payloads(pending):
+        unknown = self._payloads(revived | self.rows_only)
+        timers = [timer for timer in state.timers if timer not in unknown]
+        if timers != self._payloads(pending - self.rows_only):
             yield "the timers do not match the orders"
 
     def _of_alarms(self, state):
@@ -250,10 +254,12 @@ class Ledger:
             return
         signs = {"order": 1, "armed": 1, "audited": 1, "fired": -1}
         queued = [signs[it.kind] * it.number for it in state.events if it.kind in signs]
-        taken = queued[: len(queued) - len(state.jobs)]
-        if again := self.finished_jobs.intersection(state.jobs):
+        queued = [job for job in queued if abs(job) not in self.rows_only]
+        jobs = [job for job in state.jobs if abs(job) not in self.rows_only]
+        taken = queued[: len(queued) - len(jobs)]
+        if again := self.finished_jobs.intersection(jobs):
             yield f"job {min(again)} is queued again"
-        elif queued != taken + state.jobs:
+        elif queued != taken + jobs:
             yield "the jobs do not match the orders"
         elif self.has_all_finished_jobs and not self.finished_jobs.issuperset(taken):
             yield "a job is lost"
