@@ -1,7 +1,7 @@
 """What an operator sees of mistakes in a class or a clock, and the remedies."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from types import SimpleNamespace
 from typing import Annotated
 
@@ -11,6 +11,7 @@ from cli.test_members import log_of
 from paxos.cli import main
 from paxos.objects import ticking, with_objects
 from paxos.runtime import LogClient, find_cluster, serve_log
+from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import Since, Timers, TypedStateMachine, command
 from runtime.event_loop import until, with_threads
 
@@ -47,8 +48,20 @@ class ClassicBilling(Billing):
     runs_on_every_node = True
 
 
+class Stamps(SQLiteStateMachine):
+    migrations = ("create table stamps(at default (0 + strftime('%s', 'now')))",)
+
+    @command
+    def stamp(self) -> float:
+        return self.db.execute("insert into stamps default values returning at").fetchone()[0]
+
+
+class TimedStamps(Stamps):
+    timers: Timers
+
+
 @asynccontextmanager
-async def running(tmp_path, capsys, nodes, machine=Billing):
+async def running(tmp_path, capsys, nodes, machine=Billing, *, has_objects=True):
     file = log_of(tmp_path, nodes)
     cluster = find_cluster(file)
     loop = asyncio.get_running_loop()
@@ -60,11 +73,12 @@ async def running(tmp_path, capsys, nodes, machine=Billing):
         serving = serve_log(
             cluster,
             tmp_path / f"billing-{node}",
-            with_objects(machine),
+            with_objects(machine) if has_objects else machine,
             node_id=node,
             clock=lambda: loop.time() + offsets[node],
         )
-        async with serving as servers[node], ticking(servers[node]):
+        helper = ticking if has_objects else nullcontext
+        async with serving as servers[node], helper(servers[node]):
             await stop.wait()
 
     async def paxos(*words):
@@ -130,6 +144,35 @@ async def test_a_leader_that_is_far_ahead_records_the_time_of_its_peers(tmp_path
         first = await cluster.call(Billing.stamp.call())
         await until(lambda: f"the clock of {leader} is" in caplog.text)
         assert START < first < await cluster.call(Billing.stamp.call()) < START + 600
+
+
+@pytest.mark.parametrize("machine", [Billing, Stamps, TimedStamps])
+@with_threads
+async def test_a_reset_of_the_time_lasts_although_commands_are_in_flight(tmp_path, capsys, machine):
+    async with running(tmp_path, capsys, "A", machine) as cluster:
+        cluster.offsets["A"] += YEAR
+        await cluster.call(machine.stamp.call())
+        cluster.offsets["A"] -= YEAR
+        assert await cluster.call(machine.stamp.call()) >= START + YEAR
+        resetting = asyncio.create_task(cluster.paxos("timers", "--reset-clock"))
+
+        async def keep_calling():
+            while not resetting.done():
+                await cluster.call(machine.stamp.call())
+
+        await asyncio.gather(*(keep_calling() for _ in range(8)))
+        assert await cluster.call(machine.stamp.call()) < START + 600
+
+
+@with_threads
+async def test_sql_without_objects_waits_only_for_a_clock_that_is_slightly_behind(tmp_path, capsys):
+    async with running(tmp_path, capsys, "A", Stamps, has_objects=False) as cluster:
+        cluster.offsets["A"] += YEAR
+        ahead = await cluster.call(Stamps.stamp.call())
+        cluster.offsets["A"] -= 30
+        assert await cluster.call(Stamps.stamp.call()) >= ahead
+        cluster.offsets["A"] -= YEAR
+        assert await cluster.call(Stamps.stamp.call()) < START + 600
 
 
 @with_threads

@@ -58,7 +58,10 @@ class Chain:
         self._fork_bytes = 0
         self._evaluator = Evaluator(recorded.blueprint)
         self._last = recorded.last
-        self._unix_time = 0
+        self._clock = 0
+        self._clocks = deque[int]()
+        """The leader's clock at the latest job, and in each of `records`."""
+
         self._part_bytes = part_bytes
         self._sent_sizes = deque[int]()
         self._sent_bytes = 0
@@ -76,10 +79,15 @@ class Chain:
         return self.recorded.is_preparing or self.recorded.host.has_due_timers()
 
     def new_job(self, tasks: list[Task], conditions: Conditions) -> Evaluate:
-        """Return the job that runs these tasks after all earlier ones."""
-        if self.records:  # the log has yet to record their time
-            conditions = replace(conditions, unix_time=max(conditions.unix_time, self._unix_time))
-        self._unix_time = conditions.unix_time
+        """Return the job that runs these tasks after all earlier ones.
+
+        `conditions` has the leader's clock. The record stores that, and not the later time that
+        the tasks may see, because it would otherwise undo a reset of the log's time.
+        """
+        self._clock = conditions.unix_time
+        unix_time = self.recorded.time_at(max([self._clock, *self._clocks]))
+        if unix_time != self._clock:
+            conditions = replace(conditions, unix_time=unix_time)
         if self._rows is None:
             return Evaluate(self._fork, self._evaluator, tasks, conditions)
         return EvaluateOnRows(self._fork, self._evaluator, tasks, conditions, self._rows)
@@ -92,10 +100,11 @@ class Chain:
 
     def add(self, proposed: Proposed) -> None:
         """Append the steps of the latest job."""
-        record = EffectRecord(self._last, self._unix_time, proposed.steps)
+        record = EffectRecord(self._last, self._clock, proposed.steps)
         self.unsent += encode_record(proposed.first, record, self._part_bytes)
         self._last = proposed.last
         self.records.append(proposed)
+        self._clocks.append(self._clock)
         self._fork_bytes += sum(map(len, map(_changes_of, proposed.steps)))
         if self._fork_bytes >= MAX_FORK_BYTES or isinstance(proposed.steps[0].cause, Migration):
             self.is_closed = True
@@ -115,4 +124,7 @@ class Chain:
         if not self._sent_sizes or part.first != self.records[0].first:
             return None
         self._sent_bytes -= self._sent_sizes.popleft()
-        return self.records.popleft() if part.index == part.count - 1 else None
+        if part.index < part.count - 1:
+            return None
+        self._clocks.popleft()
+        return self.records.popleft()

@@ -315,7 +315,7 @@ class Pipeline:
         self._denial = self._quota.denial_of_growth()
         conditions = Conditions(
             own_machine(self._executor.machine).active_version,
-            recorded.time_for_commands(self._outlets.preface.unix_time),
+            recorded.read_clock(self._outlets.preface.unix_time),
             recorded.host.surroundings(),
             is_full=self._denial is not None,
             room=self._quota.room_for_growth() if len(tasks) > 1 else NEVER,

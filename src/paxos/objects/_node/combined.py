@@ -168,8 +168,9 @@ class MachineWithObjects(StateMachine, Topics, Composite):
     def time_command(self, unix_time: float) -> bytes | None:
         """Return the command that records this time, if your machine can read it."""
         has_timers = self._host is not None and self._host.has_timers
-        has_classic_sql = self._has_database and BACKING not in vars(self.own)
-        if not has_timers and not has_classic_sql:
+        # Records carry the time of their SQL. But a reset of a frozen time needs the leader's.
+        is_in_records = BACKING in vars(self.own) and unix_time >= self.recorded_time()
+        if not has_timers and (is_in_records or not self._has_database):
             return None
         if not 0 < unix_time * 1000 <= LATEST_TIME:
             return None

@@ -53,11 +53,11 @@ class ObjectsHost(RecordHost):
         return obstacles
 
     @override
-    def time_for_commands(self, clock: Callable[[], float]) -> int:
+    def read_clock(self, clock: Callable[[], float]) -> int:
         if not self._has_timers:
             return 0
         unix_time = int(clock() * 1000)
-        return max(self._objects.unix_time, unix_time if unix_time <= LATEST_TIME else 0)
+        return unix_time if 0 < unix_time <= LATEST_TIME else 0
 
     @override
     def has_due_timers(self) -> bool:
@@ -77,7 +77,11 @@ class ObjectsHost(RecordHost):
     def record_time(self, unix_time: int) -> None:
         objects = self._objects
         if objects.unix_time < unix_time <= LATEST_TIME and self._is_active:
-            change(objects, setattr, objects, "unix_time", unix_time)
+            change(objects, self._advance_time, unix_time)
+
+    def _advance_time(self, unix_time: int) -> None:
+        self._objects.unix_time = unix_time
+        self._objects.leader_time = unix_time  # so that a needless reset changes nothing
 
     @override
     def check_fences(self, fences: Fences) -> None:

@@ -36,8 +36,8 @@ class RecordHost:
         """Return what the next commands may assume."""
         return Surroundings({}, {})
 
-    def time_for_commands(self, clock: Callable[[], float]) -> int:
-        """Return the result of `Timers.now` in milliseconds, given the leader's wall clock."""
+    def read_clock(self, clock: Callable[[], float]) -> int:
+        """Return the wall clock in milliseconds, or 0 if it is invalid, or there are no timers."""
         return 0
 
     def has_due_timers(self) -> bool:
@@ -55,7 +55,7 @@ class RecordHost:
         return 0
 
     def record_time(self, unix_time: int) -> None:
-        """Record a time that a command has seen, so that no later one sees an earlier time."""
+        """Record the clock of a leader, so that no later command sees an earlier time."""
 
     def check_fences(self, fences: Fences) -> None:
         """Raise `CommandError` if one of these locks was lost."""

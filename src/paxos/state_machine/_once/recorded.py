@@ -41,6 +41,10 @@ _NO_VERSIONS: Final = range(0)
 _END: Final = 200_000_000_000_000
 """A clock that shows more milliseconds is wrong. It would be close to the end of `datetime`."""
 
+MAX_FROZEN: Final = 60_000
+"""Without shared objects, nothing can reset the time. So it waits only this many milliseconds for
+a clock that is behind. A larger difference means that an earlier clock was wrong."""
+
 
 class Conversion(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """What this node has made of its classic state, at the boundary in `slot`."""
@@ -150,17 +154,25 @@ class Recorded:
         return self.new_cluster_at is not None or bool(self.receipts and self.due_migrations)
 
     def record_time(self, unix_time: int) -> None:
-        """Record a time that a command has seen, so that no later one sees an earlier time."""
+        """Record the clock of a leader, so that no later command sees an earlier time."""
         self.host.record_time(unix_time)
         if self.receipts is not None:
-            self.unix_time = max(self.unix_time, unix_time)
+            self.unix_time = self._own_time_at(unix_time)
 
-    def time_for_commands(self, clock: Callable[[], float]) -> int:
-        """Return the time that the next commands see, in milliseconds, given the wall clock."""
+    def read_clock(self, clock: Callable[[], float]) -> int:
+        """Return the wall clock in milliseconds, or 0 if it is invalid, or no command needs it."""
         if self.receipts is None:
-            return self.host.time_for_commands(clock)
+            return self.host.read_clock(clock)
         unix_time = int(clock() * 1000)
-        return max(self.unix_time, self.host.unix_time(), unix_time if unix_time < _END else 0)
+        return unix_time if 0 < unix_time < _END else 0
+
+    def time_at(self, unix_time: int) -> int:
+        """Return the time that commands see, given a result of `read_clock`."""
+        return max(self._own_time_at(unix_time), self.host.unix_time())
+
+    def _own_time_at(self, unix_time: int) -> int:
+        was_wrong = 0 < unix_time < self.unix_time - MAX_FROZEN
+        return unix_time if was_wrong else max(self.unix_time, unix_time)
 
     def append_statements(self, statements: bytes, migrated: int) -> None:
         """Pass a step on to the database. `migrated` is its version afterward."""

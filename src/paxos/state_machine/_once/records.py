@@ -121,7 +121,7 @@ class EffectRecord(_Stored, frozen=True):
     """The step after which the first one ran."""
 
     unix_time: Number
-    """What `Timers.now` and SQL's clock returned in these steps, in milliseconds."""
+    """The leader's clock in milliseconds, or 0. These steps saw it, unless the log was ahead."""
 
     steps: list[RecordStep]
 
