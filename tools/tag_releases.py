@@ -18,7 +18,7 @@ RELEASE = re.compile(
 def git(repository: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run git, and return its result."""
     command = ["git", "-C", str(repository), *arguments]
-    return subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - git
+    return subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - no shell
 
 
 def commit_of(repository: Path, name: str) -> str:

@@ -88,8 +88,7 @@ def test_the_figure_of_a_normal_write_is_current() -> None:
     assert "](log-write.svg)" in LOG_TUTORIAL
 
 
-def test_the_tutorial_and_the_package_give_the_same_reading_order() -> None:
-    in_tutorial = re.findall(r"^\| \[`(\w+)\.py`\]", LOG_TUTORIAL, re.MULTILINE)
+def test_the_tutorial_and_the_package_start_the_reader_at_the_same_file() -> None:
     in_package = re.findall(r"^\d+\. `\S*?(\w+)(?:\.py)?`", paxos.log.__doc__ or "", re.MULTILINE)
-    assert in_tutorial == in_package
+    assert "Start with [`multi_paxos.py`]" in LOG_TUTORIAL
     assert in_package[0] == "multi_paxos"

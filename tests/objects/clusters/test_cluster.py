@@ -87,7 +87,7 @@ async def test_a_program_with_another_type_is_refused(cluster: AsyncLocalCluster
     await cluster.dict[str, int]("stock").set("bolt", 3)
     with pytest.raises(CommandError, match=r"'stock' is a dict\[str, int\], not a dict\[str, s"):
         await cluster.dict[str, str]("stock").set("bolt", "many")
-    with pytest.raises(MisuseError, match="write less"):
+    with pytest.raises(MisuseError, match="store large data elsewhere"):
         await cluster.dict[str, str]("texts").set("bolt", "x" * 300_000)
 
 

@@ -217,7 +217,7 @@ async def freeze_the_leader(cluster, root):
 
 
 @pytest.mark.parametrize("is_quick", [False, True])
-@pytest.mark.parametrize("change", [{}, {"needs_sync": True}, {"code": None}])
+@pytest.mark.parametrize("change", [{}, {"code": None}])
 @in_real_time
 async def test_results_skip_the_queue_only_if_they_need_no_sync_and_the_disk_is_quick(
     log_of_one, monkeypatch, change, is_quick

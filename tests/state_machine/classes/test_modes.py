@@ -68,10 +68,8 @@ def set_cache(self):
         (Slotted, Mode.HAS_ATTRIBUTES),
         (flagged(Slotted, False), Mode.ONCE),
         (flagged(Overriding, False), Mode.ALWAYS_CLASSIC),
-        *[
-            (cls, Mode.ALWAYS_CLASSIC)
-            for cls in (Journal, Objects, KeyValues, EmptyMachine, Database)
-        ],
+        (Database, Mode.ONCE),
+        *[(cls, Mode.ALWAYS_CLASSIC) for cls in (Journal, Objects, KeyValues, EmptyMachine)],
     ],
 )
 def test_the_mode_of_a_class(cls, mode):

@@ -42,6 +42,7 @@ from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.collisions import check_identity, collisions_of, warnings_of
 from paxos.state_machine._classes.mode import Mode
 from paxos.state_machine._disk import stored
+from paxos.state_machine._disk.storage import Place
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._replica.replica import Make, Replica, executor_of
@@ -141,10 +142,7 @@ def recover(
         elif may_ask_peers and _is_joining(store, cluster):
             raise UnknownMachineError(store.owner.node_id)
         place = place_in(data_dir, store.owner)._replace(disk=disk)
-        make_here = made_on_the_loop(partial(stored.made_at, place, make))
-        new_replica = partial(
-            Replica, make_here, limits=sessions, window=store.window, clock=time.monotonic
-        )
+        new_replica = partial(_new_replica, place, make, sessions, store.window)
         replica = new_replica()
         on_failure.callback(lambda: stored.close(replica.machine))
         is_on_disk = stored.durable_receipts(replica.machine) is not None
@@ -185,6 +183,13 @@ def recover(
         Revocations(data_dir),
         partial(keep_classic_state, disk or real_disk(), data_dir.absolute(), store.owner.node_id),
     )
+
+
+def _new_replica(
+    place: Place, make: Make[StateMachine], sessions: SessionLimits, window: int
+) -> Replica[StateMachine]:
+    make_here = made_on_the_loop(partial(stored.made_at, place, make))
+    return Replica(make_here, limits=sessions, window=window, clock=time.monotonic)
 
 
 def _replay_checker(
