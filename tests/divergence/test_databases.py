@@ -12,9 +12,11 @@ from msgspec.structs import replace
 from divergence.statuses import status
 from divergence.test_verdicts import FIXTURES
 from divergence.tills import (
+    ENLARGE,
     PAY,
     Book,
     SkimmingBook,
+    TippingBook,
     stored_verdict,
     total,
     two_against_one,
@@ -133,6 +135,21 @@ async def test_a_repair_keeps_the_old_database_too(tmp_path):
         await nodes.start("C", Book)
         await until((tmp_path / "C" / EARLIER_DATABASE).exists)
     assert kept_payments(tmp_path) == [4]
+
+
+@pytest.mark.long
+@with_threads
+async def test_two_repairs_end_the_difference_of_three_large_databases(tmp_path):
+    async with two_against_one(tmp_path, Book, SkimmingBook) as nodes:
+        await nodes.restart("B", TippingBook)
+        await nodes.call(*[ENLARGE] * 8, PAY, Book.compare_rows.call())
+        await until(lambda: all(each._monitor.divergence for each in nodes.servers.values()))
+        for node_id in "BC":
+            await nodes.stop(node_id)
+            await repair(nodes.log.cluster, tmp_path / node_id, "A", timeout=30)
+            await nodes.start(node_id, Book)
+        await until(lambda: not any(each._monitor.has_findings for each in nodes.servers.values()))
+        assert [total(nodes, node_id) for node_id in "ABC"] == [5, 5, 5]
 
 
 def test_starts_that_fail_after_a_rebuild_leave_two_databases_at_most(tmp_path):

@@ -87,6 +87,13 @@ class SkimmingBook(Book):
         return "paid"
 
 
+class TippingBook(Book):
+    @command
+    def pay(self, cents: int) -> str:
+        self.db.execute("insert into payments values (?)", [cents + 1])
+        return "paid"
+
+
 WORLD = {"day": 0}
 """What a command reads, although it must not."""
 

@@ -282,6 +282,8 @@ class Monitor:
         verdict = self.containment.verdict
         if verdict is not None:
             divergence = verdict.added_to(divergence)
+        elif divergence is None and (disagreement := self.containment.history.disagreement):
+            divergence = disagreement.divergence  # a restart has erased its comparisons
         if divergence is not None:
             divergence = self._with_groups(self._with_commands(divergence))
         self.divergence = divergence

@@ -63,7 +63,8 @@ class Scans:
 
     def start_if_in_doubt(self, *, is_paused: bool) -> None:
         """Find out whether rows or objects in doubt differ. The peers pause at the same slot."""
-        about_rows = self._comparison.doubts(DATABASE, self._containment.verdict)
+        known = self._containment.verdict or self._containment.history.disagreement
+        about_rows = self._comparison.doubts(DATABASE, known)
         about_objects = self._comparison.open_disagreements(OBJECTS)
         self._scanner.plan_extra(about_rows | about_objects, with_objects=bool(about_objects))
         if not self._scanner.wants_extra or not self._trust.may.commit:
