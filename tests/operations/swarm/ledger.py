@@ -134,7 +134,7 @@ class Ledger:
     """The timers that may fire again, as `--salvage` has warned."""
 
     rows_only: set = field(default_factory=set)
-    """The numbers whose records may be lost, with their timers and jobs, although not their rows."""
+    """The numbers whose timers and jobs may be lost with their records, unlike their rows."""
 
     clock_resets: int = 0
 
