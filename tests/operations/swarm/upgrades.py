@@ -179,9 +179,11 @@ async def _cross_beside_wrong_node(operator, release):
             node.release = release
         wrong.may_refuse = True
         if "short_log" in operator.switches:
-            # A member that lags behind a leader's log must take its snapshot, sealed or not.
-            operator.start(*operator.others(wrong))
-            await operator.leader()
+            # A member that lags behind a leader's log must take its snapshot, sealed or not, and
+            # then counts for that state. With this log, a crash alone makes both others lag so.
+            others = operator.others(wrong)
+            operator.start(*others)
+            await operator.until(lambda: all(map(operator.has_caught_up, others)), "they catch up")
         operator.start(*operator.members)
         await operator.clients.order()
         await operator.check_replicas(operator.others(wrong))
