@@ -1,5 +1,6 @@
 """Backups of clusters, and of running and dead nodes. Each must be one prefix of the log."""
 
+import asyncio
 import sqlite3
 from contextlib import closing
 from copy import deepcopy
@@ -63,10 +64,17 @@ async def back_up_cluster(operator):
 
 
 @action("once sqlite")
-async def back_up_after_order(operator):
-    """The node's database has yet to run the order that its snapshot must contain."""
-    await operator.clients.order("basic")
-    operator.backup = await take_backup(operator, operator.rng.choice(operator.members))
+async def back_up_between_orders(operator):
+    """The node's database has yet to run an order that its snapshot must contain.
+
+    The backup begins with a read, which commits all earlier ones.
+    """
+    node = operator.rng.choice(operator.members)
+    async with asyncio.TaskGroup() as tasks:
+        backing_up = tasks.create_task(take_backup(operator, node))
+        for _ in range(MAX_ORDERS_DURING_COPY):
+            await operator.clients.order("basic")
+    operator.backup = backing_up.result()
 
 
 def merge_directories(operator, nodes):

@@ -249,7 +249,7 @@ def queries_skip_commit():
     return patch.object(RunQueries, "perform", perform)
 
 
-@mutant("once sqlite slow_rows one_node back_up_after_order", "wrong replica|differs")
+@mutant("once sqlite jobs slow_rows one_node back_up_between_orders", "wrong replica|differs")
 def exports_lagging_rows():
     return patch.object(Writer, "export", lambda writer: writer.storage.export())
 
