@@ -72,7 +72,7 @@ class SQLiteStateMachine(DiskStateMachine):
             return current() or _refuse_other_thread()
         storage: SQLiteStorage = receipts_of(self).storage  # type: ignore[assignment] # see `_new_storage`
         if not storage.is_in_use:  # a command or query has prepared it already
-            self._prepared_storage()
+            receipts_of(self).prepare_to_read(self.active_version)
             if receipts_of(self).has_records:
                 receipts_of(self).commit()
         return storage.running_database()
@@ -99,7 +99,8 @@ class SQLiteStateMachine(DiskStateMachine):
             if call.is_command:
                 raise MisuseError(_NO_READER)
             return cast("Connection", call.rows.open_reader())
-        storage = self._prepared_storage()
+        receipts_of(self).prepare(self.active_version)
+        storage = cast("SQLiteStorage", receipts_of(self).storage)
         if storage.is_in_use:
             raise MisuseError(_NO_READER)
         receipts_of(self).commit()
@@ -108,11 +109,6 @@ class SQLiteStateMachine(DiskStateMachine):
     def has_converted(self, chunks: Iterable[bytes]) -> bool:
         """Return whether the restored database has exactly these rows."""
         return super().has_converted(without_statistics(chunks))
-
-    def _prepared_storage(self) -> SQLiteStorage:
-        receipts = receipts_of(self)
-        receipts.prepare(self.active_version)
-        return cast("SQLiteStorage", receipts.storage)
 
 
 def _refuse_other_thread() -> NoReturn:

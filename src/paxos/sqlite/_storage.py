@@ -36,6 +36,7 @@ from paxos.sqlite._files import (
 from paxos.sqlite._fork_delay import ForkDelay, delaying_forks_in
 from paxos.sqlite._lint import warnings_about
 from paxos.sqlite._owned_connection import COMMAND, Role
+from paxos.sqlite._preview import Preview
 from paxos.sqlite._readers import Readers
 from paxos.sqlite._recording import Recording
 from paxos.sqlite._rescue import OpenFiles
@@ -144,6 +145,10 @@ class SQLiteStorage(ScriptedStorage):
         self._write_lock = Lock()
         """Makes a transaction wait for `_restart_wal`, however slow the disk is."""
 
+        self._has_tables = False
+        """Whether a migration is committed."""
+
+        self._preview: Preview | None = None
         self._has_records = False
         self._has_run_command = False
         self._has_migrated = False
@@ -272,6 +277,7 @@ class SQLiteStorage(ScriptedStorage):
         self._check_searches()
         if self.guard.schema.searches and not _index_origin.IS_BEFORE_3_44:
             self.begin()  # so that the indexes are marked before the first export
+        self._has_tables = bool(checksums)
         return Progress(commands, len(checksums))
 
     def _check_searches(self) -> None:
@@ -290,6 +296,9 @@ class SQLiteStorage(ScriptedStorage):
         self._file_check.close()
         if self._is_open:
             self.readers.close()
+        if self._preview is not None:
+            self._preview.readers.close()
+            self._preview = None
         # A copy replaces this database on the event loop, which a checkpoint would block.
         with suppress(OSError, MemoryError):  # the node may be stopping for lack of resources
             if self._is_open and has_unfinished(self._path.parent):
@@ -323,7 +332,19 @@ class SQLiteStorage(ScriptedStorage):
     def read_committed(self, query: Callable[[], R], *, is_limited: bool = True) -> R:
         """Run a query on a connection of its own. Any thread may call this."""
         with delaying_forks():
-            return self.readers.read(query, self._query_seconds if is_limited else inf)
+            return self._present_readers().read(query, self._query_seconds if is_limited else inf)
+
+    @property
+    def has_preview(self) -> bool:
+        return not self._has_tables and self._may_run_once and not self.context.is_plain_instance
+
+    def _present_readers(self) -> Readers:
+        if not self.has_preview:
+            return self.readers
+        if self._preview is None:
+            with self._local_errors():
+                self._preview = Preview(self.context, _OWN_SCHEMA, self.script(1))
+        return self._preview.readers
 
     def abandon_queries(self) -> None:
         """End the running calls of `read_committed`."""
@@ -580,7 +601,9 @@ class SQLiteStorage(ScriptedStorage):
         database = current()
         if database is not None and database._owner is self.context:  # pyright: ignore[reportPrivateUsage] - as above
             return database
-        return self.readers.direct() if self._has_records else self.database
+        if self._has_records or self.has_preview:
+            return self._present_readers().direct()
+        return self.database
 
     def has_changed(self) -> bool:
         return self.guard.changes > 0
@@ -612,6 +635,7 @@ class SQLiteStorage(ScriptedStorage):
         try:
             if self._acts_as_leader:
                 self.context.commit()
+            if self._acts_as_leader or self.has_preview:
                 return self.read_committed(query)
             return self.guard.run_limited(Role.READER, query, self._query_seconds)
         finally:
@@ -629,6 +653,7 @@ class SQLiteStorage(ScriptedStorage):
         if not _index_origin.IS_BEFORE_3_44:
             _index_origin.mark(execute, self.guard.schema.searches.values())
         execute("commit")
+        self._has_tables = progress.version > 0
         if self._has_migrated:
             self._has_migrated = False
             self.reconnect()

@@ -8,6 +8,7 @@ from time import monotonic
 from typing import Final
 
 from paxos.errors import MisuseError
+from paxos.sqlite._changes import decode
 from paxos.sqlite._classic_guard import ClassicGuard
 from paxos.sqlite._database import Database
 from paxos.sqlite._lint import warnings_about
@@ -68,6 +69,18 @@ def try_without_rows(
         except (sqlite3.Error, MisuseError, ValueError) as error:
             return "" if recording.is_revoked else str(ScriptError(version, error))
     return ""
+
+
+def runs_alike_everywhere(guard: ClassicGuard, script: str) -> bool:
+    """Run a first migration without a commit. Return whether it is quick, and needs no inputs."""
+    recording = _new_recording(guard)
+    guard.connection.set_progress_handler(partial(_give_up, recording), SCHEMA_STEPS)
+    try:
+        recording.migrate(1, [script], is_new=True)
+    except ScriptError:
+        return False
+    _, changes = decode(recording.changes())
+    return not any(it.now or it.seed or it.results for it in changes.statements)
 
 
 def _new_recording(guard: ClassicGuard) -> Recording:

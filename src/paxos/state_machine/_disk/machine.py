@@ -50,7 +50,7 @@ class _StoredChanges(Changes):
     def run_and_undo(self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
         if self.journal.is_open:
             return run(*args)
-        self.receipts.prepare(state["active_version"])
+        self.receipts.prepare_to_read(state["active_version"])
         return self.receipts.storage.read(partial(super().run_and_undo, state, run, args))
 
 

@@ -70,6 +70,11 @@ class Storage(ABC):
     is_durable: bool = False
     """Whether the state survives a restart. If not, each snapshot contains all of it."""
 
+    @property
+    def has_preview(self) -> bool:
+        """Whether a query needs no migration first, although none has run. The log may carry it."""
+        return False
+
     def attach(self, machine: object) -> None:  # noqa: B027 - most storages need nothing of it
         """Learn which machine the storage belongs to. Keep no strong reference to it."""
 
