@@ -1,6 +1,7 @@
 """Short commands in a process of their own, where they import only what they use."""
 
 import json
+import os
 import subprocess
 import sys
 
@@ -26,9 +27,10 @@ def paxos(tmp_path_factory):
     """Runs `paxos` on a cluster that has an object of each kind."""
     directory = tmp_path_factory.mktemp("startup")
 
-    def run(*words):
+    def run(*words, stdout=subprocess.PIPE):
         command = [sys.executable, "-c", PROGRAM, *words]
-        return subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
+        streams = {"stdout": stdout, "stderr": subprocess.PIPE}
+        return subprocess.run(command, cwd=directory, text=True, check=False, timeout=30, **streams)
 
     file = directory / "cluster.toml"
     with free_addresses(1) as (address,):
@@ -104,3 +106,10 @@ def test_a_backup_that_is_taken_and_restored_with_lazy_imports_has_the_data(paxo
         assert done.returncode == 0, done.stderr
         with blocking.join(file, "A", data_dir=data_dir) as cluster:
             assert cluster.dict[str, list[int]]("rows").get("a") == [1]
+
+
+def test_watching_the_status_ends_when_its_reader_has_gone(paxos):
+    reader, writer = os.pipe()
+    os.close(reader)
+    with os.fdopen(writer, "wb") as pipe:
+        assert paxos("status", "--watch", stdout=pipe).returncode == 0

@@ -133,7 +133,7 @@ def _print(view: Comparison, options: argparse.Namespace, out: Output) -> bool:
     if options.json:
         return write_line(encode_json(as_json(view)))
     out.print(table_of(view))
-    return not out.quiet
+    return not out.console.quiet
 
 
 async def _sample(cluster: Cluster, nodes: list[str], *, all_members: bool) -> Sample:
