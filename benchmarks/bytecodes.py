@@ -41,6 +41,9 @@ PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 TOLERANCE = 1.003
 """Patch releases of Python differ slightly."""
 
+CEILINGS = {"dict.set:64": 4600}
+"""Neither the tolerance nor `--record` raises a budget above these."""
+
 UNIX_TIME = 1.8e9
 NODES = "ABC"
 VALUE = "v" * 100
@@ -248,14 +251,15 @@ def main() -> int:
         print(f"{workload:12}{total:7} bytecodes (budget on Python {PYTHON}: {limit})")
         for function in list(counts)[: options.functions]:
             print(f"{counts[function]:19.0f} {function}")
-        if limit is not None and total > TOLERANCE * limit:
+        has_grown = limit is not None and total > TOLERANCE * limit
+        if total > CEILINGS.get(workload, math.inf) or (has_grown and not options.record):
             exceeded.append(workload)
         budget[workload] = total
-    if options.record:
-        BUDGET_FILE.write_text(json.dumps(budgets, indent=2) + "\n")
-    elif exceeded:
+    if exceeded:
         print(f"over budget: {', '.join(exceeded)}. Use --functions to find the new work")
         return 1
+    if options.record:
+        BUDGET_FILE.write_text(json.dumps(budgets, indent=2) + "\n")
     return 0
 
 
