@@ -1,11 +1,11 @@
 # ruff: noqa: T201 - a script prints its report
-"""Deploy harmless edits of a class with a large state, by the safe procedure and under load.
+"""Deploy harmless edits of a large classic machine, by the safe procedure and under load.
 
     python benchmarks/deploys.py memory --megabytes 100
     python benchmarks/deploys.py sqlite --megabytes 1000
+
 The exit status is 1 if a call fails, a node exits or logs an error, a comparison fails, or the
 leader changes other than by a handover.
-a difference, or the leader changes other than by a handover.
 """
 
 import argparse
@@ -35,6 +35,7 @@ IN_MEMORY = """
 from paxos.state_machine import TypedStateMachine, command
 
 class Table(TypedStateMachine):
+    runs_on_every_node = True
     rows: dict[int, bytes]
 
     @command
@@ -48,6 +49,7 @@ from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import command
 
 class Table(SQLiteStateMachine):
+    runs_on_every_node = True
     migrations = ["create table rows(number integer primary key, value)"]
 
     @command
