@@ -53,8 +53,8 @@ def compared(**reports):
     return tell(comparison, **reports)
 
 
-def difference_in(comparison, **options):
-    divergence = comparison.divergence("C", "ABCDE", **options)
+def difference_in(comparison):
+    divergence = comparison.divergence("C", "ABCDE")
     return divergence and divergence.difference
 
 
@@ -307,8 +307,7 @@ def test_a_node_that_is_no_member_is_on_no_side():
 )
 def test_a_node_recalls_the_verdict_that_it_took_part_in(quorum, states, is_recalled):
     comparison = compared(A=report(states=states, verdict=outvoted("A", quorum, cents=(3, 4))))
-    assert (difference_in(comparison, with_verdicts=True) is not None) == is_recalled
-    assert difference_in(comparison) is None
+    assert (difference_in(comparison) is not None) == is_recalled
 
 
 def test_the_side_against_a_recalled_verdict_has_its_quorum_and_who_was_compared_since():
@@ -318,7 +317,7 @@ def test_the_side_against_a_recalled_verdict_has_its_quorum_and_who_was_compared
         D=report({9: SAME}, {5: EQUAL}),
         E=report({9: SAME}),
     )
-    assert comparison.divergence("C", "ABCDE", with_verdicts=True).own_side == ("B", "C", "D")
+    assert comparison.divergence("C", "ABCDE").own_side == ("B", "C", "D")
 
 
 @pytest.mark.parametrize(

@@ -179,9 +179,7 @@ def _for_json(value: object) -> Any:
         elif isinstance(part, list | tuple):
             part = list(cast("Iterable[object]", part))
         elif isinstance(part, float) and not isfinite(part):
-            part = str(
-                part
-            )  # JSON has no infinity or NaN, and `null` would look like a removed key
+            part = str(part)  # JSON has no infinity or NaN, and `null` means a removed key
         else:
             part = msgspec.to_builtins(part)
         parent[place] = part

@@ -18,6 +18,7 @@ deterministic or was edited, or if a database is damaged. A node never guesses w
 | `scanner`, `scans` | the comparison of a database's rows |
 | `observer` | the events of the replica that feed these comparisons |
 | `monitor` | when a running node writes and compares, and what it reports |
+| `world` | the I/O that it needs |
 | `verdict` | what a node remembers once it is known to differ |
 | `containment` | what follows from that, and what ends it |
 | `findings` | how a difference is described to the operator |

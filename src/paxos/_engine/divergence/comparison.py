@@ -15,11 +15,7 @@ from msgspec.structs import replace
 
 from paxos._engine.divergence.findings import Difference, Divergence, Span, unique
 from paxos._engine.divergence.record import Sample
-from paxos._engine.divergence.verdict import (
-    RESULTS,
-    QuorumVerdict,
-    earliest_of,
-)
+from paxos._engine.divergence.verdict import RESULTS, QuorumVerdict, earliest_of
 from paxos._wire.peers import Digests
 from paxos.codec._decision import UNREADABLE, MalformedError
 from paxos.codec._decoders import msgpack_decoder
@@ -379,18 +375,14 @@ class Comparison:
         """Whether a peer has reported its state after this many slots."""
         return any(applied_below in peer.states for peer in self._peers.values())
 
-    def divergence(
-        self, own_id: str, members: Collection[str], *, with_verdicts: bool = False
-    ) -> Divergence | None:
+    def divergence(self, own_id: str, members: Collection[str]) -> Divergence | None:
         """Describe how this node differs from other members, perhaps as their verdicts recall."""
         agreeing: list[str] = []
         differences: dict[str, Difference] = {}
         for node_id, peer in sorted(self._peers.items()):
             if node_id not in members:
                 continue
-            difference = peer.difference()
-            if difference is None and with_verdicts:
-                difference = peer.recalled_difference(own_id)
+            difference = peer.difference() or peer.recalled_difference(own_id)
             if difference is not None:
                 differences[node_id] = difference
             elif peer.agrees():

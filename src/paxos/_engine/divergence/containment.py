@@ -4,39 +4,19 @@ A majority can be wrong. So a verdict only keeps a state from spreading, and fro
 The operator picks a side.
 """
 
-from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Any
 
 from msgspec.structs import replace
 
 from paxos._engine.divergence.findings import describe_outage
 from paxos._engine.divergence.observer import Observer
 from paxos._engine.divergence.verdict import NodeHistory, QuorumVerdict
-from paxos._engine.events import ServiceInput, StepDown
+from paxos._engine.divergence.world import MonitorWorld
+from paxos._engine.events import StepDown
 from paxos._engine.log_service import LogService
 from paxos.quorum import Quorums
 from paxos.state_machine._inspection.checksums import part_names
 from paxos.state_machine._trust import Doubt
-
-
-class ContainmentWorld(Protocol):
-    """The I/O that a `Containment` needs."""
-
-    def now(self) -> float:
-        """Return the monotonic time, in seconds."""
-        ...
-
-    def call_at(self, when: float, callback: Callable[[], None]) -> None:
-        """Call back at this time, unless the node has stopped."""
-
-    def error(self, text: str) -> None:
-        """Log an error."""
-
-    def feed(self, input: ServiceInput) -> None:
-        """Pass an input to the service."""
-
-    def save_history(self, history: NodeHistory) -> None:
-        """Write the history to disk, unless it is there already."""
 
 
 class Containment:
@@ -44,7 +24,7 @@ class Containment:
 
     def __init__(
         self,
-        world: ContainmentWorld,
+        world: MonitorWorld,
         service: LogService[Any],
         observer: Observer,
         history: NodeHistory,

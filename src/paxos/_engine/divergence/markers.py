@@ -8,11 +8,12 @@ can still go back to its old code.
 from collections.abc import Callable, Collection, Iterator
 from enum import Enum, auto
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from paxos._engine.divergence.findings import Reading, Stage
 from paxos._engine.divergence.observer import Observer
 from paxos._engine.divergence.record import Sample
+from paxos._engine.divergence.world import MonitorWorld
 from paxos._engine.log_service import LogService
 from paxos.heartbeat import NEVER
 from paxos.state_machine._disk.stored import is_ahead, is_export_late
@@ -68,24 +69,6 @@ class Backoff:
         return True
 
 
-class MarkerWorld(Protocol):
-    """The I/O that `Markers` needs."""
-
-    def now(self) -> float:
-        """Return the monotonic time, in seconds."""
-        ...
-
-    def call_at(self, when: float, callback: Callable[[], None]) -> None:
-        """Call back at this time, unless the node has stopped."""
-
-    def read_exclusively(self, steps: Iterator[None]) -> bool:
-        """Take these steps in place of a snapshot. Return False if one is in the way."""
-        ...
-
-    def error(self, text: str) -> None:
-        """Log an error."""
-
-
 class _Read:
     """One read of a replica's whole state."""
 
@@ -121,7 +104,7 @@ class Markers:
 
     def __init__(
         self,
-        world: MarkerWorld,
+        world: MonitorWorld,
         service: LogService[Any],
         observer: Observer,
         on_end: Callable[[], None],

@@ -3,9 +3,9 @@
 All work follows an applied entry or a peer's message, so an idle cluster has no timer.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -15,7 +15,7 @@ from paxos._engine.divergence.comparison import (
     decode_report,
     encode_report,
 )
-from paxos._engine.divergence.containment import Containment, ContainmentWorld
+from paxos._engine.divergence.containment import Containment
 from paxos._engine.divergence.findings import (
     MANUAL,
     Divergence,
@@ -23,10 +23,11 @@ from paxos._engine.divergence.findings import (
     describe_replay,
     unique,
 )
-from paxos._engine.divergence.markers import Markers, MarkerWorld
+from paxos._engine.divergence.markers import Markers
 from paxos._engine.divergence.observer import Observer
 from paxos._engine.divergence.record import RunRecord
-from paxos._engine.divergence.scans import Scans, ScanWorld
+from paxos._engine.divergence.scans import Scans
+from paxos._engine.divergence.world import MonitorWorld
 from paxos._engine.log_service import LogService
 from paxos._wire.peers import Digests
 from paxos.heartbeat import NEVER
@@ -44,22 +45,6 @@ CHECK_DELAY: Final = 1.0
 SAVE_INTERVAL: Final = 0.1
 SAVE_BURST: Final = 32
 """The rate limit for saving results: a token bucket with this refill interval and capacity."""
-
-
-class MonitorWorld(ContainmentWorld, ScanWorld, MarkerWorld, Protocol):
-    """The I/O that a `Monitor` needs. Disk tasks run in order with those of the service."""
-
-    def send(self, node_id: str, message: Digests) -> None:
-        """Send a message to a peer, if it is connected."""
-
-    def save(self, record: RunRecord, done: Callable[[], None]) -> None:
-        """Add to the file of results."""
-
-    def warning(self, text: str) -> None:
-        """Log a warning."""
-
-    def read_entry(self, slot: int, done: Callable[[Entry[bytes]], None]) -> None:
-        """Look up a chosen entry. One that was trimmed is a no-op."""
 
 
 class Monitor:
@@ -278,7 +263,7 @@ class Monitor:
         quorums = self._service.node.log.configurations.newest.quorums
         comparison.compare()
         self.containment.update()
-        divergence = comparison.divergence(self._node_id, quorums.members, with_verdicts=True)
+        divergence = comparison.divergence(self._node_id, quorums.members)
         verdict = self.containment.verdict
         if verdict is not None:
             divergence = verdict.added_to(divergence)

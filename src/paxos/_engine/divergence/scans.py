@@ -2,12 +2,13 @@
 
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
-from typing import Any, Protocol
+from typing import Any
 
 from paxos._engine.divergence.containment import Containment
 from paxos._engine.divergence.observer import Observer
 from paxos._engine.divergence.record import Sample
 from paxos._engine.divergence.scanner import Scanner
+from paxos._engine.divergence.world import MonitorWorld
 from paxos._engine.log_service import LogService
 from paxos.state_machine._calls.composite import OBJECTS
 from paxos.state_machine._errors import MachineError
@@ -15,26 +16,12 @@ from paxos.state_machine._inspection.checksums import DATABASE
 from paxos.state_machine._replica.replica import is_at_rest
 
 
-class ScanWorld(Protocol):
-    """The I/O that `Scans` needs."""
-
-    def now(self) -> float:
-        """Return the monotonic time, in seconds."""
-        ...
-
-    def call_at(self, when: float, callback: Callable[[], None]) -> None:
-        """Call back at this time, unless the node has stopped."""
-
-    def error(self, text: str) -> None:
-        """Log an error."""
-
-
 class Scans:
     """Runs a `Scanner` in the background, and adds its results to the comparison."""
 
     def __init__(
         self,
-        world: ScanWorld,
+        world: MonitorWorld,
         service: LogService[Any],
         observer: Observer,
         containment: Containment,
