@@ -675,3 +675,57 @@ def test_a_failed_migration_changes_nothing(pair, failing):
     with pytest.raises(ScriptError, match="migration 3 would fail"):
         pair.migrate("create table u(x)", failing)
     assert pair.leader.dump() == pair.follower.dump()
+
+
+NOTES = "create virtual table notes using fts5(text); insert into notes values ('a'), ('a'), ('a')"
+
+
+def test_the_rowid_of_a_page_of_an_index_is_not_compared(pair):
+    pair.migrate(NOTES)
+    pair.run("insert into t values (0)")
+    script = """
+        delete from notes where rowid = 3;
+        insert into t values (changes()) on conflict do update set x = 5;
+        delete from notes where rowid = 1;
+    """
+    pair.do(hidden(script))
+    assert pair.rows("select rowid from notes") == [(2,)]
+
+
+def test_an_index_that_writes_its_pages_does_not_affect_the_count_of_changes(pair):
+    pair.migrate(NOTES)
+    pair.run("insert into t values (0)")
+    pair.do(hidden("delete from notes; insert into t values (changes()), (-1)"))
+    assert values(pair) == [0, 3, -1]
+
+
+def test_an_index_forgets_an_undone_command_in_which_an_alter_table_has_failed(pair):
+    def command(db):
+        db.execute("insert into notes values ('a')")
+        hidden("alter table indexed drop column x")(db)
+        db.execute("select * from notes('a')").fetchall()
+        raise KeyError
+
+    pair.migrate(f"{NOTES}; create table indexed(x, y); create index by_x on indexed(x)")
+    with pytest.raises(KeyError):
+        pair.do(command)
+    assert pair.run("select count(*) from notes('a')") == [(3,)]
+
+
+def test_a_cursor_that_a_function_reads_takes_no_random_number_of_the_write(pair):
+    def command(db):
+        numbers = db.execute("select random() from (values (1), (2), (3))")
+        db.create_function("f", 0, lambda: next(numbers)[0])
+        db.execute("insert into t values (f()), (random())")
+
+    pair.do(command)
+    assert len(values(pair)) == 2
+
+
+def test_a_reindex_by_a_collation_of_the_application_is_refused(pair):
+    def command(db):
+        db.create_collation("backward", lambda left, right: (left < right) - (left > right))
+        db.execute("reindex backward")
+
+    with pytest.raises(MisuseError, match="collation backward is refused"):
+        pair.do(command)

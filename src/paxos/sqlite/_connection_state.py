@@ -47,6 +47,21 @@ def set_history(connection: sqlite3.Connection, history: tuple[int, int]) -> Non
         connection.execute("delete from temp._paxos_history where 0")
 
 
+def flush_searches(connection: sqlite3.Connection) -> None:
+    """Make FTS5 write the changes that it has kept in memory, which a savepoint does."""
+    connection.execute("savepoint _paxos_flush")
+    connection.execute("release _paxos_flush")
+
+
+def mark_schema_as_changed(connection: sqlite3.Connection) -> None:
+    """Make each rollback in this transaction reload the schema, and with it the FTS5 tables.
+
+    A failed ALTER TABLE reopens those, and SQLite then tells them of no rollback until they write.
+    """
+    connection.execute("create temp table _paxos_mark(id)")
+    connection.execute("drop table temp._paxos_mark")
+
+
 class DeferredKeys:
     """Tells in constant time whether a commit would fail on a deferred foreign key.
 

@@ -168,10 +168,13 @@ class Functions:
     def _call(self, routine: Routine, *arguments: object) -> Any:
         target = self.routines.get(routine) or self._raise_undefined(routine)
         was_calling = self.is_calling
+        inputs = self.inputs
         self.is_calling = True
         try:
+            self.inputs = None if inputs is None else inputs.for_reads
             return target(*arguments)
         finally:
+            self.inputs = inputs
             self.is_calling = was_calling
 
     def _raise_undefined(self, routine: Routine) -> NoReturn:

@@ -20,7 +20,7 @@ from paxos.errors import MisuseError
 from paxos.sqlite import _rows, _search
 from paxos.sqlite._builtins import Builtins, why_refuse_builtin
 from paxos.sqlite._clock import with_explicit_time
-from paxos.sqlite._connection_state import DeferredKeys
+from paxos.sqlite._connection_state import DeferredKeys, flush_searches
 from paxos.sqlite._constraints import record_violation
 from paxos.sqlite._context import Context
 from paxos.sqlite._failures import (
@@ -105,12 +105,6 @@ class PausedCall:
     has_changed_schema: bool
     routines: Routines
     inputs: Inputs | None
-
-
-def _flush(connection: sqlite3.Connection) -> None:
-    """Make FTS5 write the changes that it has kept in memory, which a savepoint does."""
-    connection.execute("savepoint _paxos_flush")
-    connection.execute("release _paxos_flush")
 
 
 class Guard(OwnedConnection):
@@ -336,7 +330,7 @@ class Guard(OwnedConnection):
         written = set(tables)
         searches = [table for table in self.schema.searches.values() if table.name in written]
         if searches or self.has_changed_schema:
-            self.inspect(_flush)
+            self.inspect(flush_searches)
         return written.union(*(table.documents for table in searches))
 
     def _has_maximum(self, tables: Iterable[str]) -> bool:

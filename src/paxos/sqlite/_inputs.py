@@ -40,6 +40,11 @@ class Inputs(ABC):
     @abstractmethod
     def _seed(self) -> bytes: ...
 
+    @property
+    def for_reads(self) -> Inputs:
+        """Those of the statements that a function of the application runs, and no other node."""
+        return self
+
     def random_bytes(self, size: int) -> bytes:
         """Return the result of the next `randomblob(size)`."""
         if size > MAX_BLOB:
@@ -55,11 +60,23 @@ class Inputs(ABC):
 class LiveInputs(Inputs):
     """Computes the inputs, and records those that are used."""
 
-    def __init__(self, statement: Statement, now: datetime, seed: int, number: int) -> None:
+    def __init__(
+        self,
+        statement: Statement,
+        now: datetime,
+        seed: int,
+        number: int,
+        for_reads: Inputs | None = None,
+    ) -> None:
         """`number` distinguishes the statements that share a `seed`."""
         self._statement = statement
         self._now = now
         self._origin = (seed, number)
+        self._for_reads = for_reads
+
+    @property
+    def for_reads(self) -> Inputs:
+        return self._for_reads or self
 
     def now(self) -> datetime:
         self._statement.now = self._now

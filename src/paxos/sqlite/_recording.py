@@ -12,7 +12,13 @@ from paxos.errors import MisuseError
 from paxos.sqlite._call import CallCursor, DatabaseCall
 from paxos.sqlite._changes import Changes, Kind, Row, Statement, encode, is_migration
 from paxos.sqlite._children import check_parents
-from paxos.sqlite._connection_state import can_probe_keys, history_of, set_history
+from paxos.sqlite._connection_state import (
+    can_probe_keys,
+    flush_searches,
+    history_of,
+    mark_schema_as_changed,
+    set_history,
+)
 from paxos.sqlite._constraints import deferred_violation
 from paxos.sqlite._current import run_as_current
 from paxos.sqlite._database import Database
@@ -30,6 +36,7 @@ from paxos.sqlite._sql import (
     SCHEMA_VERBS,
     changes_rows,
     folded,
+    inserts_rows,
     is_explanation,
     may_write,
     names_in,
@@ -289,12 +296,7 @@ class Recording(DatabaseCall):
 
     def _read(self, execute: Callable[[str, Any], object], sql: str, values: object) -> None:
         guard = self.guard
-        inputs = guard.functions.inputs
-        guard.functions.inputs = self._read_inputs  # a function of a write may be the caller
-        try:
-            guard.run_text(execute, guard.rewritten(sql, ""), values, "")
-        finally:
-            guard.functions.inputs = inputs
+        guard.run_text(execute, guard.rewritten(sql, ""), values, "")
 
     def _begin_write(self, sql: str) -> _Write:
         guard = self.guard
@@ -310,14 +312,26 @@ class Recording(DatabaseCall):
         if guard.functions.mentions:
             statement.functions = self._functions_in(sql, verb)
         if reads_history(sql) or guard.schema.reads_history:
-            statement.history = guard.use(history_of)
+            statement.history = self._pin_history()
         if self._last_rowid is None:
             self._last_rowid, _ = guard.use(history_of)
-        inputs = LiveInputs(statement, self._now, self._seed, len(self._statements))
+        number = len(self._statements)
+        inputs = LiveInputs(statement, self._now, self._seed, number, self._read_inputs)
         write = _Write(text, verb, statement, inputs)
         write.total = guard.connection.total_changes
         self._write = write
         return write
+
+    def _pin_history(self) -> tuple[int, int]:
+        """Return the history, which FTS5 would change if the next statement made it flush."""
+        guard = self.guard
+        history = guard.use(history_of)
+        if guard.has_search:
+            guard.inspect(flush_searches)
+            if guard.use(history_of) != history:
+                self._read_ahead()  # a new temporary table would abort those statements
+                guard.use(partial(set_history, history=history))
+        return history
 
     def _functions_in(self, sql: str, verb: str) -> tuple[tuple[str, int], ...]:
         """Return the application's functions that a replay needs, or refuse the statement."""
@@ -371,6 +385,8 @@ class Recording(DatabaseCall):
             return
         elif write.verb in SCHEMA_VERBS:  # SQLite undoes all of a change of the schema
             statement.rows += rows[:-1]
+            if guard.has_search:
+                guard.use(mark_schema_as_changed)
         elif statement.rows or guard.compiles(write.text):
             use_stack(2 * CALLBACK_DEPTH)  # or a function may have failed without a record of that
             statement.rows += rows
@@ -422,7 +438,9 @@ class Recording(DatabaseCall):
         count = count_of(guard, write.total, write.rowcount)
         statement.count = count if count >= 0 else None
         rowid = guard.use(history_of)[0] if write.rowid is None else write.rowid
-        statement.rowid = None if rowid == before else rowid
+        # After any other statement, it may be that of a page which FTS5 has written.
+        is_of_row = not guard.has_search or (count != 0 and inserts_rows(write.text))
+        statement.rowid = rowid if is_of_row and rowid != before else None
         self._last_rowid = rowid
 
     def _follow_savepoint(self, verb: str, name: str) -> None:

@@ -7,7 +7,7 @@ from typing import Final, NoReturn
 from paxos.errors import FaultError
 from paxos.sqlite._call import execute_rows
 from paxos.sqlite._changes import Changes, Kind, Statement, decode
-from paxos.sqlite._connection_state import history_of, set_history
+from paxos.sqlite._connection_state import flush_searches, history_of, set_history
 from paxos.sqlite._failures import code_of, is_deterministic, is_stale_index
 from paxos.sqlite._functions import Form, Routine
 from paxos.sqlite._guard import Guard
@@ -39,7 +39,7 @@ def replay(guard: Guard, changes: bytes) -> None:
             guard.control("begin immediate")
         run_changes(guard, decoded)
         if guard.has_search:
-            guard.control("savepoint _paxos_flush", "release _paxos_flush")  # as on the leader
+            guard.use(flush_searches)  # as on the leader
 
 
 def run_changes(guard: Guard, changes: Changes) -> None:
@@ -112,6 +112,8 @@ def _provide_inputs(guard: Guard, statement: Statement) -> None:
     for name, arity in statement.functions:
         functions.install(Routine(Form.FUNCTION, name, arity))
     if (history := statement.history) is not None:
+        if guard.has_search:
+            guard.use(flush_searches)  # as on the leader
         guard.use(lambda connection: set_history(connection, history))
 
 

@@ -201,6 +201,12 @@ def changes_rows(sql: str) -> bool:
 
 
 @lru_cache(maxsize=CACHED_STATEMENTS)
+def inserts_rows(sql: str) -> bool:
+    """Whether a statement that `changes_rows` is an INSERT or REPLACE."""
+    return "into" in words_in(sql)
+
+
+@lru_cache(maxsize=CACHED_STATEMENTS)
 def is_explanation(sql: str) -> bool:
     """Whether a statement begins with EXPLAIN."""
     return names_in(sql)[:1] == ["explain"]
@@ -224,7 +230,7 @@ def routines_in(sql: str) -> frozenset[str]:
     found = set[str]()
     for before, word, after in zip(words[1:], words[2:], words[3:], strict=False):
         is_table = before in _BEFORE_TABLE or (is_index and before == "on")
-        if before == "collate":
+        if before in {"collate", "reindex"}:
             found.add(f"collate {unquoted(word)}")
         elif word == "regexp" or (after == "(" and not is_table):
             found.add(unquoted(word))
