@@ -729,3 +729,26 @@ def test_a_reindex_by_a_collation_of_the_application_is_refused(pair):
 
     with pytest.raises(MisuseError, match="collation backward is refused"):
         pair.do(command)
+
+
+@pytest.mark.parametrize(
+    ("sql", "reason"),
+    [
+        ("analyze sqlite_master", "ANALYZE is refused"),
+        ("create trigger temp.g after insert on t begin select 1; end", "without TEMP"),
+    ],
+)
+def test_a_change_that_a_restart_would_lose_is_refused(pair, sql, reason):
+    with pytest.raises(MisuseError, match=reason):
+        pair.do(hidden(sql))
+
+
+@pytest.mark.parametrize("pragma", ["pragma temp.", "explain pragma "])
+def test_a_follower_gets_legacy_alter_table_in_any_spelling(pair, pragma):
+    pair.migrate(f"""
+        pragma foreign_keys = off;
+        {pragma}legacy_alter_table = on;
+        alter table parent rename to earlier;
+    """)
+    ((child,),) = pair.rows("select sql from sqlite_master where name = 'child'")
+    assert "references parent" in child

@@ -49,6 +49,7 @@ from paxos.sqlite._rules import (
     REFUSED_FUNCTIONS,
     is_newly_allowed,
     why_refuse_action,
+    why_refuse_text,
     why_refuse_virtual,
 )
 from paxos.sqlite._schema import Schema, refers_to_own_table
@@ -348,6 +349,8 @@ class Guard(OwnedConnection):
         key = (self.role, sql)
         text = self._texts.get(key)
         if text is None:
+            if self.role is COMMAND and (reason := why_refuse_text(sql)):
+                self.refuse(reason)
             text = confined(self.role + sql, is_revised=True, may_defer=True)
             text = self._finish_text(text, verb)
             if len(self._texts) < MAX_STATEMENTS and names_in(sql):  # see `uncached_if_blank`

@@ -7,6 +7,8 @@ import sqlite3
 from collections.abc import Sequence
 from typing import Final
 
+from paxos.sqlite._sql import names_in
+
 OWN_TABLES: Final = ("_paxos", "_paxos_migrations", "_paxos_receipts")
 
 ATOMIC_SAVEPOINT: Final = "_paxos_atomic"
@@ -154,6 +156,18 @@ def why_refuse_action(
         if str(name).lower() in _LOCAL_TABLES:
             return f"the table {name} is refused, because it differs between nodes"
     return ""
+
+
+def why_refuse_text(sql: str) -> str:
+    """Return why a recorded command must not run a statement that an authorizer misses, or ""."""
+    match [name for name in names_in(sql) if name not in {"if", "not", "exists"}]:
+        case ["analyze", *_]:  # it creates its tables even if it has nothing to analyze
+            return _REFUSED_ACTIONS[sqlite3.SQLITE_ANALYZE]
+        case ["create", "trigger", "temp", ".", name, *_]:
+            action = sqlite3.SQLITE_CREATE_TEMP_TRIGGER
+            return why_refuse_action(action, name, None, "temp", may_write=True)
+        case _:
+            return ""
 
 
 def is_newly_allowed(

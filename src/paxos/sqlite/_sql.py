@@ -216,8 +216,10 @@ def is_explanation(sql: str) -> bool:
 def may_write(sql: str) -> bool:
     """Whether a statement that is not refused can change the database, or later statements."""
     match names_in(sql):
-        case ["reindex", *_] | ["pragma", "legacy_alter_table", _, *_]:
+        case ["reindex", *_]:
             return True
+        case ["pragma" | "explain", *rest]:  # SQLite sets a flag when it compiles the pragma
+            return "legacy_alter_table" in rest[:-1]
         case _:
             return changes_rows(sql) or bool(special_verb(sql))
 
