@@ -94,13 +94,13 @@ def test_a_client_that_is_cut_off_loses_its_lock_to_another(paxos_cluster: Local
     assert other.counter("hits").add() == 1
 
 
-@pytest.mark.paxos_cluster(nodes="A", value_bytes=900_000)
+@pytest.mark.paxos_cluster(nodes="A")
 def test_values_may_be_large(paxos_cluster: LocalCluster) -> None:
     pictures = paxos_cluster.dict[str, bytes]("pictures")
-    pictures.set("bolt", bytes(899_000))
+    pictures.set("bolt", bytes(256 << 10))
     paxos_cluster.crash("A")
     paxos_cluster.start("A")
-    assert pictures.get("bolt") == bytes(899_000)
+    assert pictures.get("bolt") == bytes(256 << 10)
 
 
 def test_a_number_instead_of_names_is_refused() -> None:

@@ -99,7 +99,7 @@ class _Query(DatabaseCall):
         self.use(lambda: guard.run_text(cursor.start_many, guard.rewritten(sql, ""), (), ""))
 
     def finish(self, *, keeps_transaction: bool) -> None:
-        """End the query, and raise any error that it has hidden."""
+        """End the query, and raise any failure or timeout that it has hidden."""
         guard = self.guard
         with guard.lock:
             self._end()
@@ -108,6 +108,8 @@ class _Query(DatabaseCall):
                 self.raise_ended()
             if not keeps_transaction and guard.failure is None and guard.connection.in_transaction:
                 guard.control("rollback")
+            if not self._has_timed_out:
+                guard.refusal = None  # a query may catch it, because it changes nothing
             guard.raise_hidden()
 
 

@@ -34,6 +34,8 @@ class InMemory(TypedStateMachine):
 
 
 class OnDisk(SQLiteStateMachine):
+    runs_on_every_node = True
+
     @command
     def is_revised(self) -> bool:
         return has_revised_rules(self)
