@@ -127,6 +127,9 @@ class SQLiteStorage(ScriptedStorage):
         *,
         may_run_once: bool = False,
     ) -> None:
+        self._may_get_records = may_run_once and place is not None
+        """Whether this belongs to a node whose log may carry the first migration."""
+
         if place is None or place.disk is not None:  # SQLite cannot use a `Disk`
             place = Place(directory="", owner="")
         self.is_durable = bool(place.directory) and place.borrow is None
@@ -336,7 +339,7 @@ class SQLiteStorage(ScriptedStorage):
 
     @property
     def has_preview(self) -> bool:
-        return not self._has_tables and self._may_run_once and not self.context.is_plain_instance
+        return not self._has_tables and (self._has_records or self._may_get_records)
 
     def _present_readers(self) -> Readers:
         if not self.has_preview:
