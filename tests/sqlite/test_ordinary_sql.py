@@ -288,7 +288,9 @@ def test_a_generator_that_a_later_command_closes_undoes_nothing_of_it():
         (lambda db: db.execute("select random()"), "MisuseError"),
     ],
 )
-def test_a_command_before_the_revised_rules_keeps_its_failure(use, error):
+def test_a_command_before_the_revised_rules_keeps_its_failure(use, error, monkeypatch):
+    for kind in (Decimal, time):  # peewee registers adapters when another test imports it
+        monkeypatch.delitem(sqlite3.adapters, (kind, sqlite3.PrepareProtocol), raising=False)
     with pytest.raises(CommandError, match=f"failed with {error}$"):
         Solo(TABLE, objects=6).do(use)
 
