@@ -136,6 +136,16 @@ async def test_a_resent_request_gets_the_failure_of_its_first_run(tmp_path):
 
 
 @in_event_loop
+async def test_a_migration_does_not_begin_after_its_timeout(tmp_path):
+    async with deployed(tmp_path, COLUMN) as shop:
+        request = rpc.AskToActivate(0, 2, 7, time_limit=0.0)
+        reply = await shop.nodes["A"].client._request(request, 10)
+        assert "before migration 2 could begin" in reply.reason
+        await run(shop, "")
+        assert await rows(shop) == "[(1,)]"
+
+
+@in_event_loop
 async def test_writes_around_two_activations_all_take_effect_once(tmp_path):
     async def write():
         for _ in range(20):

@@ -161,6 +161,7 @@ class Pipeline:
         admission = self.admission
         if now >= runner.due or self._activations.pending:
             self._enforce_limits(now, leads=leads)
+            self._answer_activations(now)  # or an overdue one would begin, and have no limit
         if held_until != NEVER:
             admission.expire(now)
         elif not leads:
@@ -185,10 +186,14 @@ class Pipeline:
     def _advance_database(self, upkeep: RowsUpkeep, now: float) -> float:
         """Run the chosen steps, and answer the activations. Return the next deadline."""
         due = upkeep.advance(now, is_thread_free=self._runner.job is None)
+        return min(due, self._answer_activations(now))
+
+    def _answer_activations(self, now: float) -> float:
+        """Send the replies that are due, and return the next deadline."""
         if not self._activations.pending:
-            return due
+            return NEVER
         may_time_out = not self._runner.has_proposed_migration
-        return min(due, self._activations.advance(now, may_time_out=may_time_out))
+        return self._activations.advance(now, may_time_out=may_time_out)
 
     def _enforce_limits(self, now: float, *, leads: bool) -> None:
         """End a command or migration that has run out of time."""
