@@ -5,7 +5,8 @@ import errno
 import os
 import socket
 import time
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
@@ -152,6 +153,25 @@ async def delete_files(operator):
     operator.start(node)
 
 
+async def _order_beyond_last_page(operator):
+    """Return an order's error. A database that runs once first fills the pages that it has."""
+    order = partial(operator.clients.try_order, "basic", timeout=WRITE_SECONDS)
+    if not operator.release >= {"once", "sqlite"}:
+        return await order()
+    pages = _used_pages(await operator.leader())
+    while (error := await order()) is None:
+        has_grown = _used_pages(await operator.leader()) > pages
+        assert not has_grown, "missed refusal: the database of a full quorum grows"
+    return error
+
+
+def _used_pages(node):
+    with closing(node.shop.open_reader()) as reader:
+        ((pages,),) = reader.execute("pragma page_count")
+        ((free,),) = reader.execute("pragma freelist_count")
+    return pages - free
+
+
 @action("peers small_headroom !unmarked", weight=3)
 async def run_short_of_space(operator):
     """One full disk refuses no order, unless the quorum needs that member."""
@@ -164,7 +184,7 @@ async def run_short_of_space(operator):
     absent = spare[: (len(operator.members) - 1) // 2]
     await operator.end(*absent)
     await asyncio.sleep(NOTICE_SECONDS)
-    error = await operator.clients.try_order("basic", timeout=WRITE_SECONDS)
+    error = await _order_beyond_last_page(operator)
     # If an earlier attempt got no answer, the refusal comes as an `UnknownOutcomeError`.
     assert "the cluster is full" in str(error), f"missed refusal: a full quorum gives {error!r}"
     await operator.clients.read()
