@@ -56,7 +56,7 @@ async def test_a_salvaged_database_that_is_ahead_is_suspect_and_keeps_its_rows(t
         await get_ahead(shop, has_other_vote=True)
         result = back_up(shop, "ahead", salvage=True)
         assert (result.backup.is_suspect, result.has_quorum) == (True, False)
-        assert await restored(shop) == [*OLD, "last"]
+        assert await restored(shop, lost_effects=1) == [*OLD, "last"]
 
 
 @in_event_loop
