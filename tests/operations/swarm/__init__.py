@@ -7,8 +7,9 @@ virtual time. An operator performs a few actions, and follows the manual and the
 After each action, every replica must agree with all that the clients were told: see `ledger.py`.
 An error in a node's log, or a node that exits, fails the seed unless the action explains it.
 
-The most common class runs once. It uses the clock, `uuid4`, sets and Pydantic, and is edited
-between restarts. Some seeds begin with a classic class, and cross the boundary. Its checks:
+The most common class runs once. It uses the clock, `uuid4`, and either sets and Pydantic or SQL,
+also through peewee. It is edited between restarts. Some seeds begin with a classic class, and cross
+the boundary. Its checks:
 
 - Every acknowledged result stays true, all nodes hold the same bytes, and none raises an alarm.
 - An edit or a rollback needs only restarts. An undeclared rename or a new type is refused.

@@ -181,7 +181,7 @@ def compares_no_whole_states():
 # Commands that run once.
 
 
-@mutant("once one_node", "confirmed as|do not match|is lost|has no order")
+@mutant("once one_node", "confirmed as|do not match|is lost|has no order|lacks an acknowledged")
 def answers_without_changes():
     """Records answer their callers, but those of `Shop.buy` change nothing."""
     real_apply = Tree.apply

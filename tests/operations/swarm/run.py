@@ -120,6 +120,9 @@ async def _run(seed, switches, actions, root):
             ):
                 try:
                     await _operate(operator, actions or rng.choice(ACTIONS_PER_SEED))
+                except Exception:
+                    site.check()  # what a node has reported earlier is more likely the cause
+                    raise
                 finally:
                     await _shut_down(operator)
     except* Exception as group:  # noqa: BLE001 - it becomes the cause of the failure
