@@ -186,6 +186,8 @@ class Writer(Rows):
             except MachineError as error:
                 self._failure = self._failure or error
                 raise
+            except TaskRefusedError:  # it has changed nothing
+                raise
             except BaseException:  # such as the end of an abandoned thread
                 self.transaction.is_torn = True
                 raise
@@ -322,7 +324,7 @@ class Writer(Rows):
         self.commit()
         self.storage.rescue()
         self.storage.use_rescued()
-        self.transaction.is_torn = True
+        self.transaction.marks.clear()  # the new connection has no transaction
 
     @override
     def read[R](self, query: Callable[[], R], *, is_limited: bool = True) -> R:

@@ -35,8 +35,10 @@ class BugLog:
             return
         self._logged.add(key)
         text = f"caught an exception in a command: {name} was undone after {words(error):.1000}"
+        if line := line_of(error):
+            text += f" ({line})"
         traceback = "".join(format_exception(error))
         if len(traceback) <= MAX_LENGTH:
             self._out.notes.append(Note(text, UserCodeError(text, error)))
         else:
-            self._out.notes.append(Note(f"{text} ({line_of(error)})", MachineError(text)))
+            self._out.notes.append(Note(text, MachineError(text)))
