@@ -34,6 +34,7 @@ SPEAKING = (
 
 ROOMS = (
     "sqlite/_index_origin.py",
+    "sqlite/_migrations.py",
     "sqlite/_storage.py",
     "runtime/**/*.py",
     "_engine/**/*.py",

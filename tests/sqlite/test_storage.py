@@ -16,7 +16,7 @@ from paxos._engine.divergence.scanner import Scanner
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
 from paxos.runtime._process import large_files as _large_files
-from paxos.sqlite import _guard, _storage, export_backup
+from paxos.sqlite import _copies, _guard, _storage, export_backup
 from paxos.state_machine import (
     ActivateVersion,
     ClientRequest,
@@ -274,7 +274,7 @@ def test_a_copy_is_synced_while_it_is_loaded(tmp_path, monkeypatch):
     chunks = list(stream)
     synced = []
     monkeypatch.setattr(_large_files, "SYNC_BYTES", 1)
-    monkeypatch.setattr(_storage, "sync_file", synced.append)
+    monkeypatch.setattr(_copies, "sync_file", synced.append)
     replica_at(tmp_path / "own").restore(stream.description, chunks)
     assert len(synced) > 1
 

@@ -1,12 +1,12 @@
 """What a stale read sees until the log has run the first migration, which creates the tables."""
 
-from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 
 from paxos.sqlite._classic_guard import ClassicGuard
 from paxos.sqlite._context import Context
 from paxos.sqlite._files import Files, connect
+from paxos.sqlite._own_tables import OWN_SCHEMA
 from paxos.sqlite._readers import Readers
 from paxos.sqlite._trials import runs_alike_everywhere, try_without_rows
 from paxos.state_machine._errors import MachineError
@@ -18,12 +18,12 @@ class Preview:
     It has the script's rows only if they are quick to make, and the leader will get the same ones.
     """
 
-    def __init__(self, context: Context, own_schema: Sequence[str], script: str) -> None:
+    def __init__(self, context: Context, script: str) -> None:
         """Raises `MachineError` if the script fails."""
         self._files = Files(None)
         path = self._files.current()
         with closing(_open(path, context)) as guard:
-            for statement in own_schema:
+            for statement in OWN_SCHEMA:
                 guard.execute(statement)
             is_complete = runs_alike_everywhere(guard, script)
             if is_complete:

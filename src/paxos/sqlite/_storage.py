@@ -1,4 +1,4 @@
-"""The `Storage` of `SQLiteStateMachine`: one database in WAL mode, with three tables of its own."""
+"""The `Storage` of `SQLiteStateMachine`: one database in WAL mode, and its connections."""
 
 import logging
 import sqlite3
@@ -10,16 +10,16 @@ from math import inf
 from pathlib import Path
 from secrets import randbits
 from threading import Lock
-from typing import Final, TypeVar
+from typing import Final
 
 from paxos._forks import delaying_forks
 from paxos.errors import MisuseError
-from paxos.runtime._process.large_files import sync_periodically
 from paxos.runtime._process.resources import lacks_descriptors
 from paxos.sqlite import _index_origin, _rows
 from paxos.sqlite._classic_guard import ClassicGuard
 from paxos.sqlite._constraints import violation_in
 from paxos.sqlite._context import Context
+from paxos.sqlite._copies import build_copy, dump_uncommitted
 from paxos.sqlite._current import current
 from paxos.sqlite._database import Database
 from paxos.sqlite._failures import is_busy, is_damage, local_error
@@ -27,7 +27,6 @@ from paxos.sqlite._file_check import FileCheck
 from paxos.sqlite._files import (
     CREATE_COUNTERS,
     Files,
-    building,
     connect,
     current_in,
     has_unfinished,
@@ -35,6 +34,17 @@ from paxos.sqlite._files import (
 )
 from paxos.sqlite._fork_delay import ForkDelay, delaying_forks_in
 from paxos.sqlite._lint import warnings_about
+from paxos.sqlite._migrations import Migrations
+from paxos.sqlite._own_tables import (
+    OWN_SCHEMA,
+    RECORDS_FORMAT,
+    Header,
+    add_checksums,
+    create_own_tables,
+    is_intact_and_ahead,
+    read_checksums,
+    read_header,
+)
 from paxos.sqlite._owned_connection import COMMAND, Role
 from paxos.sqlite._preview import Preview
 from paxos.sqlite._readers import Readers
@@ -42,29 +52,18 @@ from paxos.sqlite._recording import Recording
 from paxos.sqlite._rescue import OpenFiles
 from paxos.sqlite._sample import sample_of
 from paxos.sqlite._schema import Schema
-from paxos.sqlite._scripts import (
-    Batch,
-    ScriptError,
-    batch_size,
-    checksum_of,
-    shadows_created_in,
-)
+from paxos.sqlite._scripts import Batch, ScriptError, batch_size, checksum_of, shadows_created_in
+from paxos.sqlite._settings import LIMIT_WAL, settings_for
 from paxos.sqlite._temporary import keep_temporary_files_in
 from paxos.sqlite._trials import try_on_copy, try_without_rows
 from paxos.sqlite._writer import Writer
 from paxos.state_machine._disk.rows import Rows
 from paxos.state_machine._disk.scripted import MigrationTrial, ScriptedStorage, lacks_migration
-from paxos.state_machine._disk.storage import JOURNAL_BYTES, REMEDY, Place, Progress, Space
+from paxos.state_machine._disk.storage import REMEDY, Place, Progress, Space
 from paxos.state_machine._errors import CommandError, MachineError, words
 from paxos.store._task_results import TaskRefusedError
 
-R = TypeVar("R")
-
 log = logging.getLogger("paxos.runtime")
-
-FORMAT: Final = 1
-RECORDS_FORMAT: Final = 2
-"""The tables are the same, but `commands` also counts steps, which have no receipts."""
 
 MIN_SQLITE: Final = (3, 31)
 
@@ -77,36 +76,7 @@ SYNC_DESCRIPTORS: Final = 4
 MIGRATION_DESCRIPTORS: Final = 4
 """A migration reopens the database and its WAL, and may need temporary files."""
 
-_OWN_SCHEMA: Final = (
-    "create table _paxos(id integer primary key, format, owner, commands)",
-    "create table _paxos_migrations(version integer primary key, checksum)",
-    "create table _paxos_receipts(commands integer primary key, page)",
-    *CREATE_COUNTERS,
-)
-
-_LIMIT_WAL: Final = f"pragma journal_size_limit = {JOURNAL_BYTES}"
-
-_SETTINGS: Final = (
-    "pragma journal_mode = wal",
-    "pragma cache_size = -8192",
-    _LIMIT_WAL,
-    "pragma foreign_keys = on",
-    "pragma recursive_triggers = off",
-    "pragma trusted_schema = on",  # so that triggers may call the checked functions
-    "pragma cell_size_check = on",
-    "pragma checkpoint_fullfsync = on",
-)
-_DURABLE: Final = ("pragma synchronous = normal", "pragma wal_autocheckpoint = 0")
-"""A commit neither syncs nor checkpoints: `sync` does both, away from the event loop."""
-
-_FOLLOWING: Final = ("pragma synchronous = normal", "pragma wal_autocheckpoint = 4000")
-"""With records, no commit runs on the event loop, so it may checkpoint."""
-
-_TEMPORARY: Final = ("pragma synchronous = off",)
-
 _DELETED: Final = "a file of the database was deleted, and is not replaced yet"
-
-_SELECT_MIGRATIONS: Final = "select checksum from _paxos_migrations order by version"
 
 
 class SQLiteStorage(ScriptedStorage):
@@ -137,7 +107,7 @@ class SQLiteStorage(ScriptedStorage):
         """Whether a command or query is running."""
 
         self._place = place
-        self._migrations = migrations
+        self._migrations = Migrations(migrations)
         self._query_seconds = query_seconds
         self._may_run_once = may_run_once
         self._files = Files(Path(place.directory) if self.is_durable else None)
@@ -157,15 +127,18 @@ class SQLiteStorage(ScriptedStorage):
         self._has_migrated = False
         """Whether the connection may have the settings and temporary tables of a migration."""
 
-        self._fit: tuple[int, list[str]] | None = None
+        self._last_fit: tuple[int, list[str]] | None = None
         """The version and the definitions that have last passed `why_unfit`."""
 
-        # A cycle would keep the files open until the next garbage collection.
-        self._file_check = FileCheck(partial(SQLiteStorage.open_reader, weakref.proxy(self)))
+        self._file_check = self._new_file_check()
         self._is_open = False
         self._close: Callable[[], object] = lambda: None
 
     # Opening.
+
+    def _new_file_check(self) -> FileCheck:
+        # A cycle would keep the files open until the next garbage collection.
+        return FileCheck(partial(SQLiteStorage.open_reader, weakref.proxy(self)))
 
     def attach(self, machine: object) -> None:
         self.context = Context(machine, self._file_check.request)
@@ -251,10 +224,7 @@ class SQLiteStorage(ScriptedStorage):
             close_earlier()  # last, because closing the only connection would cause a checkpoint
 
     def _configure(self, guard: ClassicGuard) -> None:
-        durability = _DURABLE if self.is_durable else _TEMPORARY
-        if self._has_records and self.is_durable:
-            durability = _FOLLOWING
-        for setting in (*_SETTINGS, *durability):
+        for setting in settings_for(is_durable=self.is_durable, has_records=self._has_records):
             guard.execute(setting)
 
     def _check_contents(self) -> Progress:
@@ -262,18 +232,12 @@ class SQLiteStorage(ScriptedStorage):
         names = [name for (name,) in execute("select name from sqlite_master")]
         if not names:
             self.begin()
-            self._create_own_tables(execute, commands=0)
+            self._create_own_tables(self.guard)
         elif "_paxos" not in names:
             raise MachineError(f"{self._path} was not created by a node. {REMEDY}")
-        ((found, owner, commands),) = execute("select format, owner, commands from _paxos")
-        if found not in {FORMAT, RECORDS_FORMAT}:
-            raise MachineError(f"{self._path} has format {found}: install a newer library")
-        if owner != self._place.owner:
-            raise MachineError(
-                f"{self._path} belongs to {owner}, but this is {self._place.owner}. {REMEDY}"
-            )
-        checksums = [checksum for (checksum,) in execute(_SELECT_MIGRATIONS)]
-        self._check_migrations(checksums, has_records=found == RECORDS_FORMAT)
+        header = read_header(execute, self._place.owner, self._path)
+        checksums = read_checksums(execute)
+        self._check_migrations(checksums, has_records=header.has_records)
         if _rows.STATISTICS.intersection(names):
             _rows.drop_statistics(execute)
             self._replace_guard()  # the query planner would keep its estimates
@@ -281,18 +245,16 @@ class SQLiteStorage(ScriptedStorage):
         if self.guard.schema.searches and not _index_origin.IS_BEFORE_3_44:
             self.begin()  # so that the indexes are marked before the first export
         self._has_tables = bool(checksums)
-        return Progress(commands, len(checksums))
+        return Progress(header.commands, len(checksums))
 
     def _check_searches(self) -> None:
         """Stop a node whose SQLite lacks FTS5, or else only its own commands would fail."""
         for table in self.guard.schema.searches.values():
             self.guard.execute("select * from pragma_table_xinfo(?)", [table.name])
 
-    def _create_own_tables(self, execute: Callable[..., object], commands: int) -> None:
-        for statement in _OWN_SCHEMA:
-            execute(statement)
-        form = RECORDS_FORMAT if self.context.has_records else FORMAT
-        execute("insert into _paxos values (0, ?, ?, ?)", (form, self._place.owner, commands))
+    def _create_own_tables(self, guard: ClassicGuard) -> None:
+        header = Header(commands=0, has_records=self.context.has_records)
+        create_own_tables(guard.execute, self._place.owner, header)
 
     @delaying_forks()
     def close(self) -> None:
@@ -329,10 +291,10 @@ class SQLiteStorage(ScriptedStorage):
         with self._local_errors():
             self._loaded = self._files.new_unfinished()
             self._loaded.touch(0o600)
-        self._file_check = FileCheck(partial(SQLiteStorage.open_reader, weakref.proxy(self)))
+        self._file_check = self._new_file_check()
         return self.open()
 
-    def read_committed(self, query: Callable[[], R], *, is_limited: bool = True) -> R:
+    def read_committed[R](self, query: Callable[[], R], *, is_limited: bool = True) -> R:
         """Run a query on a connection of its own. Any thread may call this."""
         with delaying_forks():
             return self._present_readers().read(query, self._query_seconds if is_limited else inf)
@@ -346,7 +308,7 @@ class SQLiteStorage(ScriptedStorage):
             return self.readers
         if self._preview is None:
             with self._local_errors():
-                self._preview = Preview(self.context, _OWN_SCHEMA, self.script(1))
+                self._preview = Preview(self.context, self.script(1))
         return self._preview.readers
 
     def abandon_queries(self) -> None:
@@ -377,7 +339,7 @@ class SQLiteStorage(ScriptedStorage):
             if version == 1 or self.context.is_revised:
                 # A new cluster has no rows to lose, and a later script may restore a parent.
                 is_new = not (self.context.is_plain_instance and self._has_run_command)
-                is_last = version >= len(self._migrations)
+                is_last = version >= self._migrations.last
                 batch = self._begin_batch(version, [script])
                 batch.run(may_lose_rows=is_new, may_leave_orphans=is_new and not is_last)
             else:
@@ -411,9 +373,7 @@ class SQLiteStorage(ScriptedStorage):
                 log.warning("an activation was refused, because %s", error)
             return str(error)
         self._record_migrations(first, scripts, before)
-        for version, script in enumerate(scripts, start=first):
-            if version <= len(self._migrations) and script != self.script(version):
-                log.warning("after a migration, this node cannot restart: %s", _edited(version))
+        self._migrations.warn_if_edited(first, scripts)
         return ""
 
     def _begin_batch(self, first: int, scripts: Sequence[str]) -> Batch:
@@ -424,14 +384,12 @@ class SQLiteStorage(ScriptedStorage):
         return batch
 
     def _record_migrations(self, first: int, scripts: Sequence[str], before: Schema) -> None:
-        for version, script in enumerate(scripts, start=first):
-            row = (version, checksum_of(script))
-            self.guard.execute("insert into _paxos_migrations values (?, ?)", row)
+        add_checksums(self.guard.execute, first, map(checksum_of, scripts))
         self._warn(before, runs_once=False)
 
     def migrate_with(self, recording: Recording, first: int, last: int, *, is_new: bool) -> None:
         """Run and record this code's migrations. Raises `ScriptError`."""
-        scripts = [self.script(version) for version in range(first, last + 1)]
+        scripts = self._migrations.scripts(first, last)
         before = self.guard.schema
         if not is_new and self.is_durable:
             log.info(
@@ -451,8 +409,8 @@ class SQLiteStorage(ScriptedStorage):
 
     def _pending(self, connection: sqlite3.Connection, version: int) -> tuple[int, list[str]]:
         """Return the first version that has not run, and the scripts from there to this one."""
-        done = len(connection.execute(_SELECT_MIGRATIONS).fetchall())
-        return done + 1, [self.script(each) for each in range(done + 1, version + 1)]
+        first = len(read_checksums(connection.execute)) + 1
+        return first, self._migrations.scripts(first, version)
 
     @delaying_forks()
     def why_unfit(self, version: int) -> str:
@@ -472,12 +430,12 @@ class SQLiteStorage(ScriptedStorage):
             return str(error)
 
     def _why_unfit_when_new(self, scratch: ClassicGuard, version: int) -> str:
-        scripts = [self.script(each) for each in range(1, version + 1)]
+        scripts = self._migrations.scripts(1, version)
         if self._may_run_once:
-            return try_without_rows(scratch, _OWN_SCHEMA, 1, scripts)
+            return try_without_rows(scratch, OWN_SCHEMA, 1, scripts)
         # Each node is about to run them by itself, and would stop if they failed.
         self._configure(scratch)
-        self._create_own_tables(scratch.execute, commands=0)
+        self._create_own_tables(scratch)
         return try_on_copy(scratch, 1, scripts, runs_once=False).failure
 
     def _why_unfit(
@@ -487,10 +445,10 @@ class SQLiteStorage(ScriptedStorage):
         schema = Schema(connection)
         implicit = {"sqlite_sequence", *schema.shadows}
         definitions = [sql for _, name, _, sql in schema.definitions if name not in implicit]
-        if self._fit == (version, definitions):  # a slow trial must not depose each leader
+        if self._last_fit == (version, definitions):  # a slow check must not depose each leader
             return ""
         reason = try_without_rows(scratch, [*CREATE_COUNTERS, *definitions], first, scripts)
-        self._fit = None if reason else (version, definitions)
+        self._last_fit = None if reason else (version, definitions)
         return reason
 
     @delaying_forks()
@@ -508,24 +466,12 @@ class SQLiteStorage(ScriptedStorage):
             return try_on_copy(guard, first, scripts, runs_once=self._may_run_once)
 
     def script(self, version: int) -> str:
-        if version > max(len(self._migrations), 1):
-            raise lacks_migration(version)
-        return self._migrations[version - 1] if self._migrations else ""
+        return self._migrations.script(version)
 
     def _check_migrations(self, checksums: list[bytes], *, has_records: bool) -> None:
         if len(checksums) > self.context.last_version:
             raise lacks_migration(self.context.last_version + 1)
-        for version, checksum in enumerate(checksums[: max(len(self._migrations), 1)], start=1):
-            if checksum == checksum_of(self.script(version)):
-                continue
-            if not has_records:
-                raise MachineError(_edited(version))
-            if self._migrations:  # the log has the script that has run
-                log.warning(
-                    "migration %d was edited after it ran, which does not change this cluster's "
-                    "tables: restore its exact text, and append a new migration instead",
-                    version,
-                )
+        self._migrations.check_unedited(checksums, has_records=has_records)
 
     # Transactions.
 
@@ -547,13 +493,13 @@ class SQLiteStorage(ScriptedStorage):
     def _new_recording(self) -> Recording:
         return Recording(self.guard, self.context.now(), randbits(63))
 
-    def change(self, command: Callable[[], R]) -> R:
+    def change[R](self, command: Callable[[], R]) -> R:
         with delaying_forks():  # as a decorator, it would cost each command more
             return (
                 self._change_as_leader(command) if self._acts_as_leader else self._change(command)
             )
 
-    def _change_as_leader(self, command: Callable[[], R]) -> R:
+    def _change_as_leader[R](self, command: Callable[[], R]) -> R:
         """Give the command a transaction of its own, because a failure may roll that back."""
         self.context.commit()
         self.begin()
@@ -579,7 +525,7 @@ class SQLiteStorage(ScriptedStorage):
             elif self.guard.failure is None:
                 self.reconnect()
 
-    def _change(self, command: Callable[[], R]) -> R:
+    def _change[R](self, command: Callable[[], R]) -> R:
         guard = self.guard
         self.begin()
         guard.begin_command()
@@ -631,7 +577,7 @@ class SQLiteStorage(ScriptedStorage):
                 self.guard.row_factory = row_factory
 
     @delaying_forks()
-    def read(self, query: Callable[[], R]) -> R:
+    def read[R](self, query: Callable[[], R]) -> R:
         if self.guard.failure is not None:
             raise self.guard.failure
         self.is_in_use = True
@@ -698,7 +644,7 @@ class SQLiteStorage(ScriptedStorage):
 
         That commit syncs the WAL and truncates it, which would block the event loop.
         """
-        connection.execute(_LIMIT_WAL)
+        connection.execute(LIMIT_WAL)
         connection.execute("pragma busy_timeout = 0")
         try:
             with self._write_lock:
@@ -777,7 +723,7 @@ class SQLiteStorage(ScriptedStorage):
     def _export(self) -> Generator[bytes]:
         with self._local_errors(), closing(self._open_for_export()) as connection:
             connection.execute("begin")
-            checksums = [checksum for (checksum,) in connection.execute(_SELECT_MIGRATIONS)]
+            checksums = read_checksums(connection.execute)
             yield b""
             yield from _rows.dump(connection, checksums)
 
@@ -799,44 +745,25 @@ class SQLiteStorage(ScriptedStorage):
         return delaying_forks_in(self._peek())
 
     def _peek(self) -> Generator[bytes]:
-        guard = self.guard
-        connection = guard.connection
-        checksums = [checksum for (checksum,) in guard.execute(_SELECT_MIGRATIONS)]
-        role = guard.role
-        text_factory = connection.text_factory
-        guard.role = Role.LIBRARY
-        try:
-            with self._local_errors():
-                yield from _rows.dump(connection, checksums)
-        finally:
-            guard.role = role
-            connection.text_factory = text_factory
+        with self._local_errors():
+            yield from dump_uncommitted(self.guard)
 
     def load(self, chunks: Iterable[bytes], progress: Progress) -> None:
         rest = iter(chunks)
         checksums = _rows.decode_migrations(next(rest))
         self._check_migrations(checksums, has_records=self.context.has_records)
         path = self._files.new_unfinished()
-        with ForkDelay() as delay, building(path) as connection:
-            self._create_own_tables(connection.execute, progress.commands)
-            rows = enumerate(checksums, start=1)
-            connection.executemany("insert into _paxos_migrations values (?, ?)", rows)
-            synced = sync_periodically(rest, partial(sync_file, path))
-            _rows.load(connection, delay.pausing_between(synced))
-            connection.execute("commit")
-            connection.execute("pragma journal_mode = wal")  # it syncs, so do it off the event loop
-            connection.execute("begin")
+        header = Header(progress.commands, self.context.has_records)
+        build_copy(path, self._place.owner, header, checksums, rest)
         self._loaded = path
 
     def keep_if_ahead(self, commands: int) -> None:
-        query = "select 1 from _paxos where owner = ? and commands > ?"
         with (
             delaying_forks(),
             suppress(sqlite3.Error, UnicodeDecodeError),  # an error may quote a damaged schema
             closing(connect(self._files.current(), "ro")) as present,
         ):
-            is_ahead = bool(present.execute(query, (self._place.owner, commands)).fetchall())
-            if is_ahead and present.execute("pragma quick_check(1)").fetchall() == [("ok",)]:
+            if is_intact_and_ahead(present, self._place.owner, commands):
                 self._loaded = None  # `open` removes the copy
         self.adapt()
 
@@ -848,10 +775,3 @@ class SQLiteStorage(ScriptedStorage):
             if is_damage(error) and self._is_open:  # see `raise_if_damaged`
                 self.guard.fail(error)
             raise local_error(self._path, error) from error
-
-
-def _edited(version: int) -> str:
-    return (
-        f"migration {version} was edited after it ran, so new nodes would get a different schema: "
-        "restore its exact text, and append a new migration instead"
-    )

@@ -32,7 +32,7 @@ from paxos.runtime._monitors.slow_queries import SlowQueries
 from paxos.runtime._net.outbound import Link
 from paxos.runtime._sockets import dial
 from paxos.runtime._try_deploy import trial
-from paxos.sqlite import _classic_guard, _files, _lint, _replay, _rows, _storage
+from paxos.sqlite import _classic_guard, _copies, _files, _lint, _replay, _rows, _storage
 from paxos.sqlite._changes import is_migration
 from paxos.sqlite._classic_guard import ClassicGuard
 from paxos.sqlite._inputs import RecordedInputs
@@ -91,6 +91,7 @@ def synchronous_off():
 def no_database_syncs():
     with (
         synchronous_off(),
+        patch.object(_copies, "sync_file", lambda _: None),
         patch.object(_files, "sync_file", lambda _: None),
         patch.object(_storage, "sync_file", lambda _: None),
     ):
