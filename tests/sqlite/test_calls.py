@@ -333,7 +333,7 @@ def test_a_count_of_a_whole_table_is_interrupted_by_a_timer(reader, monkeypatch)
     timer.return_value.stop.assert_called_once()
 
 
-def test_revoking_a_reader_interrupts_its_query(reader, pool):
+def test_closing_a_reader_interrupts_its_query(reader, pool):
     def query(db):
         db.create_function("started", 1, lambda _: started.set())
         db.execute(f"{NUMBERS} select max(i) from n where i > 1 or started(i)")
@@ -341,7 +341,7 @@ def test_revoking_a_reader_interrupts_its_query(reader, pool):
     started = Event()
     future = pool.submit(read, reader, query)
     started.wait(TIMEOUT)
-    reader.revoke()
+    reader.close()
     assert "abandoned" in str(future.exception(TIMEOUT))
 
 

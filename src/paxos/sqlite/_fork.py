@@ -9,15 +9,16 @@ from secrets import randbits
 from typing import Protocol, override
 
 from paxos._forks import delaying_forks
-from paxos.sqlite._recording import MismatchError, Recording
+from paxos.sqlite._recording import Recording
+from paxos.sqlite._replay import MismatchError
 from paxos.sqlite._scripts import ScriptError
-from paxos.sqlite._transaction import Files, OpenSteps
+from paxos.sqlite._transaction import OpenSteps, WriterStorage
 from paxos.state_machine._disk.rows import RowsFork, Written
 from paxos.state_machine._errors import CommandError, MachineError
 
 
 class _Writer(Protocol):
-    storage: Files
+    storage: WriterStorage
     transaction: OpenSteps
     is_closed: bool
 

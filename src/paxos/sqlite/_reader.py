@@ -176,12 +176,8 @@ class Reader:
         query.use(self._guard.begin_call, query)
         return Database(query)
 
-    def revoke(self) -> None:
-        """End the running query from any thread. The reader cannot be used again."""
-        self.close()
-
     def close(self) -> None:
-        """Close the connection now, or else as soon as its statement has been interrupted."""
+        """From any thread, end the running query, and close the connection once it is free."""
         self._is_closed = True
         if (query := self._query) is not None:
             query.revoke()

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from paxos.errors import MisuseError
 from paxos.sqlite._call import CallCursor, DatabaseCall
-from paxos.sqlite._changes import Changes, Kind, Row, Statement, encode, is_migration
+from paxos.sqlite._changes import Changes, Kind, Row, Statement, encode
 from paxos.sqlite._children import check_parents
 from paxos.sqlite._connection_state import (
     can_probe_keys,
@@ -29,7 +29,7 @@ from paxos.sqlite._guard import Guard
 from paxos.sqlite._inputs import LiveInputs, ReadInputs
 from paxos.sqlite._owned_connection import COMMAND, MIGRATION
 from paxos.sqlite._parameters import bound
-from paxos.sqlite._replay import MismatchError, count_of, replay, run_changes
+from paxos.sqlite._replay import count_of, run_changes
 from paxos.sqlite._rowids import MAX_ROWID
 from paxos.sqlite._scripts import ScriptError, Scripts, checksum_of
 from paxos.sqlite._sql import (
@@ -44,8 +44,6 @@ from paxos.sqlite._sql import (
     reads_history,
     special_verb,
 )
-
-__all__ = ["MismatchError", "Recording", "is_migration", "replay"]
 
 _SAVEPOINT_VERBS: Final = frozenset({"release", "rollback", "savepoint"})
 

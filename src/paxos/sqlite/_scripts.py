@@ -154,7 +154,7 @@ class Scripts:
     def _run_script(self, script: str, children: ChildRows | None) -> None:
         guard = self._guard
         statements = [it for it in statements_in(script) if not _is_skipped(it)]
-        run_statements(self._database, statements, children)
+        _run_statements(self._database, statements, children)
         guard.inspect(partial(check_search_settings, schema=guard.schema))
         self._changed.update(map(folded, guard.written))
         for statement in statements:
@@ -162,7 +162,7 @@ class Scripts:
         _clean_up(guard, self._database, self._run_own)
 
 
-class Batch(Scripts):
+class ClassicScripts(Scripts):
     """Migrations that every node runs by itself, as in the logs of 0.11.0."""
 
     def __init__(self, guard: ClassicGuard, first: int, scripts: Sequence[str]) -> None:
@@ -207,7 +207,7 @@ def _relinked_by(statement: str) -> list[str]:
             return []
 
 
-def run_statements(
+def _run_statements(
     database: Database, statements: Sequence[str], children: ChildRows | None
 ) -> None:
     """Run the statements of a script. With `children`, raise `MisuseError` if it loses any."""

@@ -52,7 +52,13 @@ from paxos.sqlite._recording import Recording
 from paxos.sqlite._rescue import OpenFiles
 from paxos.sqlite._sample import sample_of
 from paxos.sqlite._schema import Schema
-from paxos.sqlite._scripts import Batch, ScriptError, batch_size, checksum_of, shadows_created_in
+from paxos.sqlite._scripts import (
+    ClassicScripts,
+    ScriptError,
+    batch_size,
+    checksum_of,
+    shadows_created_in,
+)
 from paxos.sqlite._settings import LIMIT_WAL, settings_for
 from paxos.sqlite._temporary import keep_temporary_files_in
 from paxos.sqlite._trials import try_on_copy, try_without_rows
@@ -340,7 +346,7 @@ class SQLiteStorage(ScriptedStorage):
                 # A new cluster has no rows to lose, and a later script may restore a parent.
                 is_new = not (self.context.is_plain_instance and self._has_run_command)
                 is_last = version >= self._migrations.last
-                batch = self._begin_batch(version, [script])
+                batch = self._begin_classic_batch(version, [script])
                 batch.run(may_lose_rows=is_new, may_leave_orphans=is_new and not is_last)
             else:
                 self.change(partial(self.database.executescript, script))
@@ -367,7 +373,7 @@ class SQLiteStorage(ScriptedStorage):
             log.info("running migration %d, with checksum %s", version, checksum_of(script).hex())
         before = self.guard.schema
         try:
-            self._begin_batch(first, scripts).run()
+            self._begin_classic_batch(first, scripts).run()
         except ScriptError as error:
             if self.is_durable:  # as opposed to a replay by `try-deploy` or `backup`
                 log.warning("an activation was refused, because %s", error)
@@ -376,10 +382,10 @@ class SQLiteStorage(ScriptedStorage):
         self._migrations.warn_if_edited(first, scripts)
         return ""
 
-    def _begin_batch(self, first: int, scripts: Sequence[str]) -> Batch:
+    def _begin_classic_batch(self, first: int, scripts: Sequence[str]) -> ClassicScripts:
         self.guard.close_cursors()
         self._has_migrated = True
-        batch = Batch(self.guard, first, scripts)
+        batch = ClassicScripts(self.guard, first, scripts)
         self.begin()
         return batch
 
@@ -495,9 +501,9 @@ class SQLiteStorage(ScriptedStorage):
 
     def change[R](self, command: Callable[[], R]) -> R:
         with delaying_forks():  # as a decorator, it would cost each command more
-            return (
-                self._change_as_leader(command) if self._acts_as_leader else self._change(command)
-            )
+            if self._acts_as_leader:
+                return self._change_as_leader(command)
+            return self._change_classic(command)
 
     def _change_as_leader[R](self, command: Callable[[], R]) -> R:
         """Give the command a transaction of its own, because a failure may roll that back."""
@@ -525,7 +531,7 @@ class SQLiteStorage(ScriptedStorage):
             elif self.guard.failure is None:
                 self.reconnect()
 
-    def _change[R](self, command: Callable[[], R]) -> R:
+    def _change_classic[R](self, command: Callable[[], R]) -> R:
         guard = self.guard
         self.begin()
         guard.begin_command()

@@ -9,13 +9,15 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from typing import Protocol
 
+from paxos.sqlite._changes import is_migration
 from paxos.sqlite._guard import Guard
-from paxos.sqlite._recording import Recording, is_migration, replay
+from paxos.sqlite._recording import Recording
+from paxos.sqlite._replay import replay
 from paxos.state_machine._disk.rows import step_mark
 from paxos.state_machine._disk.storage import Progress, Space
 
 
-class Files(Protocol):
+class WriterStorage(Protocol):
     """What `SQLiteStorage` does for its writer."""
 
     @property
@@ -44,7 +46,7 @@ class Files(Protocol):
 class OpenSteps:
     """The steps since the last commit. The connection holds the first few of them."""
 
-    def __init__(self, storage: Files) -> None:
+    def __init__(self, storage: WriterStorage) -> None:
         self.steps: list[bytes] = []
         self.chosen = 0
         """How many of the first `steps` are chosen."""

@@ -1,4 +1,4 @@
-"""Tries migrations on a connection whose changes are then thrown away."""
+"""Tries migrations on a scratch database, for the members' check, `try-deploy` and a preview."""
 
 import sqlite3
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ from paxos.sqlite._database import Database
 from paxos.sqlite._lint import warnings_about
 from paxos.sqlite._owned_connection import MIGRATION
 from paxos.sqlite._recording import Recording
-from paxos.sqlite._scripts import Batch, ScriptError, batch_size, compile_script
+from paxos.sqlite._scripts import ClassicScripts, ScriptError, batch_size, compile_script
 from paxos.state_machine._disk.scripted import MigrationTrial
 
 SCHEMA_STEPS: Final = 200_000
@@ -46,7 +46,7 @@ def try_on_copy(
 
 
 def _run_classic(guard: ClassicGuard, first: int, scripts: Sequence[str], *, is_new: bool) -> None:
-    batch = Batch(guard, first, scripts)
+    batch = ClassicScripts(guard, first, scripts)
     guard.execute("begin")
     batch.run(may_lose_rows=is_new)
 

@@ -11,9 +11,10 @@ from typing import Final, NamedTuple, override
 
 from paxos._forks import delaying_forks
 from paxos.runtime._process.native_threads import is_patched, unpatched
+from paxos.sqlite._changes import is_migration
 from paxos.sqlite._fork import Fork
-from paxos.sqlite._recording import MismatchError, is_migration
-from paxos.sqlite._transaction import Files, OpenSteps
+from paxos.sqlite._replay import MismatchError
+from paxos.sqlite._transaction import OpenSteps, WriterStorage
 from paxos.state_machine._disk.rows import Rows, RowsFork
 from paxos.state_machine._disk.storage import Progress
 from paxos.state_machine._errors import MachineError
@@ -48,7 +49,7 @@ class _Export:
 class Writer(Rows):
     """The event loop only appends to its queue. All else happens under its lock."""
 
-    def __init__(self, storage: Files, progress: Progress) -> None:
+    def __init__(self, storage: WriterStorage, progress: Progress) -> None:
         """The storage has committed this progress."""
         self.storage = storage
         self.transaction = OpenSteps(storage)

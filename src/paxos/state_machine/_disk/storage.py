@@ -106,7 +106,7 @@ class Storage(ABC):
 
     @abstractmethod
     def read(self, query: Callable[[], R]) -> R:
-        """Run a query, which sees uncommitted changes, and must make none."""
+        """Run a query, which sees the changes of all commands so far, and must make none."""
 
     def isolated(self) -> AbstractContextManager[None]:
         """Keep the settings that a block makes, outside of `read`, from reaching later calls."""
