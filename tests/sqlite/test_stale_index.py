@@ -247,6 +247,15 @@ def test_a_damaged_page_that_a_search_finds_stops_the_next_command(stale, table)
         stale.run("select 1")
 
 
+def test_a_database_that_was_started_anew_is_still_checked_for_damage(stale, monkeypatch):
+    checked = threading.Event()
+    monkeypatch.setattr(_file_check, "damage_in", lambda *_: checked.set())
+    stale.storage.start_empty()
+    stale.storage.context.check_file()
+    finish_check(stale.storage)
+    assert checked.is_set()
+
+
 def outcome_of(machine, sql):
     try:
         return machine.read(sql)

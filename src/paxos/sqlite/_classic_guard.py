@@ -32,7 +32,7 @@ from paxos.sqlite._failures import (
     use_stack,
 )
 from paxos.sqlite._files import connect
-from paxos.sqlite._guard import MAX_STATEMENTS, RESET_HISTORY, REVOKE_STEPS, Guard
+from paxos.sqlite._guard import MAX_STATEMENTS, RESET_HISTORY, Guard
 from paxos.sqlite._owned_connection import COMMAND, MIGRATION, READER, REPLAY, Role
 from paxos.sqlite._rowids import EXHAUSTED, REPORT_LARGE_ID
 from paxos.sqlite._rules import why_refuse_call
@@ -164,7 +164,7 @@ class ClassicGuard(Guard):
 
     def _watch_steps(self) -> None:
         if self._deadline is None:
-            self.connection.set_progress_handler(self.must_stop, REVOKE_STEPS)
+            self.stop_revoked_calls()
         else:
             self.connection.set_progress_handler(self._check_deadline, CLOCK_STEPS)
 

@@ -164,7 +164,7 @@ class Guard(OwnedConnection):
 
     def _prepare_for_writes(self) -> None:
         connection = self.connection
-        connection.set_progress_handler(self.must_stop, REVOKE_STEPS)
+        self.stop_revoked_calls()
         for name, is_pure in CHECKED_FUNCTIONS.items():
             function = partial(self._call_function, name)
             # SQLite prefers an exact argument count to -1 (any), so override those variants too.
@@ -288,6 +288,10 @@ class Guard(OwnedConnection):
         self.has_changed_schema = state.has_changed_schema
         self.functions.routines = state.routines
         self.functions.inputs = state.inputs
+
+    def stop_revoked_calls(self) -> None:
+        """Set the progress handler that ends a statement which an interrupt has missed."""
+        self.connection.set_progress_handler(self.must_stop, REVOKE_STEPS)
 
     def must_stop(self) -> bool:
         """Whether SQLite must interrupt the running statement."""

@@ -289,6 +289,7 @@ class SQLiteStorage(ScriptedStorage):
         self.commit(progress, b"")
         self._has_records = True
         self._configure(self.guard)
+        self.guard.stop_revoked_calls()  # a classic migration may have replaced that handler
         self.readers.open_spare()
         return Writer(self, progress)
 
@@ -297,7 +298,8 @@ class SQLiteStorage(ScriptedStorage):
         with self._local_errors():
             self._loaded = self._files.new_unfinished()
             self._loaded.touch(0o600)
-        self._file_check = self._new_file_check()
+        self._file_check = self._new_file_check()  # a closed one checks nothing
+        self.context.check_file = self._file_check.request
         return self.open()
 
     def read_committed[R](self, query: Callable[[], R], *, is_limited: bool = True) -> R:
