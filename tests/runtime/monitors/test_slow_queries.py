@@ -57,6 +57,7 @@ class Typed(TypedStateMachine):
 
 
 class OnDisk(SQLiteStateMachine):
+    runs_on_every_node = True
     migrations = ("CREATE TABLE runs (id INTEGER PRIMARY KEY)",)
 
     @query
