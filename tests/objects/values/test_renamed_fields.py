@@ -9,6 +9,7 @@ from msgspec import defstruct
 from pydantic import (
     BaseModel,
     ConfigDict,
+    JsonValue,
     RootModel,
     create_model,
     model_serializer,
@@ -226,3 +227,10 @@ def test_a_key_is_found_after_a_declared_rename(local, record):
     local.set[old]("seen").add(old(owner="ann", cents=5))
     seen = local.set[new]("seen")
     assert [new(owner="ann", wealth=cents) in seen for cents in (5, 6)] == [True, False]
+
+
+def test_a_model_with_a_recursive_alias_can_be_renamed():
+    old = create_model("Event", cents=(int, 0), details=(JsonValue, None))
+    new = create_model("Event", balance=(CENTS, 0), details=(JsonValue, None))
+    data = StoredCoder(old).encode(old(cents=5, details={"a": [1, {"b": None}]}))
+    assert StoredCoder(new).decode(data) == new(balance=5, details={"a": [1, {"b": None}]})

@@ -19,10 +19,10 @@ from typing import Any, NamedTuple
 from msgspec import inspect
 
 from paxos.errors import MisuseError
-from paxos.objects._values.layouts import name_of, removed_slots
 from paxos.objects._values.value_tree import ValueNode, infer_type, matches_some_reading, parse
 from paxos.state_machine._encoding import encoded
 from paxos.state_machine._encoding.encoded import Slot
+from paxos.state_machine._values.layouts import name_of, removed_slots
 from paxos.state_machine._values.serializers import Coder
 
 

@@ -33,6 +33,7 @@ from paxos.errors import MisuseError
 from paxos.state_machine._classes import plain_calls
 from paxos.state_machine._classes.codecs import INVALID, decode_known, decoder_for
 from paxos.state_machine._classes.parameters import NAMED, Parameters, split_map
+from paxos.state_machine._classes.renaming import renaming_for
 from paxos.state_machine._classes.traits import Traits
 from paxos.state_machine._encoding.schemas import (
     arguments_of,
@@ -107,6 +108,8 @@ class Call(Generic[R]):
         """Decode the result of this call. Raises `MalformedError` if the data is invalid."""
         try:
             if self.payload[:1] == NAMED:
+                if renaming := renaming_for(self.answers):
+                    answer = renaming.from_stored(answer)
                 return decode_known(self.answers, answer)
             return self.answers.decode(answer)
         except UNREADABLE as error:

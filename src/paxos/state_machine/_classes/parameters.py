@@ -26,6 +26,7 @@ from paxos.state_machine._classes.codecs import (
     field_hints,
     parts_of,
 )
+from paxos.state_machine._classes.renaming import renaming_for
 from paxos.state_machine._encoding.encoded import map_of
 from paxos.state_machine._encoding.schemas import check_parameter, classic_shape, hints_of
 from paxos.state_machine._errors import shown
@@ -67,6 +68,12 @@ class Parameters:
         codecs = {name: Codec[Any](hints[name]) for name in self.names}
         self._special = {name: codec for name, codec in codecs.items() if not codec.is_plain}
         self.result = Codec[Any](hints["return"])
+        try:
+            self._renaming = renaming_for(self._decoder)
+            self._result_renaming = renaming_for(self.result.decoder)
+        except TypeError as error:
+            raise MisuseError(f"{where}: {error}") from error
+        self._is_plain = not self._special and self._renaming is None
         self._scalar_result = hints["return"] if hints["return"] in _SCALARS else None
         self.newest = max(map(since_in, parts_of(self.struct)))
         """The newest version that a `Since` in the parameters names."""
@@ -103,11 +110,13 @@ class Parameters:
         return self._since[name] > 1 and value == self._defaults[name]
 
     def _encode_checked(self, given: dict[str, object]) -> bytes:
-        if not self._special:
+        if self._is_plain:
             data = encode_any(given)
             self._decode(data)
             return data
         data = map_of((encode_any(name), self._encode_one(name, it)) for name, it in given.items())
+        if self._renaming is not None:
+            data = self._renaming.to_stored(data)
         self.decode(data)
         return data
 
@@ -123,18 +132,22 @@ class Parameters:
 
     def decode(self, data: bytes | Raw) -> Struct:
         """Decode a map of arguments. Raises one of `INVALID` if it has anything unknown."""
-        if not self._special:
+        if self._is_plain:
             return self._decode(data)
-        arguments = decode_with(self._decoder, bytes(data))
+        data = self._with_own_names(data)
+        arguments = decode_with(self._decoder, data)
         for name, value in split_map(data).items():
             codec = self._special.get(name)
             if codec is not None and codec.has_records:
                 codec.check_fields(bytes(value), getattr(arguments, name))
         return arguments
 
+    def _with_own_names(self, data: bytes | Raw) -> bytes:
+        return bytes(data) if self._renaming is None else self._renaming.from_stored(bytes(data))
+
     def is_known(self, data: bytes | Raw, version: int) -> bool:
         """Whether classic code of this version has every parameter and field in these arguments."""
-        for name, value in split_map(data).items():
+        for name, value in split_map(self._with_own_names(data)).items():
             codec = self._versioned.get(name)
             if self._since[name] > version or (codec and not codec.is_known(bytes(value), version)):
                 return False
@@ -149,12 +162,13 @@ class Parameters:
         try:
             if type(value) is self._scalar_result:
                 return encode_any(value)
-            return self.result.checked(value)
+            data = self.result.checked(value)
         except INVALID as error:
             raise MisuseError(
                 f"{self._name} returned {shown(value)}, which does not fit its return type "
                 f"({error}): correct the value or the annotation"
             ) from error
+        return data if self._result_renaming is None else self._result_renaming.to_stored(data)
 
 
 def _versioned_codecs(hints: dict[str, Any], names: list[str]) -> dict[str, VersionedCodec[Any]]:

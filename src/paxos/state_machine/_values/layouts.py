@@ -6,21 +6,22 @@ the encoded form, and finds the records whose fields differ from those of their 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, fields, is_dataclass
 from itertools import repeat
 from typing import Any, Literal, NamedTuple, get_args, get_type_hints
 
-from msgspec import inspect, msgpack
+from msgspec import Struct, inspect, msgpack
 
 from paxos.codec._decoders import type_info
-from paxos.objects._values.stored_names import stored_names_of
 from paxos.state_machine._encoding import encoded
 from paxos.state_machine._encoding.encoded import Record, Slot
+from paxos.state_machine._encoding.schemas import types_in
 from paxos.state_machine._typed.annotations import members_of, origin_of, plain_type
 from paxos.state_machine._typed.stored_as import removed_from
 from paxos.state_machine._values.models import encode_part, is_model_class
+from paxos.state_machine._values.stored_names import stored_names_of
 
 
 class Difference(NamedTuple):
@@ -163,10 +164,14 @@ class RecordLayout(Layout):
     fields: list[_Field] = field(default_factory=list[_Field])
 
     @property
+    def renames(self) -> bool:
+        """Whether any field is stored under another name."""
+        return any(each.slot != each.stored_slot for each in self.fields)
+
+    @property
     def needs_renaming(self) -> bool:
         """Whether its decoder cannot read the stored form."""
-        has_renamed = any(each.slot != each.stored_slot for each in self.fields)
-        return has_renamed or (self.rejects_unknown and bool(self.removed))
+        return self.renames or (self.rejects_unknown and bool(self.removed))
 
     def accepts(self, data: bytes) -> bool:
         """Whether the data has the right form: a map or an array."""
@@ -246,6 +251,14 @@ class LayoutBuilder:
     def __init__(self) -> None:
         self.records: list[RecordLayout] = []
         self._built: dict[object, Layout] = {}
+        self._enclosing: list[tuple[Any, _Union]] = []
+
+    def of_hint(self, annotation: Any) -> Layout:
+        """Like `of_type`, but also look into containers such as a `deque`."""
+        info = type_info(annotation)
+        return (
+            self._of_annotation(annotation) if _has_opaque_container(info) else self.of_type(info)
+        )
 
     def of_type(self, info: inspect.Type, *, in_model: bool = False) -> Layout:
         """Return the layout of a type. Raises `TypeError` if two fields have one stored name."""
@@ -286,7 +299,10 @@ class LayoutBuilder:
                 tags = frozenset({msgpack.encode(info.tag)})
                 record.fields.append(_Field(tag_slot, tag_slot, OPAQUE, True, tags))
         for slot, declared in by_slot.items():
-            layout = self.of_type(declared.type, in_model=in_model)
+            if _has_opaque_container(declared.type):
+                layout = self._of_annotation(get_type_hints(record.cls)[declared.name])
+            else:
+                layout = self.of_type(declared.type, in_model=in_model)
             stored_slot = _stored_slot(info.cls, declared.name, slot)
             tags = _encoded_tags(getattr(declared.type, "values", ()))
             record.fields.append(_Field(slot, stored_slot, layout, tags=tags))
@@ -303,7 +319,7 @@ class LayoutBuilder:
         annotation = plain_type(annotation)
         members = members_of(annotation)
         if len(members) > 1:
-            return _union_of(map(self._of_annotation, members))
+            return self._recursive(annotation, lambda: _union_of(map(self._of_annotation, members)))
         cls = origin_of(annotation)
         return self._of_class(cls, annotation) if isinstance(cls, type) else OPAQUE
 
@@ -315,11 +331,22 @@ class LayoutBuilder:
         has_hints = hasattr(cls, "__dataclass_fields__") or hasattr(cls, "__required_keys__")
         if has_hints and cls is annotation:
             return self._of_hints(cls)
-        if has_hints or hasattr(cls, "_fields"):  # a generic record, or a named tuple
+        if has_hints or hasattr(cls, "_fields") or issubclass(cls, Struct):  # or it is generic
             with suppress(TypeError, NameError, NotImplementedError):
                 return self.of_type(type_info(annotation), in_model=True)
             return OPAQUE
-        return self._of_collection(cls, get_args(annotation))
+        return self._recursive(annotation, lambda: self._of_collection(cls, get_args(annotation)))
+
+    def _recursive(self, annotation: Any, build: Callable[[], Layout]) -> Layout:
+        """Build the layout of a type that an alias may put inside itself, as in `JsonValue`."""
+        for outer, itself in self._enclosing:
+            if outer == annotation:
+                return itself
+        itself = _Union([])
+        self._enclosing.append((annotation, itself))
+        itself.members.append(build())
+        self._enclosing.pop()
+        return itself.members[0]
 
     def _of_collection(self, cls: type, arguments: tuple[Any, ...]) -> Layout:
         parts = [self._of_annotation(each) for each in arguments if each is not Ellipsis]
@@ -356,6 +383,12 @@ class LayoutBuilder:
             is_excluded = info.exclude or getattr(info, "exclude_if", None)
             record.fields.append(declared._replace(may_be_absent=bool(is_excluded)))
         return _checked(record)
+
+
+def _has_opaque_container(info: inspect.Type) -> bool:
+    """Whether msgspec has dropped the item type of a container in this type."""
+    custom = (each.cls for each in types_in(info) if isinstance(each, inspect.CustomType))
+    return not all(map(is_model_class, custom))
 
 
 def _named_field(cls: Any, name: str, annotation: Any, layout_of: Any) -> _Field:
