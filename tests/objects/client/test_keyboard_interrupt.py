@@ -203,3 +203,4 @@ def test_a_cluster_is_closed_by_the_time_the_process_exits(
             for function in [*at_exit]:
                 function()
             assert client_threads() == threads, run.place
+            print(run.place)  # noqa: T201 - a store that stays locked fails only the next run
