@@ -22,7 +22,8 @@ cluster = blocking.join("cluster.toml", "A", shared={shared})
 cluster.counter("hits").add()
 with cluster.lock("invoices"):
     print("ready", flush=True)
-    time.sleep(600)
+    for _ in range(600):  # Python misses a signal that comes just before a sleep
+        time.sleep(1)
 """
 
 
