@@ -7,7 +7,7 @@
 from functools import partial, wraps
 from typing import Any, Final
 
-from django.conf import settings
+from django import conf
 from django.db.backends.signals import connection_created
 from django.db.backends.sqlite3.base import DatabaseWrapper
 
@@ -47,7 +47,7 @@ def _reset(wrapper: Any) -> None:
 
 def _has_factory() -> bool:
     """Whether a database may use `connect`, perhaps through a function that wraps it."""
-    databases = settings.DATABASES.values() if settings.configured else ()
+    databases = conf.settings.DATABASES.values() if conf.settings.configured else ()
     return any("factory" in database.get("OPTIONS", ()) for database in databases)
 
 
