@@ -249,18 +249,25 @@ class CarelessOperator:
         if source is self._firewalled:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "a firewall rejects the connection")
         hosts = (source, listener.host)
-        nodes = [node for node in self.cluster_of if node.server and node.process.host in hosts]
+        nodes = [node for node in self.site.nodes if node.server and node.process.host in hosts]
         if len(nodes) == 2 and self._is_ambiguous(*nodes):
             self._blocked.add(hosts)
             raise ConnectionRefusedError(errno.ECONNREFUSED, "the connection is ambiguous")
         return listener
 
     def _is_ambiguous(self, node, peer):
-        one = node, self.cluster_of[node]
-        other = peer, self.cluster_of[peer]
-        if self.cluster_of[node] is self.cluster_of[peer]:
+        own, other = self._picked_by(node), self._picked_by(peer)
+        if own is None or other is None or own is other:
             return False
-        return may_mistake(*one, *other) or may_mistake(*other, *one)
+        return may_mistake(node, own, peer, other) or may_mistake(peer, other, node, own)
+
+    def _picked_by(self, node):
+        """Return a node's cluster. A joining node has picked one before its first write."""
+        binding = node.server._guard.binding
+        if node in self.cluster_of or binding is None:
+            return self.cluster_of.get(node)
+        known = [it for it in self.cluster_of if (it.name, it.incarnation) in binding.recorded]
+        return self.cluster_of[known[0]] if known else None
 
     async def _attempts(self, what):
         """Yield until the caller has succeeded, and fail if that takes too long."""
