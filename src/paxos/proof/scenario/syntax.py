@@ -176,6 +176,7 @@ _FIELDS: dict[str, tuple[Callable[[Any], str], Callable[[str], Any]]] = {
     "VALUE": (text_of_value, parse_value),
     "SECONDS": (text_of_seconds, parse_seconds),
     "AHEAD": (text_of_seconds, parse_seconds),
+    "UNIX-TIME": (text_of_seconds, parse_seconds),
     "RATE": (text_of_seconds, _parse_rate),
 }
 """The formatter and parser of each field. In a form, square brackets mark an optional field."""

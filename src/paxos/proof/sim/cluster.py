@@ -204,6 +204,11 @@ class Stage:
 
     # Time.
 
+    def _wall_clock(self, command: of_a_log.SetWallClock) -> None:
+        self.known(command.node_id)
+        self.nodes.set_wall_clock(command, lambda: self.now)
+        self._begin(command)
+
     def _at(self, command: commands.At) -> None:
         self._require_real_time("remove the at command")
         if command.seconds < self.now:

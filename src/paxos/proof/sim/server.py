@@ -97,6 +97,10 @@ class Nodes(Protocol):
         """Choose the code of a node's next start. Raises `MisuseError` if there is no such code."""
         raise MisuseError("only a log has releases: remove the deploy command")
 
+    def set_wall_clock(self, setting: Any, now: Callable[[], float]) -> None:
+        """Perform a `SetWallClock`. Raises `MisuseError` if the nodes have no such clock."""
+        raise MisuseError("only a log has wall clocks: remove the wall-clock command")
+
     def measurements(self, server: Server) -> Iterable[object]:
         """Return the inputs that tell a node how full its disk is."""
         return ()

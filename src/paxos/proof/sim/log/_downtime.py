@@ -4,15 +4,16 @@ A long downtime is simulated as a suspension of all hosts: the time of day moves
 monotonic clock does.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto
 from math import inf
 
 from paxos.objects._machine.machine import Objects
-from paxos.proof.sim.log._wall_time import WallTime
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import operation_of
+from paxos.proof.sim.log.commands import SetWallClock
 from paxos.proof.sim.log.locks import ClockObserver
 from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.log.programs import Program
@@ -52,14 +53,19 @@ class Downtime(Activity, ClockObserver):
         self._tokens: dict[bytes, _Token] = {}
         self._trouble = self.rng.choice(list(_Trouble))
         self._downtime = 0.0
+        self._common_error = 0.0
+        self._errors: dict[str, float] = {}
+        """The further errors of single nodes."""
+
+        self._hidden: list[str] = []
         self._confirmed_at = -inf
 
-    def disturb(self, wall_time: WallTime, plan: LogPlan) -> None:
+    def disturb(self, set_clock: Callable[[SetWallClock], None], plan: LogPlan) -> None:
         """Give the nodes wall clocks, and schedule their faults."""
-        self._wall_time = wall_time
+        self._set_clock = set_clock
         self._node_ids = plan.cluster.node_ids
         self._members = plan.cluster.members
-        wall_time.true_time = self._now
+        self._set_clocks()
         for _ in range(self.rng.randint(4, 24)):
             self.time.put_in(self.rng.uniform(0.0, plan.lasts), self._strike)
         self.time.put_in(plan.lasts, self._correct_clocks)
@@ -68,19 +74,27 @@ class Downtime(Activity, ClockObserver):
         return START + self.time.now + self._downtime
 
     def _strike(self) -> None:
-        wall_time = self._wall_time
         if self._trouble is _Trouble.ALL_CLOCKS_FAR_AHEAD:
-            wall_time.common_error = 0.0 if wall_time.common_error else 30 * DAY
+            self._common_error = 0.0 if self._common_error else 30 * DAY
         elif self._trouble is _Trouble.DOWNTIME or self.rng.random() < 0.3:
             self._downtime += self.rng.choice(DOWNTIMES)
         else:
-            wall_time.errors = {self.rng.choice(self._members): self.rng.choice(ERRORS)}
-            wall_time.unknown = set(self.rng.sample(self._node_ids, self.rng.randint(0, 1)))
+            self._errors = {self.rng.choice(self._members): self.rng.choice(ERRORS)}
+            self._hidden = self.rng.sample(self._node_ids, self.rng.randint(0, 1))
+        self._set_clocks()
 
     def _correct_clocks(self) -> None:
-        self._wall_time.common_error = 0.0
-        self._wall_time.errors.clear()
-        self._wall_time.unknown.clear()
+        self._common_error = 0.0
+        self._errors.clear()
+        self._hidden.clear()
+        self._set_clocks()
+
+    def _set_clocks(self) -> None:
+        common = START + self._downtime + self._common_error
+        for node_id in self._node_ids:
+            own = common + self._errors.get(node_id, 0.0)
+            to_peers = "hidden" if node_id in self._hidden else "shown"
+            self._set_clock(SetWallClock(node_id, own, common, to_peers))
 
     def act(self, program: Program) -> None:
         """Set a new key, or confirm a gap that is real."""

@@ -1,30 +1,33 @@
-"""The time of day in a run, and what each node's wall clock shows."""
+"""What each node's wall clock shows."""
 
 from collections.abc import Callable, Collection, Iterable
 
 from paxos._engine.leadership.wall_clocks import WallClocks
+from paxos.proof.sim.log.commands import SetWallClock
 
 
 class WallTime:
-    """No node has a wall clock, unless `Downtime` sets `true_time`."""
+    """A node has no wall clock until a command sets it."""
 
     def __init__(self) -> None:
-        self.true_time: Callable[[], float] | None = None
-        self.common_error = 0.0
-        """The seconds by which all clocks are ahead."""
+        self._settings: dict[str, SetWallClock] = {}
+        self._now: Callable[[], float] = lambda: 0.0
 
-        self.errors: dict[str, float] = {}
-        """The further errors of single nodes."""
+    def set(self, setting: SetWallClock, now: Callable[[], float]) -> None:
+        """Set a clock, which then moves with the simulated time `now`."""
+        self._settings[setting.node_id] = setting
+        self._now = now
 
-        self.unknown: set[str] = set()
-        """The nodes whose clocks no peer knows."""
+    def is_shown(self, node_id: str) -> bool:
+        """Whether the peers of a node know its clock."""
+        return node_id in self._settings and self._settings[node_id].to_peers == "shown"
 
     def clock_of(self, node_id: str, *, is_alone: bool = False) -> float:
-        """Return a node's Unix time, or 0. A sole member has no error: nothing could outvote it."""
-        if self.true_time is None:
+        """Return a node's Unix time, or 0."""
+        setting = self._settings.get(node_id)
+        if setting is None:
             return 0.0
-        error = 0.0 if is_alone else self.errors.get(node_id, 0.0)
-        return self.true_time() + self.common_error + error
+        return self._now() + (setting.start_if_alone if is_alone else setting.start)
 
 
 class SimulatedWallClocks(WallClocks):
@@ -41,7 +44,5 @@ class SimulatedWallClocks(WallClocks):
     def times_of(self, peers: Iterable[str], now: float) -> list[float]:
         """Return the clocks of the known peers."""
         wall_time = self._wall_time
-        if wall_time.true_time is None:
-            return []
-        known = [peer for peer in peers if peer != self._node_id and peer not in wall_time.unknown]
+        known = [peer for peer in peers if peer != self._node_id and wall_time.is_shown(peer)]
         return [wall_time.clock_of(peer, is_alone=len(self._members()) == 1) for peer in known]

@@ -30,7 +30,7 @@ from paxos.errors import FaultError
 from paxos.proof.scenario.trace import Crashed, Ended, Heard, Question, Replied
 from paxos.proof.sim.log._client_checker import ClientChecker
 from paxos.proof.sim.log.cluster import CLUSTER_NAME
-from paxos.proof.sim.log.commands import CallNode
+from paxos.proof.sim.log.commands import CallNode, SetWallClock
 from paxos.proof.sim.log.connection_checker import ClientTraits, ConnectionChecker, ConnectionRecord
 from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
 from paxos.proof.sim.log.nodes import LogNodes, certificate_of
@@ -84,6 +84,10 @@ class Calls:
     def server(self, node_id: str) -> Server:
         """Return the server of a node."""
         return self._run.stage.servers[node_id]
+
+    def set_wall_clock(self, setting: SetWallClock) -> None:
+        """Set a node's time of day."""
+        self._run.do(setting.node_id, setting)
 
     def query_of(self, ask: KeyValueAsk) -> bytes:
         """Return the query that stands for this request in the cluster's class."""

@@ -164,6 +164,17 @@ class Deploy(OfNode):
     release: str
 
 
+class SetWallClock(OfNode):
+    """Set a node's time of day, by the Unix time that it would have shown at the run's start."""
+
+    form = "wall-clock NODE UNIX-TIME UNIX-TIME shown|hidden"
+    start: float
+    start_if_alone: float
+    """The same, while the log has only one member, so that nothing could outvote a wrong clock."""
+
+    to_peers: str
+
+
 OfALog: TypeAlias = (
     Arrive
     | CallNode
@@ -178,6 +189,7 @@ OfALog: TypeAlias = (
     | Compute
     | Stall
     | Deploy
+    | SetWallClock
 )
 
 _SHARED = {v: it for v, it in commands.FORMS.items() if v not in ("propose", "deliver", "timer")}

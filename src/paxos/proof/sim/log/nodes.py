@@ -48,7 +48,14 @@ from paxos.proof.sim.disk_state import DiskState
 from paxos.proof.sim.log._shop import TIME_LIMIT, check_release, shop_of
 from paxos.proof.sim.log._wall_time import SimulatedWallClocks, WallTime
 from paxos.proof.sim.log.cluster import LogCluster
-from paxos.proof.sim.log.commands import Applied, Arrive, CopyRefused, LoseNewest, TookOn
+from paxos.proof.sim.log.commands import (
+    Applied,
+    Arrive,
+    CopyRefused,
+    LoseNewest,
+    SetWallClock,
+    TookOn,
+)
 from paxos.proof.sim.log.gates import Gates
 from paxos.proof.sim.log.key_value import KeyValueMachine, machine_of
 from paxos.proof.sim.log.watched_machine import watched_machine
@@ -203,6 +210,9 @@ class LogNodes(Nodes):
             raise MisuseError("this log has no releases: add release=first to the first line")
         check_release(release)
         self._releases[node_id] = release
+
+    def set_wall_clock(self, setting: SetWallClock, now: Callable[[], float]) -> None:
+        self.wall_time.set(setting, now)
 
     def leave(self, server: Server, envelope: AnyEnvelope) -> None:
         self._sent[_kind_of(envelope)].appendleft(envelope)

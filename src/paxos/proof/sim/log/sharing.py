@@ -156,7 +156,7 @@ class SharedObjectsWorkload:
         """Start the tickers and the client processes."""
         for activity in self.activities:
             if isinstance(activity, Downtime):
-                activity.disturb(self._calls.nodes.wall_time, self._calls.plan)
+                activity.disturb(self._calls.set_wall_clock, self._calls.plan)
         self._time.begin()
         for program in (*self.programs, self._idle_client):
             program.act()
