@@ -47,8 +47,12 @@ def test_clients_never_hold_the_same_lock_under_any_fault() -> None:
     assert unchecked == set()
 
 
+def has_results(events) -> bool:
+    return any(event.type == "ok" for event in events)
+
+
 def test_the_object_histories_pass_the_standalone_checker(tmp_path: Path) -> None:
-    (run,) = outcomes(1)
+    run = next(run for run in outcomes(10) if all(map(has_results, run.histories.values())))
     assert run.histories.keys() == {"kv", "counter", "queue"}
     for model, events in run.histories.items():
         path = tmp_path / f"{model}.jsonl"

@@ -48,8 +48,8 @@ class LetsClientsActivateVersions(LogService[Any]):
 class AnswersFromLocalState(LogService[Any]):
     """Treats every query as a stale read."""
 
-    def _ask(self, query: Query, *, is_stale: bool) -> None:
-        super()._ask(query, is_stale=True)
+    def _ask(self, query: Query) -> None:
+        super()._ask(query._replace(is_stale=True))
 
 
 class RefusesProposedCommands(LogService[Any]):

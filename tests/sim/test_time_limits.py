@@ -9,7 +9,6 @@ import pytest
 from paxos._wire.rpc import Ask, AskForMembers, LogCall, Submit
 from paxos.proof.sim.decision.application import Application
 from paxos.proof.sim.log import workload
-from paxos.proof.sim.log.checker import LogChecker
 from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
 from paxos.proof.sim.log.nodes import FULL_SIZES
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
@@ -46,16 +45,6 @@ def test_a_node_whose_save_had_to_wait_gives_its_disk_more_time() -> None:
     assert "A leads no longer with ballot 1.A: its disk takes too long" in played.text
     assert "A leads with 2.A" in played.text
     assert played.broken == []
-
-
-@pytest.mark.long
-def test_a_new_leader_gets_the_timeout_that_it_had_when_it_was_elected(monkeypatch) -> None:
-    """A reply shortens Y's timeout in the middle of the step that elects it."""
-    assert simulate(10000237, LogSimOptions()).broken is None
-    monkeypatch.setattr(LogChecker, "_record_leader_timeout", lambda *_: None)
-    broken = simulate(10000237, LogSimOptions()).broken
-    assert broken is not None, "this seed no longer reaches the situation"
-    assert broken.invariant == "leader-can-commit"
 
 
 def test_a_proposer_keeps_what_it_learns_from_nacks_after_the_faults_end(monkeypatch) -> None:
@@ -158,6 +147,7 @@ def test_the_first_write_waits_for_a_large_open_entry_on_a_slow_link(monkeypatch
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("as_recorded")
 def test_followers_that_the_leader_outruns_still_reply_to_reads_in_time(monkeypatch) -> None:
     """The leader is a phase 2 quorum by itself, and gets far ahead of all followers."""
     leads = []

@@ -31,5 +31,11 @@ class OtherWrites(Activity):
             Objects.swap.call(*PLACE, digest_of(old), new),
             Objects.swap_for.call(*PLACE, digest_of(old), new, ttl),
             Objects.add_for.call("scratch counter", "counter", 1, ttl),
+            Objects.put_fitting.call(*PLACE, digest_of(old), new, ttl, False),
+            Objects.put_many.call(*PLACE[:2], [(b"0", new), (b"1", old)], ttl, True),
+            Objects.hit_sliding.call(
+                "scratch counts", "dict[int, int]", (old, new), 0.5, 3, [1], ttl
+            ),
+            Objects.hit_moving.call("scratch hits", "dict[int, Any]", new, 1000 * ttl, 3, [1], ttl),
         ]
         program.line.begin(operation_of(self.rng.choice(calls)))
