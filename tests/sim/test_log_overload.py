@@ -179,7 +179,6 @@ def test_large_writes_do_not_time_out_behind_each_other(seed: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.usefixtures("as_recorded")
 def test_expiring_leases_do_not_keep_a_cluster_overloaded() -> None:
     """Four clients have leases of 0.4 s, and the cluster commits one command at a time."""
     outcome = simulate(7050896, LogSimOptions())
