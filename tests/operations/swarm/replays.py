@@ -51,7 +51,10 @@ async def replay_with_edits(operator):
             assert not refusal, f"needless refusal: {refusal}"
     if last in replayed and loud.plan == "basic" and operator.chance(0.3):
         refusal, _ = _replay(operator, node, "retyped_order", replica.applied_below)
-        assert "cannot decode the command place" in refusal, f"rewritten: a lost order: {refusal}"
+        # An earlier order that had failed now fails in another way, which is refused first.
+        has_only_successes = all(orders[each].plan == "basic" for each in replayed)
+        reason = "cannot decode the command place" if has_only_successes else "data directory"
+        assert reason in refusal, f"rewritten: a lost order: {refusal}"
         operator.performed["refused lost orders"] += 1
 
 
