@@ -8,8 +8,8 @@ from contextlib import suppress
 from copy import deepcopy
 from functools import partial
 from inspect import Parameter, signature
-from types import NoneType
-from typing import Any, Final
+from types import NoneType, UnionType
+from typing import Any, Final, get_args
 
 import msgspec
 from msgspec import Raw, Struct
@@ -74,7 +74,7 @@ class Parameters:
         except TypeError as error:
             raise MisuseError(f"{where}: {error}") from error
         self._is_plain = not self._special and self._renaming is None
-        self._scalar_result = hints["return"] if hints["return"] in _SCALARS else None
+        self._scalar_results = _scalars_of(hints["return"])
         self.newest = max(map(since_in, parts_of(self.struct)))
         """The newest version that a `Since` in the parameters names."""
 
@@ -160,7 +160,7 @@ class Parameters:
     def encode_result(self, value: object) -> bytes:
         """Encode a result. Raises `MisuseError` if it does not have the declared type."""
         try:
-            if type(value) is self._scalar_result:
+            if type(value) in self._scalar_results:
                 return encode_any(value)
             data = self.result.checked(value)
         except INVALID as error:
@@ -169,6 +169,12 @@ class Parameters:
                 f"({error}): correct the value or the annotation"
             ) from error
         return data if self._result_renaming is None else self._result_renaming.to_stored(data)
+
+
+def _scalars_of(annotation: Any) -> list[type]:
+    """Return the types whose values all fit an annotation, and so need no check."""
+    members = get_args(annotation) if isinstance(annotation, UnionType) else (annotation,)
+    return [member for member in members if member in _SCALARS]
 
 
 def _versioned_codecs(hints: dict[str, Any], names: list[str]) -> dict[str, VersionedCodec[Any]]:
