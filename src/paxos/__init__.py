@@ -38,7 +38,7 @@ from paxos.node import Acceptor, DurableState, Learner, Node, Phase, Proposer
 from paxos.quorum import Quorums
 from paxos.timing import Timing
 
-__version__ = "0.11.0"
+__version__ = "0.12.0"
 
 __all__ = [
     "NOTHING_ACCEPTED",
