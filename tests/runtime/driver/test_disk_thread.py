@@ -103,6 +103,24 @@ async def test_closing_finishes_the_save_in_progress() -> None:
 
 
 @in_real_time
+async def test_closing_outlasts_a_cancellation_of_all_tasks() -> None:
+    """`asyncio.run` ends so after Ctrl-C. The next run would find the store locked."""
+    store = SlowStore()
+    disk = thread_for(store)
+    disk.perform(partial(store.save, b"a state"), Results().done)
+    closing = asyncio.create_task(disk.close(TIMEOUT))
+    await turns(10)
+    for task in asyncio.all_tasks() - {asyncio.current_task()}:
+        task.cancel()
+    await turns(10)
+    was_waiting = not closing.done()
+    store.go_on.set()
+    with pytest.raises(asyncio.CancelledError):
+        await closing
+    assert was_waiting
+
+
+@in_real_time
 async def test_closing_an_idle_disk_closes_its_store() -> None:
     store = SlowStore()
     await thread_for(store).close(TIMEOUT)

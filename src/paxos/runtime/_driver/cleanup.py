@@ -1,7 +1,7 @@
 """Cleanup that a cancellation cannot interrupt."""
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 
@@ -15,3 +15,19 @@ async def run_to_completion(cleanup: Awaitable[object]) -> None:
             with suppress(asyncio.CancelledError):
                 await asyncio.wait([task])
         raise
+
+
+async def retry_until_complete(wait: Callable[[], Awaitable[object]]) -> None:
+    """Like `run_to_completion`, for a wait that can be repeated.
+
+    It starts no task, so it also outlasts the end of `asyncio.run`, which cancels every task.
+    """
+    cancellation: asyncio.CancelledError | None = None
+    while True:
+        try:
+            await wait()
+            break
+        except asyncio.CancelledError as error:
+            cancellation = error
+    if cancellation is not None:
+        raise cancellation

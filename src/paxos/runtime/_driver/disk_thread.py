@@ -21,7 +21,7 @@ from typing import Any, Generic, TypeAlias, TypeVar
 from paxos.durable.errors import NoHandleError
 from paxos.errors import FaultError
 from paxos.runtime._driver import watchdog
-from paxos.runtime._driver.cleanup import run_to_completion
+from paxos.runtime._driver.cleanup import retry_until_complete, run_to_completion
 from paxos.runtime._driver.code_thread import Pacing
 from paxos.runtime._errors import SyncHungError
 
@@ -214,10 +214,9 @@ class DiskThread:
         In that case the thread is abandoned, and does not keep the process from exiting.
         """
         self._tasks.put(None)
-        await run_to_completion(self._until_closed(timeout))
+        await retry_until_complete(partial(self._until_closed, self._loop.time(), timeout))
 
-    async def _until_closed(self, timeout: float) -> None:
-        started = self._loop.time()
+    async def _until_closed(self, started: float, timeout: float) -> None:
         while not self._closed.is_set():
             now = self._loop.time()
             deadline = max(started, self._ended_at) + timeout  # a slow disk may have a backlog
