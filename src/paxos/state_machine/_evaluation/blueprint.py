@@ -10,6 +10,7 @@ from paxos.state_machine._classes.mode import state_hints
 from paxos.state_machine._evaluation.cache import ScanCache
 from paxos.state_machine._evaluation.descriptions import cached_properties
 from paxos.state_machine._evaluation.instances import ended_class, running_class
+from paxos.state_machine._evaluation.kept import Kept
 from paxos.state_machine._evaluation.layout import Layout
 from paxos.state_machine._evaluation.schema import SCHEMA
 from paxos.state_machine._tree.nodes import Root, join
@@ -39,6 +40,8 @@ class Blueprint:
         """What else an instance may hold at the end of a command."""
 
         self.cache = ScanCache()
+        self.kept_by_commands = Kept()
+        self.kept_by_queries = Kept()
         self._layouts: dict[bytes | None, Layout] = {}
 
     @cached_property

@@ -14,7 +14,7 @@ from paxos.state_machine._evaluation.blueprint import IN_COMMAND, Blueprint
 from paxos.state_machine._evaluation.execution import Context, Execution, NeedsViews, Plan
 from paxos.state_machine._evaluation.handled_errors import watch_type_errors
 from paxos.state_machine._evaluation.instances import READ_CONSTANTS
-from paxos.state_machine._evaluation.kept import Kept, check_unchanged
+from paxos.state_machine._evaluation.kept import FirstSeen, QuerySample, check_unchanged
 from paxos.state_machine._evaluation.layout import Layout
 from paxos.state_machine._evaluation.records import ORIGINS, check_unknown_fields
 from paxos.state_machine._evaluation.refusals import remove_views, suspects
@@ -63,6 +63,23 @@ class Evaluation(Struct, frozen=True):
     is_undone: bool = True
 
 
+class _Searched:
+    """A query that also collects the objects that it has read."""
+
+    def __init__(self, query: Invocation) -> None:
+        self._query = query
+        self.method = query.method
+        self.traits = query.traits
+        self.seen: Seen = {}
+
+    def run(self, call: Execution, machine: Any) -> bytes:
+        result = self._query.run(call, machine)
+        call.reads = None  # a watch does not depend on what the search reads
+        self.seen = FirstSeen()
+        _collect(call, machine.__dict__, self.seen)
+        return result
+
+
 class Evaluator:
     """One thread's access to a user's class."""
 
@@ -70,7 +87,9 @@ class Evaluator:
         self._blueprint = blueprint
         self._leaf_bytes = leaf_bytes
         self._layout: Layout | None = None
-        self._kept = Kept()
+        self._kept = blueprint.kept_by_commands
+        self._kept_by_queries = blueprint.kept_by_queries
+        self._sample = QuerySample()
         self._plans: dict[object, tuple[Plan, int]] = {}
         """For each method that needs an unusual plan, that plan and its remaining calls."""
 
@@ -107,10 +126,22 @@ class Evaluator:
         if reads is not None:
             reads.add((SCHEMA,))
         layout = self._layout_for(root)
+        if self._sample.is_due(task.method):
+            return self._searched_query(layout, root, context, _Searched(task), reads)
         if context.rows is None:
             result: bytes = self._run(layout, root, context, task, None, reads)
         else:
             result = context.rows.read(partial(self._run, layout, root, context, task, None, reads))
+        return result
+
+    def _searched_query(
+        self, layout: Layout, root: Root, context: Context, task: _Searched, reads: set[Path] | None
+    ) -> bytes:
+        """Run a query, and let later commands compare the objects that it keeps, as in a cache."""
+        run = partial(self._run, layout, root, context, task, None, reads)
+        result: bytes = run() if context.rows is None else context.rows.read(run)
+        if self._kept_by_queries.add(task.seen):
+            self._sample.restart(task.method)
         return result
 
     def read(self, root: Root, function: Callable[[Any], Any], context: Context) -> Any:
@@ -195,9 +226,7 @@ class Evaluator:
     def _keep_discarded(self, call: Execution, state: dict[str, Any]) -> None:
         """The user's code can also keep the objects of a run that has failed."""
         seen: Seen = {}
-        for name in state.keys() & call.layout.attributes.keys():
-            with suppress(Exception):  # the value may be the cause of the failure
-                call.layout.attributes[name][0].inspect(state[name], seen)
+        _collect(call, state, seen)
         self._kept.add_later(seen)
 
     def _plan_for(self, method: object) -> Plan:
@@ -212,6 +241,8 @@ class Evaluator:
         """Run a command, and find its changes."""
         seen.clear()
         before = self._kept.before_command() if self._kept.objects else None
+        if self._kept_by_queries.objects:
+            before = (before or []) + self._kept_by_queries.before_command()
         origins = ORIGINS.get()
         if origins:
             origins.clear()
@@ -260,6 +291,13 @@ class Evaluator:
                     f"lost: annotate it in the class, as in `{name}: int = 0`"
                 )
         return touched
+
+
+def _collect(call: Execution, state: dict[str, Any], seen: Seen) -> None:
+    """Find the mutable objects of a run whose changes are dropped."""
+    for name in state.keys() & call.layout.attributes.keys():
+        with suppress(Exception):  # the value need not be valid
+            call.layout.attributes[name][0].inspect(state[name], seen)
 
 
 def _references_of_a_local() -> int:

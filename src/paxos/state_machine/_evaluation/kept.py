@@ -1,9 +1,10 @@
-"""Notices a change to an object that the user's code has kept from an earlier command.
+"""Notices a change to an object that the user's code has kept from an earlier call.
 
 In plain Python, that would change the state. Here, the object is only a copy.
 """
 
 from collections import deque
+from contextlib import suppress
 from itertools import islice
 from sys import getrefcount
 from typing import Any, Final
@@ -13,10 +14,14 @@ from paxos.state_machine._evaluation.shapes import Seen, Shape, View
 from paxos.state_machine._typed.contents import Contents
 
 MAX_OBJECTS: Final = 256
-"""Each command compares this many of the latest kept objects."""
+"""Each command compares this many of the latest objects from commands, and from queries."""
 
 MAX_ITEMS: Final = 256
 """A larger container is not compared."""
+
+FIRST_CALLS: Final = 1000
+SAMPLE_INTERVAL: Final = 100
+"""After its first calls, a query that has kept nothing is searched only at this interval."""
 
 type Before = list[tuple[Contents, Shape]]
 
@@ -30,17 +35,23 @@ _UNUSED: Final = _references_of_an_item()
 
 
 class Kept:
-    """The objects that commands have left in the state, and that something else still refers to."""
+    """The objects of finished calls that something still refers to. Any thread may use it."""
 
     def __init__(self) -> None:
         self.objects = deque[tuple[Any, Shape]](maxlen=MAX_OBJECTS)
 
-    def add(self, seen: Seen) -> None:
-        """Take the objects of a finished command. Each that is freed releases those after it."""
+    def add(self, seen: Seen) -> bool:
+        """Take the objects of a finished call, and return whether it has kept any.
+
+        Each that is freed releases those after it.
+        """
+        has_kept = False
         for key in list(seen):
             entry = seen.pop(key)
             if not isinstance(entry[0], View) and getrefcount(entry[0]) > _UNUSED:
                 self.objects.append(entry)
+                has_kept = True
+        return has_kept
 
     def add_later(self, seen: Seen) -> None:
         """Take the objects of a run that still refers to them. They displace no others."""
@@ -49,20 +60,57 @@ class Kept:
 
     def before_command(self) -> Before:
         """Forget the objects that are no longer used, and save the others."""
-        entries: Seen = {id(entry[0]): entry for entry in self.objects}
-        self.objects.clear()
-        self.add(entries)
-        return [(Contents(value), shape) for value, shape in self.objects if _is_small(value)]
+        self.add(self._take_all())
+        objects = self.objects.copy()
+        return [(Contents(value), shape) for value, shape in objects if _is_small(value)]
+
+    def _take_all(self) -> Seen:
+        entries: Seen = {}
+        with suppress(IndexError):
+            for _ in range(MAX_OBJECTS):
+                entry = self.objects.popleft()
+                entries[id(entry[0])] = entry
+        return entries
+
+
+class QuerySample:
+    """Picks the queries to search for kept objects. Searching all would slow each of them."""
+
+    def __init__(self) -> None:
+        self._calls: dict[object, int] = {}
+
+    def is_due(self, method: object) -> bool:
+        """Count a call, and return whether to search it."""
+        calls = self._calls[method] = self._calls.get(method, 0) + 1
+        return calls <= FIRST_CALLS or not calls % SAMPLE_INTERVAL
+
+    def restart(self, method: object) -> None:
+        """Record that a query has kept an object."""
+        self._calls[method] = 0
+
+
+class FirstSeen(dict[int, tuple[Any, Shape]]):
+    """Ends a search with `OverflowError` once it has as many objects as a command compares."""
+
+    def __setitem__(self, key: int, entry: tuple[Any, Shape]) -> None:
+        if len(self) >= MAX_OBJECTS:
+            raise OverflowError
+        if entry[1].is_mutable:  # the cache of scans keeps the others
+            super().__setitem__(key, entry)
 
 
 def check_unchanged(before: Before, seen: Seen) -> None:
     """Raise `MisuseError` if a command has changed a kept object, and has not stored it again."""
-    for contents, shape in before:
-        if id(contents.value) not in seen and contents.has_changed():
-            raise MisuseError(
-                f"this {type(contents.value).__name__} was kept from an earlier call, so changing "
-                f"it does not change {shape.place}: read it from `self` in each call"
-            )
+    changed = [it for it in before if id(it[0].value) not in seen and it[0].has_changed()]
+    if not changed:
+        return
+    for contents, _ in changed:
+        contents.restore()  # otherwise, a retry that assigns the same value would pass
+    contents, shape = changed[0]
+    raise MisuseError(
+        f"this {type(contents.value).__name__} was kept from an earlier call, so changing "
+        f"it does not change {shape.place}: read it from `self` in each call"
+    )
 
 
 def _is_small(value: Any) -> bool:
