@@ -3,7 +3,7 @@
 import asyncio
 import json
 import shutil
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 from secrets import token_hex
@@ -11,11 +11,15 @@ from secrets import token_hex
 import pytest
 
 from paxos import MisuseError
+from paxos._engine.peers import standing
 from paxos.cli._init_requests import find_running, initialize, require_unknown
 from paxos.objects import join
 from paxos.runtime import (
     Address,
+    LogClient,
     LogServer,
+    UnreachableError,
+    create_store,
     init_cluster,
     read_cluster_file,
     serve_log,
@@ -95,6 +99,51 @@ async def test_initializing_two_lost_members_forms_no_second_cluster(exposed, tm
         shutil.rmtree(tmp_path / f"new-{node}")
         init_cluster(exposed, node, tmp_path / f"new-{node}")
     assert not await starts(exposed, tmp_path, seconds=2 * WARN_AFTER, nodes="BC")
+
+
+@asynccontextmanager
+async def with_stores(cluster, root, nodes):
+    """Run these nodes like a program that creates each missing directory. Yield the first."""
+    async with AsyncExitStack() as stack:
+        servers = []
+        for node in nodes:
+            data_dir = root / f"new-{node}"
+            if not data_dir.exists():
+                create_store(cluster, node, data_dir)
+            servers.append(await stack.enter_async_context(serve_log(cluster, data_dir, Ledger)))
+        yield servers[0]
+
+
+async def add(cluster, timeout=60):
+    async with LogClient(cluster) as client:
+        return await client.call(Ledger.add.call("tea"), timeout=timeout)
+
+
+@pytest.mark.long
+@on_real_sockets
+async def test_nodes_from_create_store_serve_once_all_have_started(exposed, tmp_path, caplog):
+    async with with_stores(exposed, tmp_path, "AB") as first:
+        with pytest.raises(UnreachableError):
+            await add(exposed, timeout=2 * standing.WARN_AFTER)
+        assert "A is waiting for C" in first.not_ready_reason()
+        assert "is waiting for C" in caplog.text
+        async with with_stores(exposed, tmp_path, "C"):
+            assert await add(exposed) == 1
+        assert await add(exposed) == 2
+    async with with_stores(exposed, tmp_path, "AB"):
+        assert await add(exposed) == 3
+
+
+@pytest.mark.long
+@on_real_sockets
+async def test_create_store_for_two_lost_members_serves_no_second_cluster(exposed, tmp_path):
+    async with with_stores(exposed, tmp_path, "ABC"):
+        await add(exposed)
+    for node in "AB":
+        shutil.rmtree(tmp_path / f"new-{node}")
+    async with with_stores(exposed, tmp_path, "AB"):
+        with pytest.raises(UnreachableError):
+            await add(exposed, timeout=3)
 
 
 def test_a_joining_node_cannot_start_a_cluster(log_with_d, tmp_path):

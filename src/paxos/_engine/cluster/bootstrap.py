@@ -205,12 +205,7 @@ class Bootstrapper:
         ready = {peer.node_id for peer in peer_records if plan is None or peer.joined == plan}
         others = [peer.node_id for peer in self.others]
         missing = [peer for peer in others if peer not in ready]
-        names = _listing(missing or others)
-        return (
-            f"{own_record.node_id} is waiting for {names}: bootstrap needs all initial members. "
-            f"If a cluster with this name ran before, do not remove {names} from cluster.toml: the "
-            "last copy of the data may be there"
-        )
+        return waiting_for(own_record.node_id, missing or others)
 
     def receive(self, answer: Answer) -> None:
         """Handle a reply from another initial member.
@@ -418,6 +413,16 @@ def why_too_late(node_id: str, other: str, known: str | None, *, is_joiner: bool
 
 
 _listing = " and ".join
+
+
+def waiting_for(own: str, missing: list[str]) -> str:
+    """Explain that a new cluster does not start without these initial members."""
+    names = _listing(missing)
+    return (
+        f"{own} is waiting for {names}: bootstrap needs all initial members. If a cluster with "
+        f"this name ran before, do not remove {names} from cluster.toml: the last copy of the data "
+        "may be there"
+    )
 
 
 def _not_initialized(own: str) -> str:

@@ -20,6 +20,7 @@ from collections.abc import Collection, Mapping
 from enum import Enum, auto
 from typing import Any, Final, NamedTuple, Protocol
 
+from paxos._engine.cluster.bootstrap import waiting_for
 from paxos._engine.cluster.identity import cluster_id_of
 from paxos._engine.events import RefusedByNode, ServiceInput, StepDown
 from paxos._engine.log_service import LogService, controls_of
@@ -33,7 +34,7 @@ from paxos._wire.protocol import RefusalKind
 from paxos.state_machine._trust import Doubt
 
 WARN_AFTER: Final = 3.0
-"""Seconds that a joining node waits before it logs what it is waiting for."""
+"""Seconds that a new node waits before it logs what it is waiting for."""
 
 
 class Condition(Enum):
@@ -50,6 +51,9 @@ class Condition(Enum):
 
     REPLACED = auto()
     """It was removed, and another node has joined under its ID."""
+
+    INCOMPLETE = auto()
+    """It is from `create_store`, and a member that it has yet to meet may hold an older cluster."""
 
 
 class Action(Enum):
@@ -101,6 +105,8 @@ SERVING_RULES: Final[Mapping[Condition | Doubt, ServingRule]] = {
     # These may hold another cluster's state. The operator may have to save or repair that cluster.
     Condition.DISPUTED: ServingRule(REFUSE, REFUSE, REFUSE, SERVE, SERVE),
     Condition.MISPLACED: ServingRule(REFUSE, REFUSE, REFUSE, SERVE, SERVE),
+    # This ends by itself in a normal first start, so clients must retry.
+    Condition.INCOMPLETE: ServingRule(REDIRECT, REDIRECT, SERVE, SERVE, SERVE),
     # It cannot copy its database yet.
     Doubt.UNCHECKED_ROWS: ServingRule(SERVE, SERVE, SERVE, SERVE, REDIRECT),
     # The quorum serves instead. The operator may still pick this side, and needs its snapshot then.
@@ -153,8 +159,13 @@ class Standing:
         addresses: Mapping[str, str],
         joining: Collection[str],
         now: float,
+        *,
+        needs_all_members: bool,
     ) -> None:
-        """`addresses` has the nodes in the cluster file, and `joining` those with `joins`."""
+        """`addresses` has the nodes in the cluster file, and `joining` those with `joins`.
+
+        With `needs_all_members`, a new cluster serves nobody before it has met all initial members.
+        """
         self._world = world
         self._service = service
         self._doubts = controls_of(service).requests.trust.doubts
@@ -172,7 +183,9 @@ class Standing:
         )
         self._warn_at = now + WARN_AFTER
         self._reasons: dict[Condition, str] = {}
-        """The current conditions, except for a dispute, which depends on the time."""
+        """The current conditions, except for those that `conditions` derives."""
+
+        self._needs_all_members = needs_all_members
 
     def start(self) -> None:
         """Act on what the data directory and the cluster file say."""
@@ -186,12 +199,16 @@ class Standing:
         """Whether `refusal` is worth calling. This spares a healthy node a clock read per call."""
         if self._reasons or self._doubts:
             return True
+        if self._needs_all_members and self._service.replica.is_blank:
+            return True
         return not self._disputes.is_empty()
 
     def refusal(self, call: rpc.LogCall, now: float) -> rpc.LogReply | None:
         """Return the reply to a call that this node must not serve, or None."""
         for condition, reason in self.conditions(now).items():
             action = SERVING_RULES[condition].action_for(call)
+            if condition is Condition.INCOMPLETE and now >= self._warn_at:
+                self._world.warning(reason)
             if action is REFUSE and self._service.leads:
                 return rpc.Declined(call.number, reason)
             if action is not SERVE:
@@ -217,7 +234,18 @@ class Standing:
         reasons = self._reasons | self._doubts
         if dispute := self._disputes.reason(self._joining, now):
             reasons[Condition.DISPUTED] = dispute
+        if missing := self._missing_members():
+            reasons[Condition.INCOMPLETE] = waiting_for(self._own.node_id, missing)
         return {row: reasons[row] for row in SERVING_RULES if row in reasons}
+
+    def _missing_members(self) -> list[str]:
+        """Return the initial members for which the first command of the cluster must wait."""
+        is_new = self._service.replica.is_blank and self._guard.is_initial_member
+        if not (self._needs_all_members and is_new):
+            return []
+        members = self._service.node.log.configurations.newest.members
+        unrecorded = [member.node_id for member in members if not member.incarnation]
+        return [node_id for node_id in unrecorded if node_id != self._own.node_id]
 
     # Findings.
 

@@ -55,7 +55,7 @@ from paxos.messages import Identity
 from paxos.runtime._capacity.memory_monitor import MemoryMonitor
 from paxos.runtime._client.inquiries import ask_applied_below
 from paxos.runtime._client.log_client import LogClient
-from paxos.runtime._config.cluster_file import Cluster, require_credentials
+from paxos.runtime._config.cluster_file import Cluster, is_exposed, require_credentials
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.revocations import Revocations
 from paxos.runtime._driver.disk_thread import DiskThread
@@ -327,9 +327,16 @@ class LogServer(Embedding[M_co]):
 
     def _new_standing(self, world: StandingWorld) -> Standing:
         addresses = {name: str(address) for name, address in self.cluster.addresses.items()}
-        joining = self.cluster.joining
-        now = self.world.now()
-        return Standing(world, self._service, self._guard, self._peer_gate, addresses, joining, now)
+        return Standing(
+            world,
+            self._service,
+            self._guard,
+            self._peer_gate,
+            addresses,
+            self.cluster.joining,
+            self.world.now(),
+            needs_all_members=is_exposed(self.cluster),
+        )
 
     def _new_log_peers(self, disks: PeerDisks, policy: AccessPolicy | None) -> LogPeers:
         def new_gate(world: PeerWorld) -> PeerGate:
