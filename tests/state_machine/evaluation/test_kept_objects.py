@@ -27,8 +27,8 @@ class Shop(TypedStateMachine):
         return CACHE.get(number)
 
     @command
-    def fill(self) -> None:
-        self.orders = {number: Order() for number in range(1000)}
+    def fill(self, count: int) -> None:
+        self.orders = {number: Order() for number in range(count)}
 
     @command
     def touch(self, number: int) -> None:
@@ -51,7 +51,7 @@ class Shop(TypedStateMachine):
 def shop(request):
     CACHE.clear()
     leader = Leader(Shop, request.param)
-    leader.call(Shop.fill.call())
+    leader.call(Shop.fill.call(1000))
     return leader
 
 
@@ -78,12 +78,15 @@ def test_a_new_evaluator_knows_what_commands_have_kept(shop):
 
 
 def test_a_query_that_starts_to_keep_records_late_is_noticed(shop, monkeypatch):
-    monkeypatch.setattr(kept, "FIRST_CALLS", 5)
+    monkeypatch.setattr(kept, "FREE_OBJECTS", 5)
+    monkeypatch.setattr(kept, "CALLS_PER_OBJECT", 2)
+    shop.call(Shop.fill.call(100))
     for _ in range(10):
         shop.ask(Shop.exists.call(-1))
-    for number in range(kept.SAMPLE_INTERVAL + 10):
-        shop.ask(Shop.exists.call(number))
-    assert_cannot_pay(shop, number)
+    for _ in range(110 * kept.CALLS_PER_OBJECT):
+        CACHE.clear()
+        shop.ask(Shop.exists.call(7))
+    assert_cannot_pay(shop, 7)
 
 
 def test_a_query_that_keeps_nothing_leaves_nothing_to_compare(shop):

@@ -140,8 +140,9 @@ class Evaluator:
         """Run a query, and let later commands compare the objects that it keeps, as in a cache."""
         run = partial(self._run, layout, root, context, task, None, reads)
         result: bytes = run() if context.rows is None else context.rows.read(run)
-        if self._kept_by_queries.add(task.seen):
-            self._sample.restart(task.method)
+        objects = len(task.seen)
+        has_kept = self._kept_by_queries.add(task.seen)
+        self._sample.record(task.method, objects, has_kept=has_kept)
         return result
 
     def read(self, root: Root, function: Callable[[Any], Any], context: Context) -> Any:

@@ -19,9 +19,9 @@ MAX_OBJECTS: Final = 256
 MAX_ITEMS: Final = 256
 """A larger container is not compared."""
 
-FIRST_CALLS: Final = 1000
-SAMPLE_INTERVAL: Final = 100
-"""After its first calls, a query that has kept nothing is searched only at this interval."""
+FREE_OBJECTS: Final = 2000
+CALLS_PER_OBJECT: Final = 100
+"""Once a query has kept none of its first objects, it skips this many searches per object."""
 
 type Before = list[tuple[Contents, Shape]]
 
@@ -77,16 +77,21 @@ class QuerySample:
     """Picks the queries to search for kept objects. Searching all would slow each of them."""
 
     def __init__(self) -> None:
-        self._calls: dict[object, int] = {}
+        self._debts: dict[object, int] = {}
+        """For each method, the cost of its searches since it last kept anything, in calls."""
 
     def is_due(self, method: object) -> bool:
         """Count a call, and return whether to search it."""
-        calls = self._calls[method] = self._calls.get(method, 0) + 1
-        return calls <= FIRST_CALLS or not calls % SAMPLE_INTERVAL
+        debt = self._debts.get(method, 0)
+        if debt < FREE_OBJECTS * CALLS_PER_OBJECT:
+            return True
+        self._debts[method] = debt - 1
+        return False
 
-    def restart(self, method: object) -> None:
-        """Record that a query has kept an object."""
-        self._calls[method] = 0
+    def record(self, method: object, objects: int, *, has_kept: bool) -> None:
+        """Record a search that has looked at this many objects."""
+        cost = (1 + objects) * CALLS_PER_OBJECT
+        self._debts[method] = 0 if has_kept else self._debts.get(method, 0) + cost
 
 
 class FirstSeen(dict[int, tuple[Any, Shape]]):
