@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
 import threading
 from collections import OrderedDict, deque
 from collections.abc import Callable, Generator
@@ -14,6 +15,7 @@ import pytest
 import uvloop
 
 from paxos.runtime import Address
+from paxos.runtime._config.secret import node_tls
 from paxos.runtime._sockets import dial
 from paxos.runtime._sockets.dial import (
     READ_BYTES,
@@ -265,6 +267,36 @@ def test_a_connection_with_unsent_data_closes_without_an_error(
 
     with socket.create_server((HOST, 0)) as listener:
         run(main())
+
+
+def test_uvloop_logs_nothing_if_a_connect_is_canceled_as_its_tls_handshake_ends(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tls = node_tls(("0123456789abcdef" * 2,), "A")
+    wrap_bio = tls.connecting.wrap_bio
+
+    async def main() -> None:
+        def answer_and_cancel(incoming, outgoing, **options) -> ssl.SSLObject:
+            """The peer's answer arrives before the loop's next iteration, as on a busy host."""
+            answer = ssl.MemoryBIO()
+            ours = wrap_bio(incoming, outgoing, **options)
+            for side in ours, tls.listening.wrap_bio(outgoing, answer, server_side=True):
+                with suppress(ssl.SSLWantReadError):
+                    side.do_handshake()
+            sockets.enter_context(listener.accept()[0]).sendall(answer.read())
+            connecting.cancel()
+            return ours
+
+        monkeypatch.setattr(tls.connecting, "wrap_bio", answer_and_cancel)
+        address = Address(*listener.getsockname())
+        connecting = asyncio.create_task(connect(asyncio.Protocol, address, tls.connecting))
+        with pytest.raises(asyncio.CancelledError):
+            await connecting
+        await turns(3)
+
+    with socket.create_server((HOST, 0)) as listener, ExitStack() as sockets:
+        uvloop.run(main())
+    assert caplog.messages == []
 
 
 def test_an_error_without_a_message_is_described_by_its_type() -> None:

@@ -172,13 +172,35 @@ async def _connect(
     name = host_in_certificate(address.host) if tls else None
     async with asyncio.timeout(timeout):
         sock = await _connected_socket(address, rotation or AddressRotation(), answers_since)
+        made = make()
+        handover = _Handover(made)
         try:
-            return await loop.create_connection(make, sock=sock, ssl=tls, server_hostname=name)
+            transport, _ = await loop.create_connection(
+                lambda: handover, sock=sock, ssl=tls, server_hostname=name
+            )
         except asyncio.CancelledError:
             # After the handshake, asyncio would wait for the peer to end TLS, and outlive its loop.
             with suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)
+            # uvloop may have closed only the socket. TLS would write to it, and log a fatal error.
+            if handover.transport is not None:
+                abort(handover.transport)
             raise
+        return transport, made
+
+
+class _Handover(asyncio.Protocol):
+    """Passes a new transport on to its protocol, and keeps it for a connect that is canceled."""
+
+    def __init__(self, successor: asyncio.BaseProtocol) -> None:
+        self._successor = successor
+        self.transport: asyncio.Transport | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Let the other protocol take over."""
+        self.transport = cast("asyncio.Transport", transport)
+        transport.set_protocol(self._successor)
+        self._successor.connection_made(transport)
 
 
 async def open_streams(
