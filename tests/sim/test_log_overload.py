@@ -115,6 +115,19 @@ def test_the_largest_value_commits_at_1_mbit_without_an_election(members: str) -
 
 
 @pytest.mark.long
+def test_the_largest_value_causes_no_election_after_steady_writes() -> None:
+    """The writes use two thirds of each link, and never fill its window."""
+    driver = idle_cluster(SLOW_LINKS)
+    ballots = [driver.run.node(node_id).log.promised for node_id in "ABC"]
+    client = ClientTransport(driver.calls, rng_for(0, "steady"), real_profile(driver.plan, 10.0))
+    for number in range(200):
+        driver.time.put_in(number / 20, client.begin, write_of(4000), lambda: None)
+    driver.time.run_until(driver.time.now + 10.2)
+    seconds_to_write(driver, FULL_SIZES.value)
+    assert [driver.run.node(node_id).log.promised for node_id in "ABC"] == ballots
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("hardware", [SLOW_LINKS, SLOW_DISKS], ids=["links", "disks"])
 def test_goodput_and_locks_survive_ten_times_the_capacity(hardware: Hardware) -> None:
     assert missed_goals(hardware) == []

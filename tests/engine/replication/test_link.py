@@ -72,6 +72,27 @@ def test_a_slow_first_probe_does_not_leave_an_idle_link_with_a_large_window(firs
     assert sum(map(len, queue.take(now))) < 1.1 * link.INITIAL_WINDOW
 
 
+def test_entries_that_are_sent_one_by_one_do_not_enlarge_the_window():
+    """A probe then covers bytes that have arrived long before, so its speed proves no rate."""
+    queue = paced()
+    for slot in range(200):
+        put(queue, AcceptIn(slot, PROPOSAL), bytes(3000), slot / 20)
+        deliver_all(queue, slot / 20)
+    put(queue, AcceptIn(200, PROPOSAL), bytes(1 << 20), 10.0)
+    assert sum(map(len, queue.take(10.0))) < 1.1 * link.INITIAL_WINDOW
+
+
+def test_the_window_shrinks_as_soon_as_the_round_trip_turns_out_shorter():
+    queue = paced(round_trip=0.3)
+    put(queue, AcceptIn(0, PROPOSAL), bytes(30_000), 0.3)
+    assert queue.take(0.3).count(PROBE) == 1
+    queue.acknowledged(0.6)
+    now = queue.deadline
+    deliver_all(queue, now)
+    put(queue, AcceptIn(1, PROPOSAL), bytes(1 << 20), now)
+    assert sum(map(len, queue.take(now))) < 1.1 * link.INITIAL_WINDOW
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_messages_of_any_size_arrive_whole_and_in_order(seed):
     rng = random.Random(seed)

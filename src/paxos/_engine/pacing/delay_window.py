@@ -87,8 +87,7 @@ class DelayWindow:
         if latency >= self.latency:  # this measurement is the recent peak
             # Put a floor on the load: a delay under light load is probably a stall.
             self._seconds_per_byte = (latency - self._base) / max(load, self._initial)
-        # Doubling the base keeps a long path busy although work is acknowledged in large pieces.
-        allowed_latency = 2 * self._base + self._target
+        allowed_latency = self._allowed_latency
         if latency > allowed_latency:  # too slow: shrink
             fitting_load = load * allowed_latency / latency
             self._size = max(self._minimum, min(self._size, fitting_load))
@@ -96,6 +95,18 @@ class DelayWindow:
             self._size = max(self._size, load * allowed_latency / latency)
         else:  # far below it: only double the load, because a short burst may overstate the rate
             self._size = max(self._size, 2 * load)
+
+    def observe_at_most(self, load: int, latency: float, now: float) -> None:
+        """Like `observe`, if part of `load` may have passed the bottleneck long before.
+
+        That proves no rate, so the window does not grow. If the path turns out to be shorter, the
+        window shrinks in proportion, or the next burst would queue for the old path's latency.
+        """
+        size_before = self._size
+        allowed_before = self._allowed_latency
+        self.observe(load, latency, now)
+        fitting_size = size_before * self._allowed_latency / allowed_before
+        self._size = min(self._size, size_before, max(fitting_size, self._initial))
 
     def halve(self, load: int) -> None:
         """Record that work was refused or lost, with `load` in flight once it was sent."""
@@ -105,6 +116,11 @@ class DelayWindow:
     def lower_initial(self, size: int) -> None:
         """Lower the size to which an unused window shrinks, unless it is already lower."""
         self._initial = min(self._initial, size)
+
+    @property
+    def _allowed_latency(self) -> float:
+        # Doubling the base keeps a long path busy although work is acknowledged in large pieces.
+        return 2 * self._base + self._target
 
     def _review(self, now: float) -> None:
         is_recent = now < self._measured_at + REVIEW_INTERVAL

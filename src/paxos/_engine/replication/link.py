@@ -131,6 +131,9 @@ class Probe(NamedTuple):
     covers: int
     """The bytes of entries between the previous probe and this one."""
 
+    is_alone: bool
+    """Whether no other probe was outstanding. Then these bytes may have arrived long before."""
+
 
 class SendQueue:
     """The sending side of one connection: control messages, promises, entries, then catch-up.
@@ -269,7 +272,10 @@ class SendQueue:
             self._window = DelayWindow(target=target, minimum=MIN_WINDOW, initial=initial)
         # The fastest probe counts, because the first may have waited for a peer that was starting.
         self._window.lower_initial(initial)
-        self._window.observe(probe.load, self.round_trip, now)
+        if probe.is_alone:
+            self._window.observe_at_most(probe.load, self.round_trip, now)
+        else:
+            self._window.observe(probe.load, self.round_trip, now)
         if not self._probes:
             self._probe_at = now + PROBE_INTERVAL
         return probe.sent_at
@@ -376,7 +382,8 @@ class SendQueue:
             self._sent.popitem(last=False)
 
     def _probe(self, now: float) -> bytes:
-        self._probes.append(Probe(now, self._in_flight, self._since_probe))
+        is_alone = not self._probes
+        self._probes.append(Probe(now, self._in_flight, self._since_probe, is_alone))
         self._since_probe = 0
         self._probe_at = NEVER
         return PROBE
