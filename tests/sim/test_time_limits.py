@@ -6,9 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from paxos._wire.rpc import Ask, AskForMembers, LogCall, Submit
+from paxos._wire.rpc import Ask, AskForMembers, LogCall
 from paxos.proof.sim.decision.application import Application
 from paxos.proof.sim.log import workload
+from paxos.proof.sim.log.checker import LogChecker
 from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
 from paxos.proof.sim.log.nodes import FULL_SIZES
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
@@ -17,8 +18,13 @@ from paxos.proof.sim.outcome import simulate
 from paxos.proof.sim.plan import CALM, SimOptions
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run
-from paxos.state_machine._calls.sessions import ClientRequest, encode_request
-from sim.test_log_overload import SLOW_DISKS, SLOW_LINKS, idle_cluster
+from sim.test_log_overload import (
+    SLOW_DISKS,
+    SLOW_LINKS,
+    idle_cluster,
+    largest_write,
+    seconds_to_write,
+)
 
 PAIRS = [["A", "B"], ["A", "C"], ["B", "C"]]
 
@@ -33,6 +39,24 @@ run 0.4
 """
 """The disk of the leader hangs in a job, so a save must wait longer than a window."""
 
+SHORTENED_WHILE_ELECTED = """
+cluster log A B C adaptive=1
+timeout A
+arrive A>B Heartbeat
+timeout A
+timeout A
+timeout A
+timeout A
+arrive A>C Heartbeat
+arrive B>A HeartbeatAnswer
+arrive A>B PrepareFrom
+amid 2 arrive C>A HeartbeatAnswer
+arrive B>A PromiseFrom
+isolate A
+run 1
+"""
+"""B's slow reply doubles A's timeout. C's fast one restores it amid the step that elects A."""
+
 
 def test_a_save_queued_behind_a_disk_job_counts_as_late() -> None:
     played = play(f"cluster log A B C notes=0.1 breaks=hung-disk-is-silence\n{BEHIND_A_JOB}")
@@ -45,6 +69,15 @@ def test_a_node_whose_save_had_to_wait_gives_its_disk_more_time() -> None:
     assert "A leads no longer with ballot 1.A: its disk takes too long" in played.text
     assert "A leads with 2.A" in played.text
     assert played.broken == []
+
+
+def test_a_new_leader_gets_the_timeout_that_it_had_when_it_was_elected(monkeypatch) -> None:
+    played = play(SHORTENED_WHILE_ELECTED)
+    assert "at 0.6\ntick A\n  A leads no longer with ballot 1.A" in played.text
+    assert played.broken == []
+    monkeypatch.setattr(LogChecker, "_record_leader_timeout", lambda *_: None)
+    broken = play(SHORTENED_WHILE_ELECTED).broken
+    assert {broke.invariant for broke in broken} == {"leader-can-commit"}
 
 
 def test_a_proposer_keeps_what_it_learns_from_nacks_after_the_faults_end(monkeypatch) -> None:
@@ -114,11 +147,6 @@ def timeouts_until_reply(driver: LogWorkload, node_id: str, call: LogCall) -> fl
     return (replied_at[0] - began) / driver.plan.cluster.timing.window
 
 
-def largest_write() -> Submit:
-    ask = encode_ask(KeyValueAsk("put", "key", "v" * (FULL_SIZES.value - 100)))
-    return Submit(1, encode_request(ClientRequest(None, 1, 0, ask)))
-
-
 def test_the_time_limit_for_a_reply_includes_transfer_time() -> None:
     driver = idle_cluster(SLOW_LINKS)
     leader = driver.run.stage.leaders.newest
@@ -146,17 +174,13 @@ def test_the_first_write_waits_for_a_large_open_entry_on_a_slow_link(monkeypatch
     assert driver.run.took["write"] > workload.WINDOWS_TO_WRITE
 
 
-@pytest.mark.long
-@pytest.mark.usefixtures("as_recorded")
-def test_followers_that_the_leader_outruns_still_reply_to_reads_in_time(monkeypatch) -> None:
-    """The leader is a phase 2 quorum by itself, and gets far ahead of all followers."""
-    leads = []
-
-    def check_answers(healing, real=LogHealing._check_answers) -> None:
-        *_, second, first = sorted(map(healing._applied, healing.healthy))
-        leads.append(first - second)
-        real(healing)
-
-    monkeypatch.setattr(LogHealing, "_check_answers", check_answers)
-    assert simulate(3421, LogSimOptions(plan="long")).broken is None
-    assert leads[0] > 100
+def test_followers_that_the_leader_outruns_still_reply_to_reads_in_time() -> None:
+    """The leader is a phase 2 quorum by itself, and its followers need 8 s to catch up."""
+    driver = idle_cluster(SLOW_LINKS, phase1=3, phase2=1)
+    leader = driver.run.stage.leaders.newest
+    follower = min({*"ABC"} - {leader})
+    for _ in range(4):
+        seconds_to_write(driver, FULL_SIZES.value)
+    read = Ask(1, encode_ask(KeyValueAsk("get", "key")), False)
+    assert timeouts_until_reply(driver, follower, read) < WINDOWS_TO_DRAIN
+    assert driver.run.node(follower).log.chosen_below < driver.run.node(leader).log.chosen_below
