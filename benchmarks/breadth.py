@@ -217,6 +217,23 @@ def measure(options: argparse.Namespace) -> Iterator[Row]:
                 yield from rows_of(feature, releases, peer, suite.peer_name, options)
 
 
+def side_by_side(rows: Sequence[Row], interfaces: Sequence[str]) -> list[Row]:
+    """Return a row for each operation, with a column of ratios for each of these interfaces."""
+    merged: dict[object, Row] = {}
+    for row in rows:
+        if row["Interface"] in interfaces:
+            blank: Row = {"Operation": row["Operation"], f"{row['Peer']} (ms)": row["Peer (ms)"]}
+            blank |= dict.fromkeys(interfaces, "")
+            merged.setdefault(row["Operation"], blank)[str(row["Interface"])] = row["Ratio"]
+    return list(merged.values())
+
+
+def page_tables(rows: Sequence[Row]) -> str:
+    """Return the tables of the manual."""
+    groups = [[*OBJECTS], [*CLASSES], ["CLI"], ["`limits`"], ["Celery"]]
+    return "\n\n".join(table(side_by_side(rows, interfaces)) for interfaces in groups)
+
+
 def checkout(text: str) -> Path:
     path = Path(text).absolute()
     if not (path / "src" / "paxos").is_dir():
@@ -236,7 +253,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--cpu", action="store_true", help="show the CPU time of all clients and servers"
     )
-    parser.add_argument("--page", type=Path, help="write the table here, without `--before`")
+    parser.add_argument("--page", type=Path, help="write the ratios to the peers here")
     options = parser.parse_args()
     if options.page is not None and (options.only or options.cpu):
         parser.error("--page needs the whole table of wall times: omit --only and --cpu")
@@ -259,8 +276,7 @@ def main() -> None:
     if not rows:
         sys.exit(f"no operation matches {options.only!r}")
     if options.page is not None:
-        plain = [{k: v for k, v in row.items() if "before" not in k.lower()} for row in rows]
-        options.page.write_text(filled(options.page.read_text(), {"breadth": table(plain)}))
+        options.page.write_text(filled(options.page.read_text(), {"breadth": page_tables(rows)}))
 
 
 if __name__ == "__main__":

@@ -37,6 +37,14 @@ def test_a_pattern_selects_by_operation_and_interface():
     ]
 
 
+def test_the_page_has_a_row_for_each_operation_and_a_column_for_each_interface():
+    common = {"Operation": "get", "Peer": "etcd", "Peer (ms)": 2}
+    rows = [common | {"Interface": name, "Ratio": ratio} for name, ratio in [("a", 3), ("CLI", 9)]]
+    assert breadth.side_by_side(rows, ["a", "b"]) == [
+        {"Operation": "get", "etcd (ms)": 2, "a": 3, "b": ""}
+    ]
+
+
 @pytest.mark.long
 @pytest.mark.skipif(not shutil.which("etcd"), reason="etcd is not installed")
 def test_a_run_compares_a_class_with_etcd():
