@@ -94,6 +94,21 @@ def test_a_query_sees_no_step_that_is_not_chosen(nodes):
     assert leader.items() == [(1, "a")]
 
 
+def test_a_brief_commit_works_after_one_whose_thread_could_not_start(nodes, monkeypatch):
+    def refuse(_):
+        raise RuntimeError("can't start new thread")
+
+    leader, _ = nodes
+    leader.choose(leader.run(insert("a")))
+    with monkeypatch.context() as patch:
+        patch.setattr("threading.Thread.start", refuse)
+        leader.rows.commit_briefly()
+    assert leader.rows.uncommitted
+    monkeypatch.setattr("paxos.sqlite._writer.BRIEF", 10.0)
+    leader.rows.commit_briefly()
+    assert not leader.rows.uncommitted
+
+
 def test_a_command_sees_the_steps_that_a_commit_has_set_aside(nodes):
     leader, _ = nodes
     first = leader.run(insert("a"))

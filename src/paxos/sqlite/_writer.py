@@ -135,12 +135,18 @@ class Writer(Rows):
         if not self.is_deferred:
             self.commit()
         elif self.uncommitted and self._committing.acquire(blocking=False):
-            if is_patched():  # `threading` would start a greenlet, which shares the loop's thread
-                unpatched("start_new_thread")(self._commit_quietly, ())
-            else:
-                Thread(target=self._commit_quietly, name="paxos commit", daemon=True).start()
+            try:
+                self._start_commit()
+            except RuntimeError:  # no thread can start, so the rows wait for their regular commit
+                self._committing.release()
             if self._committing.acquire(timeout=BRIEF):
                 self._committing.release()
+
+    def _start_commit(self) -> None:
+        if is_patched():  # `threading` would start a greenlet, which shares the loop's thread
+            unpatched("start_new_thread")(self._commit_quietly, ())
+        else:
+            Thread(target=self._commit_quietly, name="paxos commit", daemon=True).start()
 
     def _commit_quietly(self) -> None:
         try:
