@@ -116,6 +116,18 @@ async def test_a_failure_undoes_its_batch_and_costs_one_call(tmp_path):
 
 
 @in_event_loop
+async def test_a_migration_that_records_too_many_results_costs_one_call(tmp_path, monkeypatch):
+    monkeypatch.setattr("paxos.sqlite._recording.MAX_CHANGE_BYTES", 10_000)
+    async with deployed(tmp_path, "update t set x = datetime(x, 'unixepoch', 'localtime')") as shop:
+        await run(shop, f"insert into t {COUNTING} limit 999")
+        with pytest.raises(RefusedError, match=r"migration 2 would fail.*'localtime'.*the limit"):
+            await activate(shop, 2)
+        assert await rows(shop, "select count(*) from t where x < 1000") == "[(1000,)]"
+        await run(shop, "delete from t where x > 10")
+        await activate(shop, 2)
+
+
+@in_event_loop
 async def test_a_switch_of_the_foreign_keys_activates_the_migrations_before_it(tmp_path):
     async with deployed(tmp_path, COLUMN, f"pragma foreign_keys = off; {UNIQUE}") as shop:
         await run(shop, "insert into t values (1)")

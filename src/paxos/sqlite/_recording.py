@@ -44,6 +44,7 @@ from paxos.sqlite._sql import (
     reads_history,
     special_verb,
 )
+from paxos.state_machine._evaluation.evaluator import MAX_CHANGE_BYTES
 
 _SAVEPOINT_VERBS: Final = frozenset({"release", "rollback", "savepoint"})
 
@@ -205,6 +206,12 @@ class Recording(DatabaseCall):
             row = f"{version}, x'{checksum_of(script).hex()}'"
             insert = f"insert into _paxos_migrations values ({row})"  # noqa: S608 - only digits
             self._run_own(insert)
+        size = len(encode(self._kind, self._changes()))
+        if size > MAX_CHANGE_BYTES:
+            raise MisuseError(
+                f"its SQL and the results of 'localtime' and 'utc' take {size / (1 << 20):.1f} "
+                f"MiB, but the limit is {MAX_CHANGE_BYTES >> 20} MiB: write those rows in commands"
+            )
 
     def _run_own(self, sql: str) -> None:
         """Run and record a statement of the library."""
