@@ -6,9 +6,14 @@ from typing import Any, Final
 
 from paxos._engine.divergence.record import Sample
 from paxos._engine.pacing.budget import Clock
-from paxos.state_machine._calls.composite import OBJECTS, Composite, components_of
+from paxos.state_machine._calls.composite import OBJECTS, OWN, Composite, components_of
 from paxos.state_machine._classes.application import StateMachine
-from paxos.state_machine._disk.stored import disk_machine_in, has_uncommitted_rows, is_ahead
+from paxos.state_machine._disk.stored import (
+    disk_machine_in,
+    durable_receipts,
+    has_uncommitted_rows,
+    is_ahead,
+)
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._inspection.checksums import Checksummer
 from paxos.state_machine._replica.executor import SLOW
@@ -26,6 +31,12 @@ BYTES_PER_SECOND: Final = 32 << 10
 
 MEMORY_PER_BYTE: Final = 4
 """Objects count with at least this fraction of their memory, as small ones are slow to read."""
+
+STORAGE_PER_BYTE: Final = 64
+"""The same for the file of a database, whose size a regular snapshot does not show.
+
+Reading even the start of a large one can block the event loop, because it is rarely in the cache.
+"""
 
 
 class Sampler:
@@ -70,6 +81,8 @@ class Sampler:
         size = self._sizes.get(component, 0)
         if component == OBJECTS and isinstance(machine, Composite):
             size = max(size, machine.memory_usage().data / MEMORY_PER_BYTE)
+        if component == OWN and (receipts := durable_receipts(self._replica.machine)):
+            size = max(size, receipts.space().used / STORAGE_PER_BYTE)
         return size > max_bytes
 
     def record_sizes(self, sizes: Mapping[str, float]) -> None:
