@@ -1,15 +1,18 @@
-"""A large file is freed on another thread, because the disk thread must keep saving votes."""
+"""A large file is freed in steps on another thread, because the disk must keep saving votes."""
 
+import errno
 import os
 import sys
 from types import SimpleNamespace
 
 import pytest
 
-from paxos.durable import disk
+from paxos.durable import _freeing, disk
 from paxos.durable.disk import Directory, PosixDisk
 
 LARGE = 100
+
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux reopens a deleted file")
 
 
 @pytest.fixture
@@ -23,6 +26,16 @@ def closed_later(monkeypatch):
 
     monkeypatch.setattr(disk, "LARGE_FILE_BYTES", LARGE)
     monkeypatch.setattr(disk, "Thread", thread)
+    return sizes
+
+
+@pytest.fixture
+def synced_sizes(closed_later, monkeypatch):
+    """The size of the file at each `fsync`."""
+    del closed_later  # it makes the thread run at once
+    sizes = []
+    monkeypatch.setattr(_freeing, "STEP_BYTES", 40)
+    monkeypatch.setattr(os, "fsync", lambda handle: sizes.append(os.fstat(handle).st_size))
     return sizes
 
 
@@ -51,6 +64,50 @@ def test_the_last_reader_of_a_removed_file_does_not_free_it(tmp_path, closed_lat
         assert reader.read_at(0, LARGE) == bytes(LARGE)
         reader.close()
         assert closed_later == [LARGE]
+
+
+@on_linux
+def test_a_file_is_freed_in_steps_once_its_last_reader_has_ended(tmp_path, synced_sizes):
+    with Directory(PosixDisk(), tmp_path) as directory:
+        write(directory, LARGE)
+        readers = [directory.open("file"), directory.open("file")]
+        directory.remove("file")
+        for reader in readers:
+            assert reader.read_at(0, LARGE) == bytes(LARGE)
+            reader.close()
+    assert synced_sizes == [80, 40, 0]
+
+
+@pytest.mark.usefixtures("closed_later")
+def test_another_program_can_still_read_a_removed_file(tmp_path):
+    with Directory(PosixDisk(), tmp_path) as directory:
+        write(directory, LARGE)
+        with (tmp_path / "file").open("rb") as file:
+            directory.remove("file")
+            assert file.read() == bytes(LARGE)
+
+
+@pytest.mark.usefixtures("closed_later")
+def test_a_hard_link_keeps_a_removed_file_whole(tmp_path):
+    with Directory(PosixDisk(), tmp_path) as directory:
+        write(directory, LARGE)
+        (tmp_path / "link").hardlink_to(tmp_path / "file")
+        directory.remove("file")
+    assert (tmp_path / "link").read_bytes() == bytes(LARGE)
+
+
+@on_linux
+def test_a_file_system_without_leases_frees_a_file_at_once(
+    tmp_path, synced_sizes, closed_later, monkeypatch
+):
+    def refuse(*_):
+        raise OSError(errno.EINVAL, "Invalid argument")
+
+    monkeypatch.setattr("fcntl.fcntl", refuse)
+    with Directory(PosixDisk(), tmp_path) as directory:
+        write(directory, LARGE)
+        directory.remove("file")
+    assert (closed_later, synced_sizes) == ([LARGE], [])
 
 
 def test_a_full_disk_gets_its_space_at_once(tmp_path, closed_later, monkeypatch):

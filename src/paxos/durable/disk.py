@@ -20,6 +20,7 @@ from typing import ParamSpec, Protocol, Self, TypeVar
 
 from paxos._forks import close_descriptor, delaying_forks, open_descriptor
 from paxos._removed_names import refuse_removed_names
+from paxos.durable._freeing import free_in_steps, has_other_users, reopened
 from paxos.durable.errors import (
     BrokenError,
     DeniedError,
@@ -145,21 +146,33 @@ def _unlock(handle: int) -> None:
             fcntl.flock(handle, fcntl.LOCK_UN)
 
 
-def _close_in_background(handle: int) -> bool:
-    """Close a file on another thread if it is large and unlinked, and return True if so.
-
-    On a nearly full disk, it returns False, because the caller may need the space immediately.
-    """
-    with suppress(OSError, RuntimeError):  # RuntimeError: no thread can be started
+def _is_slow_to_free(handle: int) -> bool:
+    """Whether a file is large and unlinked. On a nearly full disk, its space is needed at once."""
+    with suppress(OSError):
         status = os.fstat(handle)
         if status.st_nlink == 0 and status.st_size >= LARGE_FILE_BYTES:
             space = os.fstatvfs(handle)
-            if space.f_bavail * space.f_frsize >= status.st_size:
-                Thread(
-                    target=close_descriptor, args=[handle], name="paxos-free", daemon=True
-                ).start()
-                return True
+            return space.f_bavail * space.f_frsize >= status.st_size
     return False
+
+
+def _free_in_background(handle: int) -> None:
+    """Close an unlinked file. If that frees it, do so on another thread, in steps if possible."""
+    free: Callable[[int], None] = close_descriptor
+    if (writable := reopened(handle)) is not None:
+        with suppress(OSError):  # nobody needs what it has written
+            close_descriptor(handle)
+        handle = writable
+        is_shared = has_other_users(handle)
+        if is_shared:  # at once, so that the last user finds itself alone
+            close_descriptor(handle)
+            return
+        if is_shared is not None:
+            free = free_in_steps
+    try:
+        Thread(target=free, args=[handle], name="paxos-free", daemon=True).start()
+    except RuntimeError:  # no thread can be started
+        close_descriptor(handle)
 
 
 class PosixDisk:
@@ -268,7 +281,9 @@ class PosixDisk:
             # The module behind `os` has the original function.
             if "gevent.os" in sys.modules:
                 close_descriptor(handle, sys.modules[os.name].close)
-            elif not _close_in_background(handle):
+            elif _is_slow_to_free(handle):
+                _free_in_background(handle)
+            else:
                 close_descriptor(handle)
 
 

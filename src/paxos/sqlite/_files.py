@@ -15,6 +15,7 @@ from secrets import token_hex
 from tempfile import mkdtemp
 from typing import Final
 
+from paxos.runtime._process.large_files import remove_gradually
 from paxos.runtime._recovery.earlier_database import KEEP_FILE, highest_number, number_of
 from paxos.runtime._recovery.kept_copies import keep_replaced_database
 
@@ -66,7 +67,7 @@ class Files:
     def remove_unfinished(self) -> None:
         """Remove the copies that were never installed."""
         for path in self.directory.glob(f"{_UNFINISHED}*"):
-            path.unlink(missing_ok=True)
+            remove_gradually(path)
 
     def install(self, unfinished: Path, *deleted: Path) -> None:
         """Make a finished copy the current database, with a higher number than any `deleted`."""
@@ -93,7 +94,7 @@ class Files:
             keep_replaced_database(self.directory.parent)
         for path in self.directory.glob("state-*"):
             if _number_of(path) < _number_of(current):
-                path.unlink(missing_ok=True)
+                remove_gradually(path)
 
 
 def current_in(directory: Path) -> Path:
