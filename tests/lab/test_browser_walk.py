@@ -8,7 +8,7 @@
 from __future__ import annotations
 
 import os
-from random import Random, randrange
+from random import Random
 
 import pytest
 from playwright.sync_api import ConsoleMessage, Page
@@ -17,6 +17,7 @@ from lab import test_browser
 from lab.reader import Reader
 from lab.test_browser import opened
 from lab.test_browser_promises import settle
+from support.seeds import seed_for
 
 pytestmark = pytest.mark.long
 
@@ -97,12 +98,16 @@ def go_back(tab: Page) -> None:
         )
 
 
+def link_of(tab: Page) -> str:
+    return tab.evaluate("location.hash")
+
+
 def check(tab: Page) -> None:
     """The page has no trouble, its picture agrees with its nodes, and its link opens it."""
     settle(tab)
     assert tab.locator("body").get_attribute("data-trouble") is None
     assert tab.evaluate(FIND_DISAGREEMENTS) == []
-    again = Reader().do("link", tab.evaluate("location.hash"))
+    again = Reader().do("link", link_of(tab))
     if tab.get_by_label("Paper terms").is_checked():
         again.do("terms")
     if not tab.locator(".home").count():  # its script animates the marks
@@ -111,7 +116,7 @@ def check(tab: Page) -> None:
 
 @pytest.mark.parametrize("start", STARTS)
 def test_a_random_walk_finds_nothing_untrue(page: Page, start: str) -> None:
-    seed = int(os.environ.get("WALK_SEED", randrange(1 << 32)))
+    seed = int(os.environ.get("WALK_SEED", seed_for(start, 0)))
     print(f"WALK_SEED={seed}")
     random = Random(seed)
     errors: list[str] = []
@@ -126,7 +131,8 @@ def test_a_random_walk_finds_nothing_untrue(page: Page, start: str) -> None:
     for _ in range(STEPS):
         if random.random() < 0.15:
             tabs.reverse()
-        tab = tabs[0]
+        tab, other = tabs
+        links = link_of(tab), link_of(other)
         tab.bring_to_front()
         move = random.choices(["control", "reload", "back", "end"], [16, 1, 2, 2])[0]
         if move == "control":
@@ -139,4 +145,6 @@ def test_a_random_walk_finds_nothing_untrue(page: Page, start: str) -> None:
             tab.locator("body").press("End")
         print(move)
         check(tab)
+        assert move != "reload" or link_of(tab) == links[0]
+        assert link_of(other) == links[1]
         assert errors == []
