@@ -150,6 +150,9 @@ def _salvage(operator, nodes):
     operator.note(f"  salvage {' '.join(map(str, nodes))}: {warnings}")
     operator.performed["salvages"] += 1
     if "may run again" in warnings:
+        # One log at most was damaged, so three or more have an intact quorum.
+        can_be_ahead = "sqlite" in operator.release and len(nodes) < 3
+        assert can_be_ahead, "false alarm: no database is ahead of these logs"
         backup.ledger.revived_timers.update(operator.clients.orders)
         if "once" in operator.release:  # a classic database has receipts, with timers and jobs
             backup.ledger.rows_only.update(range(next(operator.clients.numbers)))
