@@ -16,11 +16,10 @@ from paxos.cli.arguments import ArgumentGroup, program
 from paxos.cli.output import plural
 from paxos.cli.rules import rule_named
 from paxos.errors import MisuseError
-from paxos.proof.rules.mutants import LOG_MUTANTS, MUTANTS
+from paxos.proof.rules.mutants import LOG_MUTANTS, MUTANTS, mutants_of_a_log
 from paxos.proof.rules.own_code import PARTS, adopt
 from paxos.proof.rules.rule import Rule
 from paxos.proof.scenario.cluster import QUORUMS_MEET, ClusterModel, Kind
-from paxos.proof.sim.log.cluster import mutants_of_a_log
 from paxos.proof.verify import Bounds, Result, SearchPlan, bounds_of, explore, separate_roles
 from paxos.proof.verify.explore import LogResult, explore_log
 from paxos.proof.verify.lamport import compare_with_specification

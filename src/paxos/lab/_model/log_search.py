@@ -9,8 +9,8 @@ from dataclasses import replace
 
 from paxos.errors import MisuseError
 from paxos.lab._model.recording import Recording
+from paxos.proof.rules.mutants import mutants_of_a_log
 from paxos.proof.rules.table import rule_of
-from paxos.proof.sim.log.cluster import mutants_of_a_log
 from paxos.proof.verify.counterexample import LogCounterexample, actions_to
 from paxos.proof.verify.log_bounds import LogBounds, LogRules
 from paxos.proof.verify.log_node_model import model_of

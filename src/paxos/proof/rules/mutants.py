@@ -5,6 +5,7 @@ from collections.abc import Hashable
 from dataclasses import replace
 from typing import Any, TypeVar
 
+from paxos.errors import MisuseError
 from paxos.heartbeat import Heartbeats
 from paxos.log.log import Log
 from paxos.log.log_node import LogNode
@@ -32,6 +33,13 @@ class _Mutants(UserDict[str, Any]):
 
 MUTANTS = _Mutants({rule.id: rule.classes for rule in RULES if rule.classes})
 LOG_MUTANTS = _Mutants({rule.id: rule.log_classes for rule in RULES if rule.log_classes})
+
+
+def mutants_of_a_log(rule: str) -> Breakage:
+    """Return the mutants that break a rule. Raises `MisuseError` if a log has no such rule."""
+    if rule not in LOG_MUTANTS:
+        raise MisuseError(f"unknown log rule {rule!r}: use one of {', '.join(sorted(LOG_MUTANTS))}")
+    return LOG_MUTANTS[rule]
 
 
 def log_without(breakage: Breakage, log: Log[T]) -> Log[T]:

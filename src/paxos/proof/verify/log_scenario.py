@@ -16,12 +16,11 @@ from dataclasses import fields
 from typing import Any
 
 from paxos.errors import MisuseError
-from paxos.proof.rules.mutants import LOG_MUTANTS
+from paxos.proof.rules.mutants import LOG_MUTANTS, mutants_of_a_log
 from paxos.proof.scenario.header import EXPLORED_LOG
 from paxos.proof.scenario.invariants import NO_CONFLICT
 from paxos.proof.scenario.syntax import parse_count
 from paxos.proof.scenario.transcript import Line, numbered, parse, render, rewrite, write
-from paxos.proof.sim.log.cluster import mutants_of_a_log
 from paxos.proof.sim.player import Broken
 from paxos.proof.verify.counterexample import LogCounterexample, text_of_action
 from paxos.proof.verify.log_bounds import NOBODY, LogBounds, LogRules, parse_nodes

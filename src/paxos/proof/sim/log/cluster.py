@@ -11,7 +11,7 @@ from paxos.log.entries import Configuration, Configurations, Member
 from paxos.log.reads import Lease
 from paxos.messages import Identity
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
-from paxos.proof.rules.mutants import LOG_MUTANTS
+from paxos.proof.rules.mutants import mutants_of_a_log
 from paxos.proof.scenario.cluster import options_of
 from paxos.proof.sim.log._shop import check_release
 from paxos.quorum import Quorums
@@ -187,10 +187,3 @@ class LogCluster:
     def identity(self, node_id: str, incarnation: str = INCARNATION) -> Identity:
         """Return the identity of a node of this cluster."""
         return Identity(CLUSTER_NAME, node_id, incarnation)
-
-
-def mutants_of_a_log(rule: str) -> Breakage:
-    """Return the mutants that break a rule. Raises `MisuseError` if a log has no such rule."""
-    if rule not in LOG_MUTANTS:
-        raise MisuseError(f"unknown log rule {rule!r}: use one of {', '.join(sorted(LOG_MUTANTS))}")
-    return LOG_MUTANTS[rule]

@@ -19,10 +19,11 @@ from paxos.errors import MisuseError
 from paxos.log.entries import Limits
 from paxos.log.messages import LOG_MESSAGES
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
+from paxos.proof.rules.mutants import mutants_of_a_log
 from paxos.proof.sim import plan as cluster_plan
 from paxos.proof.sim.claims import OF_A_LOG, SITUATIONS
 from paxos.proof.sim.faults import CRASHES, FAILURES, LOG_FAULTS, Fault
-from paxos.proof.sim.log.cluster import LogCluster, mutants_of_a_log
+from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.key_value import WITH_OBJECTS, WITH_TIMERS
 from paxos.proof.sim.log.triggers import Trigger
 from paxos.proof.sim.plan import WINDOW
