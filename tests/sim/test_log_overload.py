@@ -268,7 +268,7 @@ def test_expiring_leases_do_not_keep_a_cluster_overloaded(seed: int, monkeypatch
 
 @pytest.mark.long
 def test_an_overload_that_the_clients_sustain_does_not_excuse_a_missing_lock(monkeypatch) -> None:
-    """Even the mutant's claim can get through by chance, so this takes the first run without."""
+    """Even the mutant can get the lock by chance, so this checks the first run that does not."""
     rule = "slow-leases-are-renewed-first"
     runs = (lock_among_expiring_leases(monkeypatch, seed, rule) for seed in range(5))
     starved = next(run for run in runs if "lock" not in run.took)

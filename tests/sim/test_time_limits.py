@@ -55,7 +55,7 @@ arrive B>A PromiseFrom
 isolate A
 run 1
 """
-"""B's slow reply doubles A's timeout. C's fast one restores it amid the step that elects A."""
+"""B's slow reply doubles A's timeout. C's fast one restores it during the step that elects A."""
 
 
 def test_a_save_queued_behind_a_disk_job_counts_as_late() -> None:

@@ -42,7 +42,7 @@ def has_other_users(handle: int) -> bool | None:
 
 
 def free_in_steps(handle: int) -> None:
-    """Shrink and close a deleted file that has no other user. This takes half the disk's time."""
+    """Shrink and close a deleted file that has no other user. Pause as long as each step took."""
     with suppress(OSError):  # closing it frees the rest
         for size in reversed(range(0, os.fstat(handle).st_size, STEP_BYTES)):
             started = time.monotonic()

@@ -146,8 +146,8 @@ def _unlock(handle: int) -> None:
             fcntl.flock(handle, fcntl.LOCK_UN)
 
 
-def _is_slow_to_free(handle: int) -> bool:
-    """Whether a file is large and unlinked. On a nearly full disk, its space is needed at once."""
+def _should_free_later(handle: int) -> bool:
+    """Whether a file is large and unlinked, and the disk has enough room to free it later."""
     with suppress(OSError):
         status = os.fstat(handle)
         if status.st_nlink == 0 and status.st_size >= LARGE_FILE_BYTES:
@@ -167,7 +167,7 @@ def _free_in_background(handle: int) -> None:
         if is_shared:  # at once, so that the last user finds itself alone
             close_descriptor(handle)
             return
-        if is_shared is not None:
+        if is_shared is False:  # None is unknown, and truncating could then harm a reader
             free = free_in_steps
     try:
         Thread(target=free, args=[handle], name="paxos-free", daemon=True).start()
@@ -281,7 +281,7 @@ class PosixDisk:
             # The module behind `os` has the original function.
             if "gevent.os" in sys.modules:
                 close_descriptor(handle, sys.modules[os.name].close)
-            elif _is_slow_to_free(handle):
+            elif _should_free_later(handle):
                 _free_in_background(handle)
             else:
                 close_descriptor(handle)

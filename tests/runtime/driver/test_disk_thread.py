@@ -104,7 +104,7 @@ async def test_closing_finishes_the_save_in_progress() -> None:
 
 @in_real_time
 async def test_closing_outlasts_a_cancellation_of_all_tasks() -> None:
-    """`asyncio.run` ends so after Ctrl-C. The next run would find the store locked."""
+    """`asyncio.run` does that after Ctrl-C. The next run would find the store locked."""
     store = SlowStore()
     disk = thread_for(store)
     disk.perform(partial(store.save, b"a state"), Results().done)

@@ -33,7 +33,7 @@ MEMORY_PER_BYTE: Final = 4
 """Objects count with at least this fraction of their memory, as small ones are slow to read."""
 
 STORAGE_PER_BYTE: Final = 64
-"""The same for the file of a database, whose size a regular snapshot does not show.
+"""A database counts with at least this fraction of its size, which a regular snapshot omits.
 
 Reading even the start of a large one can block the event loop, because it is rarely in the cache.
 """

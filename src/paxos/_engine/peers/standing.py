@@ -53,7 +53,7 @@ class Condition(Enum):
     """It was removed, and another node has joined under its ID."""
 
     INCOMPLETE = auto()
-    """It is from `create_store`, and a member that it has yet to meet may hold an older cluster."""
+    """It is from `create_store`, and a member that it has not met may hold an older cluster."""
 
 
 class Action(Enum):

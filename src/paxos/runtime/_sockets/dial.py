@@ -172,8 +172,8 @@ async def _connect(
     name = host_in_certificate(address.host) if tls else None
     async with asyncio.timeout(timeout):
         sock = await _connected_socket(address, rotation or AddressRotation(), answers_since)
-        made = make()
-        handover = _Handover(made)
+        protocol = make()
+        handover = _Handover(protocol)
         try:
             transport, _ = await loop.create_connection(
                 lambda: handover, sock=sock, ssl=tls, server_hostname=name
@@ -186,7 +186,7 @@ async def _connect(
             if handover.transport is not None:
                 abort(handover.transport)
             raise
-        return transport, made
+        return transport, protocol
 
 
 class _Handover(asyncio.Protocol):
