@@ -82,6 +82,22 @@ def test_entries_that_are_sent_one_by_one_do_not_enlarge_the_window():
     assert sum(map(len, queue.take(10.0))) < 1.1 * link.INITIAL_WINDOW
 
 
+@pytest.mark.parametrize("size", [1000, 2000, 3000, 5000, 7000])
+def test_a_backlog_of_equal_entries_enlarges_the_window(size):
+    """At some sizes, the window is full before a second probe is due."""
+    round_trip = 0.05
+    queue = paced(round_trip)
+    for slot in range(1000):
+        put(queue, AcceptIn(slot, PROPOSAL), bytes(size), round_trip)
+    for trip in range(1, 21):
+        probes = 0
+        while bodies := queue.take(trip * round_trip):
+            probes += bodies.count(PROBE)
+        for _ in range(probes):
+            queue.acknowledged((trip + 1) * round_trip)
+    assert queue.is_empty
+
+
 def test_the_window_shrinks_as_soon_as_the_round_trip_turns_out_shorter():
     queue = paced(round_trip=0.3)
     put(queue, AcceptIn(0, PROPOSAL), bytes(30_000), 0.3)

@@ -132,7 +132,10 @@ class Probe(NamedTuple):
     """The bytes of entries between the previous probe and this one."""
 
     is_alone: bool
-    """Whether no other probe was outstanding. Then these bytes may have arrived long before."""
+    """Whether it followed neither an outstanding probe nor a full window.
+
+    Then these bytes may have arrived long before.
+    """
 
 
 class SendQueue:
@@ -171,6 +174,9 @@ class SendQueue:
         self._in_flight = 0
         self._since_probe = 0
         """The bytes of entries that are unacknowledged, and those sent since the last probe."""
+
+        self._was_full = False
+        """Whether the window has been full since the last probe."""
 
         self._probes: deque[Probe] = deque()
         self._probe_at = NEVER
@@ -332,6 +338,8 @@ class SendQueue:
                 bodies.append(self._probe(now))
         if self._since_probe >= bytes_per_probe:  # the window has shrunk
             bodies.append(self._probe(now))
+        if self._in_flight >= window and self._since_probe:
+            self._was_full = True
 
     def _next_message(self, now: float) -> Queued | None:
         """Return the message that is being sent, or else start the next one."""
@@ -382,9 +390,10 @@ class SendQueue:
             self._sent.popitem(last=False)
 
     def _probe(self, now: float) -> bytes:
-        is_alone = not self._probes
+        is_alone = not (self._probes or self._was_full)
         self._probes.append(Probe(now, self._in_flight, self._since_probe, is_alone))
         self._since_probe = 0
+        self._was_full = False
         self._probe_at = NEVER
         return PROBE
 
