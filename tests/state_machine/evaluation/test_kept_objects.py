@@ -1,6 +1,7 @@
 """A command fails if it changes a record that the class has cached outside the state."""
 
 from dataclasses import dataclass
+from functools import cached_property
 
 import pytest
 
@@ -16,6 +17,10 @@ CACHE = {}
 @dataclass
 class Order:
     is_paid: bool = False
+
+    @cached_property
+    def price(self):
+        return 5
 
 
 class Shop(TypedStateMachine):
@@ -37,6 +42,12 @@ class Shop(TypedStateMachine):
     @command
     def pay(self, number: int) -> None:
         self._order(number).is_paid = True
+
+    @command
+    def bill(self, number: int, is_paid: bool) -> int:
+        order = self._order(number)
+        order.is_paid = is_paid
+        return order.price
 
     @query
     def exists(self, number: int) -> bool:
@@ -69,6 +80,17 @@ def test_a_retry_of_the_same_change_fails_too(shop):
     shop.call(Shop.touch.call(7))
     assert_cannot_pay(shop, 7)
     assert_cannot_pay(shop, 7)
+
+
+def test_reading_a_cached_property_of_a_kept_record_is_no_change(shop):
+    shop.ask(Shop.exists.call(7))
+    assert shop.call(Shop.bill.call(7, is_paid=False)) == 5
+
+
+def test_a_cached_property_hides_no_change_to_a_field(shop):
+    shop.ask(Shop.exists.call(7))
+    with pytest.raises(MisuseError, match="kept from an earlier call"):
+        shop.call(Shop.bill.call(7, is_paid=True))
 
 
 def test_a_new_evaluator_knows_what_commands_have_kept(shop):

@@ -10,6 +10,8 @@ from sys import getrefcount
 from typing import Any, Final
 
 from paxos.errors import MisuseError
+from paxos.state_machine._evaluation.descriptions import cached_properties
+from paxos.state_machine._evaluation.records import RecordShape
 from paxos.state_machine._evaluation.shapes import Seen, Shape, View
 from paxos.state_machine._typed.contents import Contents
 
@@ -22,6 +24,8 @@ MAX_ITEMS: Final = 256
 FREE_OBJECTS: Final = 2000
 CALLS_PER_OBJECT: Final = 100
 """Once a query has kept none of its first objects, it skips this many searches per object."""
+
+_CONTAINERS: Final = (dict, list, set, deque, bytearray)
 
 type Before = list[tuple[Contents, Shape]]
 
@@ -106,7 +110,7 @@ class FirstSeen(dict[int, tuple[Any, Shape]]):
 
 def check_unchanged(before: Before, seen: Seen) -> None:
     """Raise `MisuseError` if a command has changed a kept object, and has not stored it again."""
-    changed = [it for it in before if id(it[0].value) not in seen and it[0].has_changed()]
+    changed = [it for it in before if id(it[0].value) not in seen and _has_changed(*it)]
     if not changed:
         return
     for contents, _ in changed:
@@ -118,6 +122,22 @@ def check_unchanged(before: Before, seen: Seen) -> None:
     )
 
 
+def _has_changed(contents: Contents, shape: Shape) -> bool:
+    """Reading a `cached_property` also changes a record, but not its state."""
+    if not contents.has_changed():
+        return False
+    cached = cached_properties(shape.kind) if isinstance(shape, RecordShape) else None
+    if not cached:
+        return True
+    now = Contents(contents.value)
+    return _ids_without(cached, contents) != _ids_without(cached, now)
+
+
+def _ids_without(names: set[str], record: Contents) -> dict[str, int]:
+    attributes = zip(record.keys, record.items, strict=False)
+    return {name: id(item) for name, item in attributes if name not in names}
+
+
 def _is_small(value: Any) -> bool:
     kind: type = value.__class__
-    return not issubclass(kind, dict | list | set | deque | bytearray) or len(value) <= MAX_ITEMS
+    return not issubclass(kind, _CONTAINERS) or len(value) <= MAX_ITEMS

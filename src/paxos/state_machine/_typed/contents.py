@@ -10,6 +10,7 @@ from msgspec.structs import force_setattr
 
 SCALARS: Final = frozenset[type]({NoneType, bool, int, float, str, bytes})
 
+_COLLECTIONS: Final = (list, tuple, deque, set, bytearray)
 _RECORD_MARKS: Final = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields_set__")
 _PYDANTIC_PARTS: Final = ("__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
 
@@ -29,7 +30,7 @@ class Contents:
         if issubclass(kind, dict):
             self.keys = list(value)
             self.items = list(value.values())
-        elif issubclass(kind, list | tuple | deque | set | bytearray):
+        elif issubclass(kind, _COLLECTIONS):
             self.items = list(value)
         else:
             attributes = _attributes_of(value)
