@@ -63,7 +63,7 @@ class Evaluation(Struct, frozen=True):
     is_undone: bool = True
 
 
-class _Searched:
+class _SearchedQuery:
     """A query that also collects the objects that it has read."""
 
     def __init__(self, query: Invocation) -> None:
@@ -87,7 +87,7 @@ class Evaluator:
         self._blueprint = blueprint
         self._leaf_bytes = leaf_bytes
         self._layout: Layout | None = None
-        self._kept = blueprint.kept_by_commands
+        self._kept_by_commands = blueprint.kept_by_commands
         self._kept_by_queries = blueprint.kept_by_queries
         self._sample = QuerySample()
         self._plans: dict[object, tuple[Plan, int]] = {}
@@ -127,7 +127,7 @@ class Evaluator:
             reads.add((SCHEMA,))
         layout = self._layout_for(root)
         if self._sample.is_due(task.method):
-            return self._searched_query(layout, root, context, _Searched(task), reads)
+            return self._searched_query(layout, root, context, _SearchedQuery(task), reads)
         if context.rows is None:
             result: bytes = self._run(layout, root, context, task, None, reads)
         else:
@@ -135,7 +135,12 @@ class Evaluator:
         return result
 
     def _searched_query(
-        self, layout: Layout, root: Root, context: Context, task: _Searched, reads: set[Path] | None
+        self,
+        layout: Layout,
+        root: Root,
+        context: Context,
+        task: _SearchedQuery,
+        reads: set[Path] | None,
     ) -> bytes:
         """Run a query, and let later commands compare the objects that it keeps, as in a cache."""
         run = partial(self._run, layout, root, context, task, None, reads)
@@ -169,7 +174,7 @@ class Evaluator:
             else:
                 evaluation = self._run(layout, root, context, task, seen, None)
             if seen:
-                self._kept.add(seen)
+                self._kept_by_commands.add(seen)
         except BaseException as error:  # noqa: BLE001 - the caller sorts them out
             return Evaluation(error=error)
         return evaluation
@@ -228,7 +233,7 @@ class Evaluator:
         """The user's code can also keep the objects of a run that has failed."""
         seen: Seen = {}
         _collect(call, state, seen)
-        self._kept.add_later(seen)
+        self._kept_by_commands.add_later(seen)
 
     def _plan_for(self, method: object) -> Plan:
         plan, calls = self._plans.pop(method, (_USUAL, 0))
@@ -241,7 +246,7 @@ class Evaluator:
     ) -> Evaluation:
         """Run a command, and find its changes."""
         seen.clear()
-        before = self._kept.before_command() if self._kept.objects else None
+        before = self._kept_by_commands.before_command() if self._kept_by_commands.objects else None
         if self._kept_by_queries.objects:
             before = (before or []) + self._kept_by_queries.before_command()
         origins = ORIGINS.get()
@@ -297,7 +302,7 @@ class Evaluator:
 def _collect(call: Execution, state: dict[str, Any], seen: Seen) -> None:
     """Find the mutable objects of a run whose changes are dropped."""
     for name in state.keys() & call.layout.attributes.keys():
-        with suppress(Exception):  # the value need not be valid
+        with suppress(Exception):  # the value may be invalid, or a `FirstSeen` may be full
             call.layout.attributes[name][0].inspect(state[name], seen)
 
 

@@ -22,8 +22,10 @@ MAX_ITEMS: Final = 256
 """A larger container is not compared."""
 
 FREE_OBJECTS: Final = 2000
+"""Every call of a query is searched, until this many objects in a row were not kept."""
+
 CALLS_PER_OBJECT: Final = 100
-"""Once a query has kept none of its first objects, it skips this many searches per object."""
+"""After that, each object that a search visits exempts this many calls."""
 
 _CONTAINERS: Final = (dict, list, set, deque, bytearray)
 
@@ -65,12 +67,12 @@ class Kept:
     def before_command(self) -> Before:
         """Forget the objects that are no longer used, and save the others."""
         self.add(self._take_all())
-        objects = self.objects.copy()
+        objects = self.objects.copy()  # another thread may append
         return [(Contents(value), shape) for value, shape in objects if _is_small(value)]
 
     def _take_all(self) -> Seen:
         entries: Seen = {}
-        with suppress(IndexError):
+        with suppress(IndexError):  # unlike `clear`, this loses no concurrent append
             for _ in range(MAX_OBJECTS):
                 entry = self.objects.popleft()
                 entries[id(entry[0])] = entry
@@ -110,7 +112,11 @@ class FirstSeen(dict[int, tuple[Any, Shape]]):
 
 def check_unchanged(before: Before, seen: Seen) -> None:
     """Raise `MisuseError` if a command has changed a kept object, and has not stored it again."""
-    changed = [it for it in before if id(it[0].value) not in seen and _has_changed(*it)]
+    changed = [
+        (contents, shape)
+        for contents, shape in before
+        if id(contents.value) not in seen and _has_changed(contents, shape)
+    ]
     if not changed:
         return
     for contents, _ in changed:
