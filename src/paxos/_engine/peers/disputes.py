@@ -26,19 +26,19 @@ class DisputeTracker:
         self._foreign = Disputes(self._own.node_id)
         """The nodes of other clusters that have dialed this node as one of their members."""
 
+        self.has_recorded = False
+        """Whether a dispute was ever recorded. It may have expired."""
+
     @property
     def _lifetime(self) -> float:
         """Seconds for which a dispute counts. It must last until the peer has dialed again."""
         heartbeats = self._service.node.heartbeats
         return stretched(REFUSAL_LASTS, heartbeats.timing) + heartbeats.link_lag
 
-    def is_empty(self) -> bool:
-        """Whether no dispute is recorded, not even one that has expired."""
-        return not (self._refusals.until or self._foreign.until)
-
     def record_refusal(self, node_id: str, now: float) -> None:
         """Record that a peer has refused this node, because it knows another data directory."""
         self._refusals.record(node_id, now + self._lifetime)
+        self.has_recorded = True
 
     def record_handshake(self, facts: Facts, now: float) -> None:
         """Record a foreign peer that may be in the cluster of this node's lost data directory."""
@@ -53,6 +53,7 @@ class DisputeTracker:
         may_be_member = (is_alone or own.expects(peer)) and not has_met
         if claims_this_node and may_be_member:
             self._foreign.record(facts.peer_id, now + self._lifetime)
+            self.has_recorded = True
 
     def record_admission(self, node_id: str) -> None:
         """Forget any foreign node with this ID, because the real peer has connected."""
@@ -63,7 +64,7 @@ class DisputeTracker:
 
         `joining` lists the nodes that are configured to join an existing cluster.
         """
-        if self.is_empty():
+        if not self.has_recorded:
             return ""
         if is_joiner(self._own.incarnation) or self._own.node_id in joining:
             return ""  # the peer may not have learned of this node's addition yet

@@ -201,7 +201,7 @@ class Standing:
             return True
         if self._needs_all_members and self._service.replica.is_blank:
             return True
-        return not self._disputes.is_empty()
+        return self._disputes.has_recorded
 
     def refusal(self, call: rpc.LogCall, now: float) -> rpc.LogReply | None:
         """Return the reply to a call that this node must not serve, or None."""

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from itertools import chain, islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, cast
 
 from paxos._history.change_limits import TRIMS_IN_BATCHES, history_limits
@@ -299,7 +300,7 @@ class HistoryStore(ObjectState):
         while self.change_bytes > max_bytes:
             dropped.append(changes.pop(self._dropped + 1))
             self.change_bytes -= _change_size(dropped[-1])
-        latest_dropped = {change.name: change.number for change in dropped}
+        latest_dropped = dict(map(attrgetter("name", "number"), dropped))
         for name, number in latest_dropped.items():
             index.drop_through(name, number)
             stored = self.objects.get(name)

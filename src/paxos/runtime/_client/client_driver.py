@@ -310,7 +310,8 @@ class ClientDriver:
         if loop is not self._loop:
             self.check_loop()
         started_at = loop.time()
-        timeout = NEVER if timeout is None else timeout
+        if timeout is None:
+            timeout = NEVER
         operation.timeout = timeout
         operation.deadline = started_at + timeout
         if isinstance(timeout, IdleTimeout):

@@ -21,7 +21,7 @@ MAX_OBJECTS: Final = 256
 MAX_ITEMS: Final = 256
 """A larger container is not compared."""
 
-FREE_OBJECTS: Final = 2000
+FREE_OBJECTS: Final = 100
 """Every call of a query is searched, until this many objects in a row were not kept."""
 
 CALLS_PER_OBJECT: Final = 100
