@@ -310,8 +310,7 @@ class ClientDriver:
         if loop is not self._loop:
             self.check_loop()
         started_at = loop.time()
-        if timeout is None:
-            timeout = NEVER
+        timeout = NEVER if timeout is None else timeout
         operation.timeout = timeout
         operation.deadline = started_at + timeout
         if isinstance(timeout, IdleTimeout):
