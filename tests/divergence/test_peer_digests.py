@@ -250,13 +250,13 @@ def test_a_verdict_needs_a_quorum_of_both_phases(phase1, phase2):
 def test_an_acknowledgment_ends_a_verdict_on_earlier_results_only(slot, ends):
     comparison = compared()
     comparison.acknowledge(slot + 1, SAME)
-    verdict = comparison.unresolved(outvoted(results=(3, 7), cents=(3, 4)), "C", THREE)
+    verdict = comparison.unresolved(outvoted(results=(3, 7), cents=(3, 4)), "C", THREE, ["cents"])
     assert set(verdict.parts) == ({"cents"} if ends else {RESULTS, "cents"})
 
 
 def test_an_agreement_does_not_end_a_verdict_if_the_peer_has_differed_again():
     comparison = compared(A=report(states={10: EQUAL, 12: UNEQUAL}))
-    assert comparison.unresolved(outvoted(cents=(3, 4)), "C", THREE)
+    assert comparison.unresolved(outvoted(cents=(3, 4)), "C", THREE, ["cents"])
 
 
 @pytest.mark.parametrize(

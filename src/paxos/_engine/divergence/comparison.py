@@ -420,13 +420,18 @@ class Comparison:
         return None
 
     def unresolved(
-        self, verdict: QuorumVerdict, own_id: str, quorums: Quorums
+        self, verdict: QuorumVerdict, own_id: str, quorums: Quorums, all_parts: Collection[str]
     ) -> QuorumVerdict | None:
-        """Drop the parts of a verdict that were acknowledged, or that a quorum has since shared."""
+        """Drop the parts of a verdict that were acknowledged, or that a quorum has since shared.
+
+        `all_parts` make up the state. They stand in for any other, as after a conversion.
+        """
         resolved: list[str] = []
         for part, span in verdict.parts.items():
             is_acknowledged = part == RESULTS and span.last < self.acknowledged_below - 1
-            if is_acknowledged or self._is_shared(part, span.last, own_id, quorums):
+            is_gone = part != RESULTS and part not in all_parts
+            parts = all_parts if is_gone else [part]
+            if is_acknowledged or self._is_shared(parts, span.last, own_id, quorums):
                 resolved.append(part)
         return verdict.without(resolved)
 
@@ -523,7 +528,7 @@ class Comparison:
             return verdict.divergence.difference
         for part, bounds in peer.attributes.items():  # its own verdict may be on its way
             suspects = bounds.suspects()
-            if suspects and self._is_shared(part, suspects[-1], own_id, quorums):
+            if suspects and self._is_shared([part], suspects[-1], own_id, quorums):
                 return peer.difference()
         return None
 
@@ -537,9 +542,10 @@ class Comparison:
                 disagreement = QuorumVerdict((own_id,), (node_id,), parts).merge(disagreement)
         return disagreement
 
-    def _is_shared(self, part: str, slot: int, own_id: str, quorums: Quorums) -> bool:
-        """Whether a quorum was equal to this node in this part, at some time after this slot."""
-        equal = [name for name, peer in self._peers.items() if peer.is_equal_after(part, slot)]
+    def _is_shared(self, parts: Collection[str], slot: int, own_id: str, quorums: Quorums) -> bool:
+        """Whether a quorum was equal to this node in these parts, at some time after this slot."""
+        spans = dict.fromkeys(parts, Span(slot, slot))
+        equal = [name for name, peer in self._peers.items() if peer.shares(spans)]
         return _is_quorum([own_id, *equal], quorums)
 
     def _agreeing_quorums(

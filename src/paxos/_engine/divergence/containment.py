@@ -77,7 +77,7 @@ class Containment:
         """Act on the comparisons so far."""
         verdict = self.history.verdict
         if verdict is not None:
-            verdict = self._comparison.unresolved(verdict, self._node_id, self._quorums)
+            verdict = self._unresolved(verdict)
         found = self._comparison.verdict(self._node_id, self._quorums)
         if found is not None:
             verdict = found.merge(verdict)
@@ -86,12 +86,16 @@ class Containment:
             verdict = self._comparison.extended_to_state(verdict, all_parts)
         disagreement = self._disagreement() if verdict is None else None
         if disagreement is not None:
-            disagreement = self._comparison.unresolved(disagreement, self._node_id, self._quorums)
+            disagreement = self._unresolved(disagreement)
         self.history = replace(self.history, verdict=verdict, disagreement=disagreement)
         if verdict is not None:
             self._has_split = self._comparison.has_split(verdict, self._quorums)
         self._world.save_history(self.history)
         self._enforce()
+
+    def _unresolved(self, verdict: QuorumVerdict) -> QuorumVerdict | None:
+        all_parts = part_names(self._service.replica.machine)
+        return self._comparison.unresolved(verdict, self._node_id, self._quorums, all_parts)
 
     def _disagreement(self) -> QuorumVerdict | None:
         found = self._comparison.disagreement(self._node_id, self._quorums.members)
