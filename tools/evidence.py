@@ -113,7 +113,7 @@ ROLLBACKS = tuple(
     for copies, writes, restarts in ((1, 2, 2), (1, 3, 1), (2, 2, 1))
 )
 
-FIRST_SEED = 29_000_000
+FIRST_SEED = 30_000_000
 """Add a million for each release or fix: the bugs that earlier seeds find are already fixed."""
 
 SIMULATIONS = (
