@@ -110,6 +110,16 @@ def test_a_file_system_without_leases_frees_a_file_at_once(
     assert (closed_later, synced_sizes) == ([LARGE], [])
 
 
+def test_a_file_that_cannot_be_reopened_is_freed_at_once(
+    tmp_path, synced_sizes, closed_later, monkeypatch
+):
+    monkeypatch.setattr(_freeing, "sys", SimpleNamespace(platform="darwin"))
+    with Directory(PosixDisk(), tmp_path) as directory:
+        write(directory, LARGE)
+        directory.remove("file")
+    assert (closed_later, synced_sizes) == ([LARGE], [])
+
+
 def test_a_full_disk_gets_its_space_at_once(tmp_path, closed_later, monkeypatch):
     monkeypatch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_bavail=LARGE - 1, f_frsize=1))
     with Directory(PosixDisk(), tmp_path) as directory:
