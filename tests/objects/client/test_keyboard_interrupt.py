@@ -18,6 +18,7 @@ import pytest
 
 import paxos
 from paxos import blocking, objects
+from paxos.objects._client.thread_fences import pass_fences_to_threads
 from paxos.runtime import Cluster
 from runtime.log_loopback import log_loopback
 
@@ -180,6 +181,7 @@ def test_a_cluster_is_closed_by_the_time_the_process_exits(
     monkeypatch.setattr(atexit, "register", at_exit.setdefault)
     monkeypatch.setattr(atexit, "unregister", lambda function: at_exit.pop(function, None))
     threads = client_threads()
+    pass_fences_to_threads()  # as after any lock: an interrupt can then hit each start of a thread
 
     def opened() -> Any:
         if how == "connect":

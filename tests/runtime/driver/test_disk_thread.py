@@ -120,6 +120,22 @@ async def test_closing_outlasts_a_cancellation_of_all_tasks() -> None:
     assert was_waiting
 
 
+@pytest.mark.parametrize("error", [RuntimeError, KeyboardInterrupt])
+@in_real_time
+async def test_a_thread_that_cannot_start_leaves_no_store_open(
+    error: type[BaseException], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(_: threading.Thread) -> None:
+        raise error
+
+    closed = threading.Event()
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", refuse)
+        with pytest.raises(error):
+            DiskThread(closed.set, DIRECTORY)
+    assert closed.is_set()
+
+
 @in_real_time
 async def test_closing_an_idle_disk_closes_its_store() -> None:
     store = SlowStore()

@@ -124,7 +124,11 @@ class DiskThread:
         self._sampled_tasks = 0
         self._sampled_seconds = 0.0
         self._watchdog = watchdog.Watchdog(data_dir)
-        _start_thread(self._run)
+        try:
+            _start_thread(self._run)
+        except BaseException:  # nobody else would release the store's lock
+            close()
+            raise
 
     def perform(self, work: Callable[[], object], done: WhenDone) -> None:
         """Run `work` after all earlier tasks, then call `done` in the event loop."""
