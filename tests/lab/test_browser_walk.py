@@ -43,6 +43,11 @@ READ_PAGE = """(html) => {
         cards: all(".card", (card) => {
             const facts = card.cloneNode(true); // a link does not say who has taken over a story
             facts.querySelectorAll("form, button, .wish[title]").forEach((it) => it.remove());
+            // The form also moves a leader's data from the footer to the heading.
+            const data = /^(leads with \\S+) \u00b7 [^\u00b7]* = [^\u00b7]*?( \u00b7|$)/;
+            for (const it of facts.querySelectorAll(":not(:has(*))")) {
+                it.textContent = it.textContent.replace(data, "$1$2");
+            }
             return facts.textContent.trim();
         }),
         marks: all("main .mark", (it) => it.dataset.node + it.dataset.step + it.classList),
