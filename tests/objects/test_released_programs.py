@@ -55,7 +55,7 @@ def corrections(program, old, new):
     yield "0.6.0", was_altered and (is_made_up or is_replaced) and is_refused(new, "Declare a type")
     # None is refused where it stands for both a stored value and its absence.
     is_ambiguous = re.search(
-        "has a key with the value None|first item .* is None", new["error"] or ""
+        "has a key with the value None|None could mean|first item .* is None", new["error"] or ""
     )
     yield NEXT_RELEASE, is_ambiguous is not None
 
