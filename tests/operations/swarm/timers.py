@@ -56,7 +56,7 @@ async def set_alarms(operator):
     for _ in range(5):
         settings += await _arm(operator)
         await operator.pause(0, 0, 0.03, 0.4)
-    is_slow = operator.switches & {"message_network", "slow_disks", "slow_code"}
+    is_slow = operator.switches & {"message_network", "slow_disks", "slow_code", "slow_rows"}
     is_calm = operator.chance(0.7) and not is_slow
     if not is_calm:
         await disturb(operator)
