@@ -150,6 +150,7 @@ def test_a_random_walk_finds_nothing_untrue(page: Page, start: str) -> None:
             tab.locator("body").press("End")
         print(move)
         check(tab)
-        assert move != "reload" or link_of(tab) == links[0]
+        if move == "reload":  # it shortens a link whose run equals the story
+            assert link_of(tab) in {links[0], Reader().do("link", links[0]).link}
         assert link_of(other) == links[1]
         assert errors == []

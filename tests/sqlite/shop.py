@@ -117,7 +117,7 @@ class Shop:
 async def open_shop(root, names="ABC", machine=Orders, joining="", broker=None, **settings):
     runs.clear()
     with log_loopback(root, names, joining) as loopback:
-        shop = Shop(loopback.with_cluster(timing=Timing(), **settings), broker)
+        shop = Shop(loopback.with_cluster(**{"timing": Timing()} | settings), broker)
         try:
             await shop.start(names, machine)
             yield shop

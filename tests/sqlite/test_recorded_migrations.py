@@ -12,6 +12,7 @@ import pytest
 from msgspec import msgpack
 
 from boundary.kit import stage_of
+from paxos import Timing
 from paxos._wire import rpc
 from paxos.log.events import Append
 from paxos.objects import with_objects
@@ -63,9 +64,9 @@ async def until_connected(shop):
 
 
 @asynccontextmanager
-async def deployed(root, *scripts):
+async def deployed(root, *scripts, **settings):
     """Yield a cluster that has run `TABLE`, and whose code has further scripts."""
-    async with open_shop(root, machine=tables(TABLE)) as shop:
+    async with open_shop(root, machine=tables(TABLE), **settings) as shop:
         await run(shop, "")
         await redeploy(shop, tables(TABLE, *scripts))
         yield shop
@@ -199,7 +200,8 @@ async def test_a_timeout_undoes_a_migration_that_never_ends(tmp_path, script):
 async def migrating(root, caplog):
     """Yield a cluster whose leader runs an endless migration, and the task that waits for it."""
     caplog.set_level(logging.INFO, "paxos.runtime")
-    async with deployed(root, ENDLESS) as shop:
+    # On a busy host, an election would undo the migration.
+    async with deployed(root, ENDLESS, timing=Timing(window=2)) as shop:
         activation = asyncio.create_task(activate(shop, 2))
         await until(lambda: "`paxos activate 2 --timeout 1`" in caplog.text)
         yield shop, activation

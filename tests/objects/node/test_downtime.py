@@ -8,6 +8,7 @@ from objects.local import in_virtual_time, on_local_nodes, until
 from objects.rentals import Rentals
 from paxos.objects._machine.machine import Objects
 from paxos.testing import AsyncLocalCluster, LocalCluster
+from support.seeds import seed_for
 
 HOUR = 3600
 DAY = 24 * HOUR
@@ -181,7 +182,8 @@ async def test_a_lease_ignores_downtime(downtime):
 @in_virtual_time
 async def test_one_wrong_clock_expires_nothing(wrong, error):
     """C is down at first, so nobody can tell which of the two clocks is wrong."""
-    async with AsyncLocalCluster() as cluster:
+    # All cases share a seed, and so a leader. In half of them, its clock is the wrong one.
+    async with AsyncLocalCluster(seed=seed_for("one wrong clock", 0)) as cluster:
         tokens = await with_tokens(cluster)
         await restart_after(cluster, 0, errors={wrong: error}, nodes="AB")
         await tokens.set("new", 3, ttl=600)
