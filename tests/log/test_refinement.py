@@ -176,7 +176,7 @@ def run_histories(count: int, steps: int) -> None:
 
 @pytest.mark.no_cover
 def test_each_slot_refines_single_decree_paxos_in_any_event_order() -> None:
-    run_histories(8, 20)
+    run_histories(24, 20)
 
 
 @pytest.mark.long
