@@ -187,10 +187,11 @@ async def test_a_call_that_needs_a_migration_names_the_remedy(tmp_path, sql):
 @pytest.mark.parametrize("script", [ENDLESS, f"create table u as {COUNTING} where i < 0"])
 @in_real_time
 async def test_a_timeout_undoes_a_migration_that_never_ends(tmp_path, script):
-    async with deployed(tmp_path, script) as shop:
+    # The migration outlasts the election timeout, which a stall of a busy host does not.
+    async with deployed(tmp_path, script, timing=Timing(window=1)) as shop:
         leader = leader_of(shop)
         with pytest.raises(RefusedError, match="within the timeout, and was undone"):
-            await activate(shop, 2, timeout=0.5)
+            await activate(shop, 2, timeout=1.5)
         await run(shop, "insert into t values (3)")
         assert await rows(shop) == "[(1,), (3,)]"
         assert leader_of(shop) == leader
