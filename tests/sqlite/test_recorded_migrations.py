@@ -189,6 +189,7 @@ async def test_a_call_that_needs_a_migration_names_the_remedy(tmp_path, sql):
 async def test_a_timeout_undoes_a_migration_that_never_ends(tmp_path, script):
     # The migration outlasts the election timeout, which a stall of a busy host does not.
     async with deployed(tmp_path, script, timing=Timing(window=1)) as shop:
+        await run(shop, "")  # the first leader after a restart may still have a rival
         leader = leader_of(shop)
         with pytest.raises(RefusedError, match="within the timeout, and was undone"):
             await activate(shop, 2, timeout=1.5)
