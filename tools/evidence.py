@@ -139,8 +139,8 @@ SIMULATIONS_OF_RECORDS = tuple(f"{command} --plan once" for command in SIMULATIO
 SEQUENCE_SEEDS = 500
 SEQUENCE_SLICE = 125
 SEQUENCE_KINDS = {
-    "sequences {} {}": FIRST_SEED + 210_000,
-    "sequences {} {} --message-network": FIRST_SEED + 210_000,
+    "sequences {} {}": FIRST_SEED + 211_000,
+    "sequences {} {} --message-network": FIRST_SEED + 211_000,
     "mistakes {} {}": FIRST_SEED + 300_000,
 }
 """The first seed of each command in tests/operations.

@@ -540,7 +540,7 @@ class Operator:
             if self.rng.random() < 0.5:
                 node.path = self._without_files(lost.path)
             self.start(node, self.settings())
-            await self.expect_refusal(node, remedy="replace the node|paxos init --node")
+            await self.expect_refusal(node, remedy="replace the node|has run before, replace it")
         elif self.rng.random() < 0.3:
             await self._initialize_again(lost)
         await self.leave(lost)
