@@ -44,7 +44,7 @@ from paxos.sqlite._sql import (
     reads_history,
     special_verb,
 )
-from paxos.state_machine._evaluation.evaluator import MAX_CHANGE_BYTES
+from paxos.state_machine._evaluation.limits import MAX_CHANGE_BYTES
 
 _SAVEPOINT_VERBS: Final = frozenset({"release", "rollback", "savepoint"})
 

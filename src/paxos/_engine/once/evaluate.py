@@ -14,6 +14,11 @@ from paxos.state_machine._calls.sessions import Verdict
 from paxos.state_machine._disk.rows import Rows
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._evaluation.evaluator import Context, Evaluation, Evaluator
+from paxos.state_machine._evaluation.limits import (
+    free_frames,
+    free_if_out_of_memory,
+    size_of_effect,
+)
 from paxos.state_machine._once.host import Surroundings
 from paxos.state_machine._once.records import (
     PART_BYTES,
@@ -33,6 +38,11 @@ from paxos.state_machine._typed.effects import EPOCH, CancelTimer, Effect, PutJo
 
 MAX_JOB_BYTES: Final = PART_BYTES // 2
 """A job ends once its steps are this large, so that most records fit into one part."""
+
+OUT_OF_MEMORY: Final = (
+    "the command has used up the leader's memory, and was undone: look for an endless loop, or do "
+    "less work in one command"
+)
 
 _ANSWERED: Final = Verdict.ANSWERED
 
@@ -150,14 +160,16 @@ class Evaluate(CodeJob):
         result = evaluation.result
         error = evaluation.error
         growth = evaluation.growth
-        if error is not None and not _may_record(task, error):
-            return Run(None, error)
+        if error is not None:
+            _release_memory(error)
+            if not _may_record(task, error):
+                return Run(None, error)
         if len(result) > MAX_VALUE_BYTES:
             return failed_run(task, _too_large(result))
         effects: tuple[StoredEffect, ...] = ()
         if evaluation.effects:
             effects = tuple(map(self._stored, evaluation.effects))
-            effect_bytes = sum(map(_size_of, evaluation.effects))
+            effect_bytes = sum(map(size_of_effect, evaluation.effects))
             growth += effect_bytes
             self._bytes += effect_bytes
         is_too_much = self.conditions.is_full and growth > 0 and evaluation.adds_data is not False
@@ -205,11 +217,9 @@ def _too_large(result: bytes) -> MisuseError:
     )
 
 
-def _size_of(effect: Effect) -> int:
-    match effect:
-        case SetTimer():
-            return len(effect.key) + len(effect.payload)
-        case PutJob():
-            return len(effect.job)
-        case CancelTimer():
-            return 0
+def _release_memory(error: BaseException) -> None:
+    """A traceback would keep all that an endless command has built, until a garbage collection."""
+    if not free_if_out_of_memory(error) and not isinstance(error, Exception):
+        free_frames(error)
+    if type(error) is MemoryError and not error.args:
+        error.args = (OUT_OF_MEMORY,)

@@ -7,10 +7,14 @@ from typing import override
 from msgspec.structs import replace
 
 from paxos._engine.once.evaluate import Conditions, Evaluate, Run, Task
-from paxos.errors import MisuseError
 from paxos.state_machine._calls.sessions import Verdict
 from paxos.state_machine._disk.rows import RowsFork, Written
-from paxos.state_machine._evaluation.evaluator import Context, Evaluation, Evaluator, check_size
+from paxos.state_machine._evaluation.evaluator import Context, Evaluation, Evaluator
+from paxos.state_machine._evaluation.limits import (
+    MAX_CHANGE_BYTES,
+    size_of_effect,
+    too_many_changes,
+)
 from paxos.state_machine._once.records import Migration, RecordStep
 from paxos.state_machine._tree.tree import Tree
 
@@ -85,10 +89,9 @@ class EvaluateOnRows(Evaluate):
         (evaluation,) = evaluations
         if written.error is not None or evaluation.is_undone:
             return Evaluation(error=written.error or evaluation.error)
-        try:
-            check_size(written.statements, evaluation.effects)
-        except MisuseError as error:
-            return Evaluation(error=error)
+        effect_bytes = sum(map(size_of_effect, evaluation.effects))
+        if len(written.statements) + effect_bytes > MAX_CHANGE_BYTES:
+            return Evaluation(error=too_many_changes())
         self._written = written
         self._kept_error = evaluation.error
         growth = len(written.statements)

@@ -1,5 +1,6 @@
 """Finds what a command has changed, by encoding the values that it has touched."""
 
+from functools import lru_cache
 from typing import Any, Final
 
 from msgspec import UNSET
@@ -7,8 +8,14 @@ from msgspec import UNSET
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.codecs import INVALID
 from paxos.state_machine._evaluation.containers import SetShape
+from paxos.state_machine._evaluation.limits import (
+    CONTAINERS,
+    MAX_CHANGE_BYTES,
+    holds_more_than,
+    too_many_changes,
+)
 from paxos.state_machine._evaluation.records import ORIGINS, RecordShape, entries_in
-from paxos.state_machine._evaluation.shapes import Shape
+from paxos.state_machine._evaluation.shapes import Anything, Shape, encode
 from paxos.state_machine._evaluation.views import BaseView
 from paxos.state_machine._tree.changes import DELETE, SET, SPLICE, Change, differences
 from paxos.state_machine._tree.nodes import Node, Path, join, size_of, split
@@ -16,17 +23,23 @@ from paxos.state_machine._tree.nodes import Node, Path, join, size_of, split
 _MAX_SHRINKAGE: Final = 2
 """Decoding and encoding never makes a value this many times smaller."""
 
+_MAX_OVERESTIMATE: Final = 2
+"""A record can hold more than is stored of it, such as defaults and cached properties."""
+
 
 class Changes:
-    """The changes of one command."""
+    """The changes of one command. Adding one raises `MisuseError` once they are too large."""
 
-    __slots__ = ("found", "growth", "leaf_bytes")
+    __slots__ = ("found", "growth", "leaf_bytes", "size")
 
     def __init__(self, leaf_bytes: int) -> None:
         self.leaf_bytes = leaf_bytes
         self.found: list[Change] = []
         self.growth = 0
         """The net number of bytes that they add."""
+
+        self.size = 0
+        """A lower bound of their encoded size."""
 
     def write(self, shape: Shape, old: Any, value: Any, path: Path) -> None:
         """Make the node at a path hold a value. `old` is that node, or None."""
@@ -37,23 +50,34 @@ class Changes:
             if self._update_record(shape, old, value, path):
                 return
         data = encoded(shape, value, old)
-        if old is None:
-            self.growth += len(data) + _key_size(path)
-        elif data is old:
+        if data is old:
             return
+        size = len(data)
+        if old is None:
+            self.growth += size + _key_size(path)
         else:
-            self.growth += len(data) - (len(old) if type(old) is bytes else size_of(old))
-        if len(data) <= self.leaf_bytes:
-            self.found.append((SET, path, data))
-        else:
+            self.growth += size - (len(old) if type(old) is bytes else size_of(old))
+        if size > self.leaf_bytes:
             self._write_large(shape, old, data, path)
+            return
+        self.found.append((SET, path, data))
+        self.size += size  # as in `_count`, without the cost of a call
+        if self.size > MAX_CHANGE_BYTES:
+            raise too_many_changes()
+
+    def _count(self, size: int) -> None:
+        self.size += size
+        if self.size > MAX_CHANGE_BYTES:
+            raise too_many_changes()
 
     def _write_large(self, shape: Shape, old: Node | None, data: bytes, path: Path) -> None:
         node = split(data, self.leaf_bytes, len(path))
         if isinstance(old, dict) and isinstance(node, dict) and isinstance(shape, SetShape):
             kept = {key: child for key, child in old.items() if key in node}
             node = kept | node  # a set may have any order
-        self.found += differences(old, node, path)
+        found = list(differences(old, node, path))
+        self._count(len(encode(found)))
+        self.found += found
 
     def _update_record(self, shape: Shape, old: Node, value: Any, path: Path) -> bool:
         """Write a large record field by field. Return False if that is not possible."""
@@ -84,6 +108,7 @@ class Changes:
         nodes: list[Node] = []
         for value in new:
             data = encoded(shape, value)
+            self._count(len(data))
             self.growth += len(data)
             nodes.append(split(data, self.leaf_bytes, len(path) + 1))
         if part:
@@ -94,19 +119,41 @@ class Changes:
 def encoded(shape: Shape, value: Any, old: Any = None) -> Any:
     """Return the bytes of a value, or `old` itself if that node already holds it.
 
-    Raises `MisuseError` if the value does not fit.
+    Raises `MisuseError` if the value does not fit, or is far too large.
     """
     try:
+        if type(value) is shape.verbatim and shape.is_canonical:
+            data = shape.encode(value)
+            return old if data == old else data
+        if kinds := _kinds_to_measure(shape):
+            _check_growth(value, old, kinds)
         data = shape.encode(value)
-        if (type(value) is not shape.verbatim or not shape.is_canonical) and data != old:
-            if old is not None and not shape.is_canonical and _means(shape, old, data):
-                return old
-            data = shape.checked(data)
+        if data == old or (old is not None and not shape.is_canonical and _means(shape, old, data)):
+            return old
+        data = shape.checked(data)
     except MisuseError:
         raise
     except INVALID as error:
         raise shape.misfit(value, error) from error
     return old if data == old else data
+
+
+@lru_cache(maxsize=1024)
+def _kinds_to_measure(shape: Shape) -> frozenset[type]:
+    """Return the classes with parts in a value of this shape, unless it can have only a few."""
+    shapes = shape.reachable()
+    if not any(each.kind in CONTAINERS or isinstance(each, Anything) for each in shapes):
+        return frozenset()
+    return CONTAINERS.union(each.kind for each in shapes if each.parts)
+
+
+def _check_growth(value: Any, old: Node | None, kinds: frozenset[type]) -> None:
+    """Refuse a value before it is encoded: `[text] * n` is small, but has a copy for each item."""
+    if not holds_more_than(_MAX_OVERESTIMATE * MAX_CHANGE_BYTES, value, kinds):
+        return
+    allowed = MAX_CHANGE_BYTES + (0 if old is None else size_of(old))
+    if holds_more_than(_MAX_OVERESTIMATE * allowed, value, kinds):
+        raise too_many_changes()
 
 
 def _key_size(path: Path) -> int:

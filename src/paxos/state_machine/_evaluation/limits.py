@@ -1,0 +1,94 @@
+"""Keeps one call from using up the memory of its node."""
+
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Set as AbstractSet
+from gc import get_referents
+from itertools import compress
+from types import FrameType
+from typing import Any, Final
+
+from paxos.errors import MisuseError
+from paxos.state_machine._typed.effects import CancelTimer, Effect, PutJob, SetTimer
+
+MAX_CHANGE_BYTES: Final = 32 << 20
+"""The size limit for the changes, SQL, timers and jobs of one command."""
+
+EFFECT_BYTES: Final = 64
+"""What each timer or job counts besides its data, because even an empty one takes memory."""
+
+CONTAINERS: Final = frozenset[type](
+    {Counter, OrderedDict, defaultdict, deque, dict, frozenset, list, set, tuple}
+)
+
+_SIZED: Final = CONTAINERS | {bytearray, bytes, str}
+
+
+def too_many_changes() -> MisuseError:
+    """Return the error of a command that has exceeded `MAX_CHANGE_BYTES`."""
+    return MisuseError(
+        f"this command changes too much: the limit is {MAX_CHANGE_BYTES >> 20} MiB, with its "
+        "timers, jobs and SQL. Divide the work among several commands"
+    )
+
+
+def size_of_effect(effect: Effect) -> int:
+    """Return how much a timer or a job counts toward `MAX_CHANGE_BYTES`."""
+    match effect:
+        case SetTimer():
+            return EFFECT_BYTES + len(effect.key) + len(effect.payload)
+        case PutJob():
+            return EFFECT_BYTES + len(effect.job)
+        case CancelTimer():
+            return EFFECT_BYTES + len(effect.key)
+
+
+def holds_more_than(limit: int, value: object, kinds: AbstractSet[type]) -> bool:
+    """Whether a value has more items, characters and bytes than this, in objects of these kinds.
+
+    An object counts once for each reference, as in an encoding. The loops over items run in C.
+    """
+    size = 0
+    level: list[Any] = [value]
+    while level:
+        types = list(map(type, level))
+        size += sum(map(len, compress(level, map(_SIZED.__contains__, types))))
+        if size > limit:
+            return True
+        level = get_referents(*compress(level, map(kinds.__contains__, types)))
+    return False
+
+
+def free_if_out_of_memory(error: BaseException) -> bool:
+    """Return whether a `MemoryError` has led to this error. If so, free what its frames hold.
+
+    Call this before anything else, because nearly everything needs memory.
+    """
+    cause: BaseException | None = error
+    while cause is not None and not isinstance(cause, MemoryError):
+        cause = cause.__context__
+    if cause is None:
+        return False
+    free_frames(error)
+    return True
+
+
+def free_frames(error: BaseException) -> None:
+    """Clear the variables of the functions that an error has ended. Its traceback stays."""
+    cause: BaseException | None = error
+    while cause is not None:
+        step = cause.__traceback__
+        while step is not None:
+            _clear_with_callers(step.tb_frame)
+            step = step.tb_next
+        cause = cause.__context__
+
+
+def _clear_with_callers(frame: FrameType | None) -> None:
+    """Without memory, Python leaves frames out of a traceback."""
+    try:
+        while frame is not None:
+            caller = frame.f_back
+            frame.clear()
+            frame = caller
+    except RuntimeError, MemoryError:  # that frame is still running
+        return
