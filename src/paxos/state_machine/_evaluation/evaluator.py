@@ -1,6 +1,6 @@
 """Runs the commands and queries of a class on a tree, without changing the tree."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from sys import getrefcount
@@ -16,6 +16,11 @@ from paxos.state_machine._evaluation.handled_errors import watch_type_errors
 from paxos.state_machine._evaluation.instances import READ_CONSTANTS
 from paxos.state_machine._evaluation.kept import FirstSeen, QuerySample, check_unchanged
 from paxos.state_machine._evaluation.layout import Layout
+from paxos.state_machine._evaluation.limits import (
+    MAX_CHANGE_BYTES,
+    free_if_out_of_memory,
+    too_many_changes,
+)
 from paxos.state_machine._evaluation.records import ORIGINS, check_unknown_fields
 from paxos.state_machine._evaluation.refusals import remove_views, suspects
 from paxos.state_machine._evaluation.schema import SCHEMA, SchemaError
@@ -28,10 +33,7 @@ from paxos.state_machine._typed.constants import check_constants
 from paxos.state_machine._typed.effects import Effect
 from paxos.state_machine._typed.running import RUNNING
 
-__all__ = ["MAX_CHANGE_BYTES", "Context", "Evaluation", "Evaluator", "SchemaError", "check_size"]
-
-MAX_CHANGE_BYTES: Final = 32 << 20
-"""The size limit for the encoded changes, timers and jobs of one command."""
+__all__ = ["Context", "Evaluation", "Evaluator", "SchemaError"]
 
 PLAN_CALLS: Final = 100
 """For how many calls a method gets real containers, once it has needed them."""
@@ -211,6 +213,8 @@ class Evaluator:
                 else:
                     result = self._commit(task, call, machine, additions, seen)
             except (Exception, NeedsViews) as error:
+                if free_if_out_of_memory(error):
+                    raise
                 call.refused = call.refused or suspects(error, call)
                 if seen is not None:
                     self._keep_discarded(call, state)
@@ -272,8 +276,8 @@ class Evaluator:
         for (shape, path), value in touched:
             changes.write(shape, call.root[path[0]], value, path)
         data = encode(changes.found) if changes.found else b""
-        if call.effects or len(data) > MAX_CHANGE_BYTES:
-            check_size(data, call.effects)
+        if len(data) + call.effect_bytes > MAX_CHANGE_BYTES:
+            raise too_many_changes()
         effects = tuple(call.effects)
         adds_data = task.traits.adds_data
         return Evaluation(data, result, error, effects, changes.growth, adds_data, is_undone=False)
@@ -312,14 +316,3 @@ def _references_of_a_local() -> int:
 
 
 _UNUSED: Final = _references_of_a_local()
-
-
-def check_size(changes: bytes, effects: Iterable[Effect]) -> None:
-    """Raise `MisuseError` if a command has changed too much."""
-    parts = [part for effect in effects for part in effect if isinstance(part, bytes)]
-    size = len(changes) + sum(map(len, parts))
-    if size > MAX_CHANGE_BYTES:
-        raise MisuseError(
-            f"this command changes {size / (1 << 20):.1f} MiB, but the limit is "
-            f"{MAX_CHANGE_BYTES >> 20} MiB: divide the work among several commands"
-        )

@@ -14,6 +14,11 @@ from paxos.state_machine._disk.rows import Rows
 from paxos.state_machine._evaluation.cache import MIN_RUN, ScanCache
 from paxos.state_machine._evaluation.containers import ListShape
 from paxos.state_machine._evaluation.layout import Layout
+from paxos.state_machine._evaluation.limits import (
+    MAX_CHANGE_BYTES,
+    size_of_effect,
+    too_many_changes,
+)
 from paxos.state_machine._evaluation.list_views import LIST_VIEWS
 from paxos.state_machine._evaluation.map_views import MAP_VIEWS
 from paxos.state_machine._evaluation.records import RecordShape
@@ -80,6 +85,7 @@ class Execution:
         "_cache",
         "_context",
         "_plan",
+        "effect_bytes",
         "effects",
         "layout",
         "needs_views",
@@ -104,6 +110,9 @@ class Execution:
         self.layout = layout
         self.reads = reads
         self.effects: list[Effect] = []
+        self.effect_bytes = 0
+        """Includes those that were refused, so that catching that error does not hide it."""
+
         self.undo: Undo | None = None
         self.views: Any = []
         self.refused: set[Shape] = set()
@@ -216,6 +225,7 @@ class Execution:
             self.needs_views = True  # in case the user's code catches this
             raise NeedsViews
         effects = len(self.effects)
+        effect_bytes = self.effect_bytes
         rows = self._context.rows
         in_database = rows.savepoint() if rows is not None and self.is_command else nullcontext()
         try:
@@ -223,6 +233,7 @@ class Execution:
                 return method.function(machine, *args, **kwargs)
         except Exception:
             del self.effects[effects:]
+            self.effect_bytes = effect_bytes
             raise
 
     def now(self) -> datetime:
@@ -234,6 +245,9 @@ class Execution:
     def record(self, effect: Effect) -> None:
         """Make a timer or a job part of the command."""
         self._context.check_effect(effect)
+        self.effect_bytes += size_of_effect(effect)
+        if self.effect_bytes > MAX_CHANGE_BYTES:
+            raise too_many_changes()
         self.effects.append(effect)
 
     def plain(self, value: Any) -> Any:
