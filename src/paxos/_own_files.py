@@ -11,6 +11,9 @@ from paxos.errors import MisuseError
 LIBRARY = str(Path(__file__).parent)
 PROOF = str(Path(LIBRARY, "proof"))
 
+_SEARCH_PATH = str(Path(LIBRARY, "_search_path"))
+"""Has the package `own_code`, and nothing else."""
+
 _HIDDEN = ("<frozen", PROOF, __file__)
 """The files that only load or drive the user's code."""
 
@@ -24,6 +27,8 @@ def imported(file: Path) -> ModuleType:
     if spec is None or spec.loader is None:
         raise MisuseError(f"{file} is not a Python file")
     module = sys.modules[name] = module_from_spec(spec)
+    if _SEARCH_PATH not in sys.path:
+        sys.path.append(_SEARCH_PATH)
     sys.path.append(str(file.resolve().parent))
     try:
         spec.loader.exec_module(module)
