@@ -1,7 +1,6 @@
 """Loads a student's class, and guards against accidents in its code. This is not a sandbox."""
 
 import ast
-import ctypes
 import logging
 import random
 import re
@@ -18,6 +17,7 @@ from pathlib import Path
 from traceback import extract_tb
 from types import FrameType, FunctionType, ModuleType
 
+from paxos._async_exceptions import raise_in_thread
 from paxos._own_files import imported
 from paxos.errors import MisuseError
 from paxos.workbench._capture import output_to
@@ -181,7 +181,6 @@ class Submission:
 
     def _watch(self, thread_id: int, done: threading.Event) -> None:
         # A signal would reach only the main thread, and the lab runs handlers in other threads.
-        raise_in_thread = ctypes.pythonapi.PyThreadState_SetAsyncExc
         calls = self.calls
         since = time.process_time()
         while not done.wait(MAX_HANDLER_SECONDS / 10):
@@ -190,7 +189,7 @@ class Submission:
                 since = time.process_time()
             elif time.process_time() - since > MAX_HANDLER_SECONDS:
                 self._interrupted_call = calls
-                raise_in_thread(ctypes.c_ulong(thread_id), ctypes.py_object(_Interrupt))
+                raise_in_thread(thread_id, _Interrupt)
                 since = time.process_time()
 
     @contextmanager

@@ -10,6 +10,7 @@ from contextlib import suppress
 from types import CodeType, FrameType
 from typing import Final
 
+from paxos._async_exceptions import raise_in_thread
 from paxos.runtime._process.native_threads import unpatched
 
 TOOL: Final = 4
@@ -39,10 +40,7 @@ def abandon_thread(ident: int) -> None:
 
     The thread must call `forget_thread` before it ends.
     """
-    import ctypes  # noqa: PLC0415 - some builds of Python lack it
-
-    raise_in = ctypes.pythonapi.PyThreadState_SetAsyncExc
-    raise_in(ctypes.c_ulong(ident), ctypes.py_object(Abandoned))
+    raise_in_thread(ident, Abandoned)
 
 
 def forget_thread() -> None:

@@ -1,13 +1,11 @@
 """Interrupts a query that is running on another thread."""
 
-import sys
-from itertools import compress
-from operator import call, is_, itemgetter
 from pathlib import Path
 from types import FrameType
 from typing import Final
 
 import paxos
+from paxos._async_exceptions import current_frames, raise_in_thread
 
 _PACKAGE: Final = Path(paxos.__file__).parent
 
@@ -35,8 +33,6 @@ _READERS: Final = frozenset(
 )
 """The containers' functions in which a scan spends nearly all its time. They may end anywhere."""
 
-current_frames: Final = sys._current_frames  # pyright: ignore[reportPrivateUsage] - Python documents it
-
 
 class QueryTimeout(BaseException):
     """Ends a query. Like `KeyboardInterrupt`, it passes through `except Exception`."""
@@ -50,17 +46,9 @@ def interrupt_query(thread: int) -> None:
 
     The rest of the library is never interrupted: it may be halfway through a change or an undo.
     """
-    import ctypes  # noqa: PLC0415 - some builds of Python lack it
-
     frame = current_frames()[thread]
-    if not _is_in_query(frame):
-        return
-    # The thread may have moved on. These iterators are lazy, and run in C under the GIL, so it
-    # cannot do so between the second look and the interrupt.
-    latest_frames = map(itemgetter(thread), map(call, [current_frames]))
-    threads = compress([ctypes.c_ulong(thread)], map(is_, latest_frames, [frame]))
-    raise_in = ctypes.pythonapi.PyThreadState_SetAsyncExc
-    list(map(raise_in, threads, [ctypes.py_object(QueryTimeout)]))
+    if _is_in_query(frame):
+        raise_in_thread(thread, QueryTimeout, if_in=frame)
 
 
 def _is_in_query(innermost: FrameType) -> bool:

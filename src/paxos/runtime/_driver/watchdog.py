@@ -12,7 +12,7 @@ from pathlib import Path
 from time import monotonic
 
 import paxos
-from paxos.runtime._driver.interrupts import current_frames
+from paxos._async_exceptions import current_frames
 
 CHECK_INTERVAL = 5.0
 """The most seconds between checks, which run on another thread."""
