@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, TypeAlias
 from paxos._engine.events import Abandon, CodeJob
 from paxos._forks import call_in_children
 from paxos.runtime._driver.abandoning import Abandoned, abandon_thread, forget_thread
+from paxos.runtime._driver.debuggers import is_in_debugger
 from paxos.runtime._process.native_threads import is_patched, stop_hub, unpatched
 from paxos.state_machine._errors import MachineError
 
@@ -32,6 +33,9 @@ SHORT_SWITCH_INTERVAL: Final = 0.0002
 """After each system call, the event loop waits this many seconds for a computing job's GIL.
 Python's default is 25 times as long."""
 
+DEBUGGER_INTERVAL: Final = 0.05
+"""Seconds between two looks for a debugger, while an event loop has `patience`."""
+
 WhenDone: TypeAlias = Callable[[CodeJob, BaseException | None], object]
 
 
@@ -43,6 +47,9 @@ class Pacing(NamedTuple):
 
     turn: float = 0.02
     """When a job should end early, so that its first results do not wait for the rest."""
+
+    patience: float = 0.0
+    """How much longer the event loop blocks. The time at a breakpoint does not count."""
 
 
 class _SwitchInterval:
@@ -166,14 +173,24 @@ class _Worker:
         self._job = job
         self._has_work.release()
 
-    def wait(self, seconds: float, wake: Callable[[], object]) -> bool:
+    def wait(self, pacing: Pacing, wake: Callable[[], object]) -> bool:
         """Return whether the job has ended in time. If not, this thread calls `wake` later."""
-        if self._ended.acquire(timeout=seconds):
+        if self._ended.acquire(timeout=pacing.wait) or self._wait_patiently(pacing.patience):
             return True
         with self._handoff:
             has_ended = self._ended.acquire(blocking=False)
             self._wake = None if has_ended else wake
         return has_ended
+
+    def _wait_patiently(self, seconds: float) -> bool:
+        """Count the waits instead of reading a clock, as a debugger may stop this thread too."""
+        while seconds > 0:
+            if self._ended.acquire(timeout=min(seconds, DEBUGGER_INTERVAL)):
+                return True
+            ident = self._ident
+            if ident is None or not is_in_debugger(ident):
+                seconds -= DEBUGGER_INTERVAL
+        return False
 
     def close(self) -> None:
         self._is_closed = True
@@ -219,7 +236,7 @@ class CodeThread:
             self._loop.call_soon_threadsafe(self._end_slow_job, worker, job)
 
         worker.begin(job)
-        if worker.wait(self._pacing.wait, wake):
+        if worker.wait(self._pacing, wake):
             self._done(job, worker.error)
         else:
             self._slow_job = job
