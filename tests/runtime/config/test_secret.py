@@ -23,6 +23,8 @@ from runtime.event_loop import on_real_sockets
 from support.ledger import Ledger
 
 OLD, NEW = "old-" * 8, "new-" * 8
+OURS, OURS_TOO = "paxos_secret_" + "a" * 43, "paxos_secret_" + "b" * 43
+COMMENT = "# This file is managed centrally. Do not edit it."
 
 
 def with_secrets(log, *secrets):
@@ -78,15 +80,57 @@ def test_a_file_as_editors_save_it_has_the_same_secret(tmp_path, text):
 
 
 @pytest.mark.parametrize(
+    "comment", [COMMENT, f"  #{COMMENT}", f"#\t{NEW}", f"# {OURS}", "#", "#" * 40, "#" + "-" * 40]
+)
+def test_a_comment_is_no_secret(tmp_path, comment):
+    (tmp_path / "secret").write_text(f"{comment}\n{OLD}\n{comment}")
+    assert read_secrets(tmp_path / "secret") == (OLD,)
+
+
+@pytest.mark.parametrize(
+    "secret", [f"#{OLD}", f"{OLD} # {NEW}", f"/{OLD}", f"~{OLD}", f'"{OURS}"', f"a-{OURS}", OLD * 9]
+)
+def test_an_unusual_secret_is_taken_whole(secret, monkeypatch):
+    monkeypatch.setenv("PAXOS_SECRET", secret)
+    assert read_secrets(None) == (secret,)
+
+
+@pytest.mark.parametrize("first", [OLD, OURS])
+@pytest.mark.parametrize("separator", ["", " ", "\t ", "\n"])
+def test_a_generated_secret_can_follow_another(first, separator, monkeypatch):
+    monkeypatch.setenv("PAXOS_SECRET", first + separator + OURS_TOO)
+    assert read_secrets(None) == (first, OURS_TOO)
+
+
+@pytest.mark.parametrize("path", ["{home}/{name}", "~/{name}", "{name}", "{home}", "."])
+def test_the_path_of_a_file_is_no_secret(tmp_path, path, monkeypatch):
+    (tmp_path / OLD).write_text(NEW)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("PAXOS_SECRET", path.format(home=tmp_path, name=OLD))
+    with pytest.raises(MisuseError, match="holds the path of a file") as refusal:
+        read_secrets(None)
+    assert OLD not in str(refusal.value)
+
+
+def test_a_variable_with_only_a_comment_does_not_count_as_unset(monkeypatch):
+    monkeypatch.setenv("PAXOS_SECRET", COMMENT)
+    with pytest.raises(MisuseError, match="only comments"):
+        read_secrets(None)
+
+
+@pytest.mark.parametrize(
     ("content", "cause"),
     [
         (b"", "is empty"),
         (OLD[1:].encode(), "fewer than 32 characters"),
-        (f"{OLD}\n{NEW}\n{OLD}x".encode(), "has 3 lines"),
+        (f"{OLD}\n{NEW}\n{OLD}x".encode(), "has 3 secrets"),
+        (f"{OLD}{OURS}{OURS_TOO}".encode(), "has 3 secrets"),
+        (f"{OLD}{OURS[:20]}".encode(), "fewer than 32 characters"),
         (OLD.encode("utf-16"), "not UTF-8"),
         (OLD.encode() * 200, "more than 4096 bytes"),
     ],
-    ids=range(5),
+    ids=range(7),
 )
 def test_a_bad_file_is_refused_without_a_quote(tmp_path, content, cause):
     (tmp_path / "secret").write_bytes(content)

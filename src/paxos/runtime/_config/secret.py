@@ -1,12 +1,14 @@
 """A cluster's shared secret: where it comes from, and the TLS contexts that it stands for."""
 
 import os
+import re
 import ssl
 from collections.abc import Callable
 from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
+from paxos._redaction import SECRET_PREFIX
 from paxos.errors import MisuseError
 from paxos.runtime._config.tls import CLIENT, NOT_TLS, TLS
 
@@ -15,6 +17,9 @@ SECRET_VARIABLE: Final = "PAXOS_SECRET"  # noqa: S105 - only a name
 MIN_LENGTH: Final = 32
 MAX_SECRETS: Final = 2
 MAX_FILE_BYTES: Final = 4096
+
+_COMMENT: Final = re.compile(r"#+\s|#[\W_]*$")
+"""A comment, or a ruler such as `#-----`. A random secret may begin with `#` too."""
 
 WHERE_TO_PUT_IT: Final = (
     f"name its file as secret_file in cluster.toml or in the URL, or set ${SECRET_VARIABLE}"
@@ -73,18 +78,44 @@ def _read(file: Path, source: str) -> str:
 
 
 def _parse(text: str, source: str) -> tuple[str, ...]:
-    lines = [line.strip() for line in text.splitlines()]
-    secrets = tuple(dict.fromkeys(line for line in lines if line))
+    found: list[str] = []
+    for line in map(str.strip, text.splitlines()):
+        if line and not _COMMENT.match(line):
+            found += _split(line)
+    secrets = tuple(dict.fromkeys(found))
+    if text.strip() and not secrets:
+        raise MisuseError(f"{source} has only comments: copy the cluster's secret into it")
     if len(secrets) > MAX_SECRETS:
         raise MisuseError(
-            f"{source} has {len(secrets)} lines: write one secret, or two during a rotation"
+            f"{source} has {len(secrets)} secrets: write one, or two during a rotation. A comment "
+            'must begin with "# "'
         )
-    if any(len(secret) < MIN_LENGTH for secret in secrets):
+    for secret in secrets:
+        _check(secret, source)
+    return secrets
+
+
+def _split(line: str) -> list[str]:
+    """Separate the secrets that were joined by a space, or by a missing final newline."""
+    secrets: list[str] = []
+    # What is too short to be a secret, such as a quote, is a part of the one that follows it.
+    while (start := line.find(SECRET_PREFIX, MIN_LENGTH)) != -1:
+        secrets.append(line[:start].rstrip())
+        line = line[start:]
+    return [*secrets, line]
+
+
+def _check(secret: str, source: str) -> None:
+    if os.path.exists(os.path.expanduser(secret)):  # noqa: PTH110, PTH111 - `Path` may raise
+        raise MisuseError(
+            f"{source} holds the path of a file, which anyone could guess: put the secret itself "
+            "there, or name that file as secret_file in cluster.toml"
+        )
+    if len(secret) < MIN_LENGTH:
         raise MisuseError(
             f"the secret in {source} has fewer than {MIN_LENGTH} characters: make one with "
             "`paxos secret FILE`"
         )
-    return secrets
 
 
 def node_tls(secrets: tuple[str, ...], node_id: str) -> TLS:
