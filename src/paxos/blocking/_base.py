@@ -17,7 +17,7 @@ from paxos.blocking._watches import Watch
 from paxos.errors import MisuseError
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.cluster import Maker, ObjectCluster
-from paxos.objects._client.fences import context_with_fences
+from paxos.objects._client.fences import context_with_fences, unfenced
 from paxos.objects._client.names import Named
 from paxos.objects._leases.handles import OnLost
 from paxos.objects._leases.lock_handle import HeldLock
@@ -119,7 +119,7 @@ class Blocking(Generic[A]):
         check_on_lost(on_lost)
         if on_lost is None:
             return None
-        return partial(self._portal.spawn, on_lost)
+        return partial(self._portal.spawn, unfenced()(on_lost))
 
     def _call(self, function: Callable[[], T]) -> T:
         """Run a function that is not thread-safe on the event loop's thread."""

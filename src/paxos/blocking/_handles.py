@@ -13,10 +13,12 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
+from inspect import currentframe
 from typing import Any, Generic, Never, TypeAlias, TypeVar
 
 from paxos.blocking._loop_thread import ClosedError
 from paxos.blocking._portal import Portal
+from paxos.objects._client.fences import Scope
 from paxos.objects._client.signals import CALLERS_ERROR
 from paxos.objects._leases import handles
 from paxos.objects._leases.holds import CALLING_THREAD
@@ -66,6 +68,7 @@ class AcquiredLock(HeldLock):
 
     _inner: handles.AcquiredLock = field(kw_only=True, repr=False, compare=False)
     _settler: _Settler = field(kw_only=True, repr=False, compare=False)
+    _scope: Scope = field(kw_only=True, repr=False, compare=False)
 
     @property
     def is_lost(self) -> bool:
@@ -96,6 +99,9 @@ class AcquiredLock(HeldLock):
         except LockLostError:
             settler.is_done = True
             raise
+        finally:
+            if self._scope.is_left:  # an interrupt may have come before the release
+                self._scope.leave()
         settler.is_done = True
         # If the cluster was closed first, the release did not run, and could not report a loss.
         if not has_run and self.is_lost:
@@ -189,8 +195,11 @@ def wait_for_lock(portal: Portal, request: Request[handles.AcquiredLock]) -> Acq
     """Run an asynchronous `acquire`, and wrap its lock."""
 
     def wrap(inner: handles.AcquiredLock) -> AcquiredLock:
-        settler = _Settler(portal)
-        return AcquiredLock(inner.lock, inner.fencing_token, _inner=inner, _settler=settler)
+        scope = Scope(inner._scope.fence)  # pyright: ignore[reportPrivateUsage] - its wrapper
+        scope.enter(currentframe())
+        return AcquiredLock(
+            inner.lock, inner.fencing_token, _inner=inner, _settler=_Settler(portal), _scope=scope
+        )
 
     return _wait_for_handle(portal, request, wrap, handles.AcquiredLock.release)
 

@@ -24,7 +24,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, null
 from contextvars import Context
 from dataclasses import dataclass
 from functools import wraps
-from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
+from inspect import currentframe, isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Never, ParamSpec, TypeVar
 
@@ -450,7 +450,7 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
             fence = value._fence if isinstance(value, HeldLock) else None  # pyright: ignore[reportPrivateUsage] - not for applications
             if isinstance(fence, Fence):
                 block.scope = Scope(fence)
-                block.scope.enter()
+                block.scope.enter(currentframe())
             entry.block = block
             return value
         except BaseException:

@@ -373,11 +373,11 @@ class AsyncLocalCluster(ObjectCluster):
         tick = Objects.elapse_at.call(
             objects.now, elapsed_ms, known_timers, [], (clock, clock), unseen=step_ms
         )
-        renewals = [self.change(Objects.renew.call(lease, 0, [])) for lease in objects.leases]
-        await asyncio.gather(*renewals)
+        renewals = [Objects.renew.call(lease, 0, []) for lease in objects.leases]
+        await asyncio.gather(*(self.change(call, holding=False) for call in renewals))
         step = step_ms / 1000
         self._unix_offset += step
-        has_advanced = await self.change(tick)
+        has_advanced = await self.change(tick, holding=False)
         if not has_advanced:
             self._unix_offset -= step
         return has_advanced

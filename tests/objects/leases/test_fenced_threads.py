@@ -4,6 +4,7 @@ import threading
 from concurrent.futures import Future, InterpreterPoolExecutor, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context, ContextVar
+from multiprocessing.pool import ThreadPool
 
 import pytest
 
@@ -73,3 +74,51 @@ def test_a_pool_keeps_its_own_context_variables():
 def test_a_block_can_submit_work_to_another_interpreter():
     with LocalCluster(nodes="A") as cluster, InterpreterPoolExecutor(1) as pool, cluster.lock("x"):
         assert pool.submit(abs, -1).result() == 1
+
+
+JOBS = {
+    "apply": lambda pool, job: pool.apply(job, [1]),
+    "apply_async": lambda pool, job: pool.apply_async(func=job, args=[1]).get(),
+    "map": lambda pool, job: pool.map(job, [1]),
+    "map_async": lambda pool, job: pool.map_async(job, [1]).get(),
+    "starmap": lambda pool, job: pool.starmap(job, [[1]]),
+    "starmap_async": lambda pool, job: pool.starmap_async(job, [[1]]).get(),
+    "imap": lambda pool, job: list(pool.imap(job, [1], chunksize=2)),
+    "imap_unordered": lambda pool, job: list(pool.imap_unordered(job, [1])),
+    "callback": lambda pool, job: pool.apply_async(abs, [1], callback=job).wait(),
+    "error_callback": lambda pool, job: pool.map_async(len, [1], error_callback=job).wait(),
+}
+
+
+@pytest.mark.parametrize("run", JOBS)
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_pool_of_multiprocessing_fences_only_the_jobs_of_the_block(run, is_running):
+    def job(_):
+        with suppress(LockLostError):
+            cluster.counter("hits").add()
+
+    with LocalCluster(nodes="A") as cluster:
+        pool = ThreadPool(1) if is_running else None
+        with suppress(LockLostError), cluster.lock("x"):
+            pool = pool or ThreadPool(1)
+            take_away(cluster)
+            JOBS[run](pool, job)
+        with pool:
+            assert cluster.counter("hits").get() == 0
+            JOBS[run](pool, job)
+            assert cluster.counter("hits").get() == 1
+
+
+def test_the_callback_of_a_future_has_the_fences_of_the_code_that_added_it():
+    def add(_):
+        with suppress(LockLostError):
+            cluster.counter("hits").add()
+
+    future = Future()
+    with LocalCluster(nodes="A") as cluster:
+        future.add_done_callback(add)
+        with suppress(LockLostError), cluster.lock("x"):
+            future.add_done_callback(add)
+            take_away(cluster)
+        future.set_result(None)
+        assert cluster.counter("hits").get() == 1

@@ -1,8 +1,7 @@
 """What a cluster stores about the chords in progress. Every step here can be repeated."""
 
 import re
-from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from typing import Final
 
 from paxos import blocking
@@ -46,11 +45,13 @@ class ChordState:
 
         self._added = self._cluster.set[str](f"{self._name}:added")
 
-    @contextmanager
-    def lock(self) -> Generator[blocking.HeldLock]:
-        """Hold the lock under which the chord ends. If its holder dies, another takes over."""
-        with self._cluster.lock(self._name) as held, unfenced():  # errbacks may run in the block
-            yield held
+    def lock(self) -> AbstractContextManager[blocking.HeldLock]:
+        """Return the lock under which the chord ends. If its holder dies, another takes over.
+
+        Errbacks may run in the block, so make that `unfenced`. A generator could do both, but it
+        would fence the application's other writes.
+        """
+        return self._cluster.lock(self._name)
 
     def open(self, ttl: float | None) -> None:
         """Start to accept parts. A chord that is sent again while it runs keeps its parts."""
@@ -62,7 +63,7 @@ class ChordState:
 
         if self._cluster.transact(create):
             return
-        with self.lock() as held:  # an earlier run may be ending
+        with self.lock() as held, unfenced():  # an earlier run may be ending
             if self.is_closed():
                 self.remove(held)
             self._cluster.transact(create)

@@ -26,6 +26,7 @@ from paxos.contrib.celery._chord_state import ChordState, chord_sizes
 from paxos.contrib.celery._messages import IS_CALLBACK
 from paxos.contrib.celery._options import Options, seconds_of
 from paxos.contrib.celery._store import CeleryStore
+from paxos.objects._integrations import unfenced
 
 _DAY: Final = 86_400.0
 _TIME_TO_START: Final = 30 * _DAY
@@ -146,7 +147,7 @@ class Chords:
 
     def _repair(self, chord: ChordState) -> None:
         if chord.is_closed() or chord.has_expired():
-            with chord.lock() as held:
+            with chord.lock() as held, unfenced():
                 if chord.has_expired():
                     self._expire(chord)
                     chord.remove(held)
@@ -169,7 +170,7 @@ class Chords:
                 self._backend.chord_error_from_stack(callback, error)
 
     def _finish(self, chord: ChordState, callback: Any) -> None:
-        with chord.lock() as held:
+        with chord.lock() as held, unfenced():
             plan = self._plan_of(chord)
             parts = self._all_parts(chord, plan)
             if parts is None:  # another worker was faster

@@ -26,7 +26,7 @@ from paxos.objects._client.deadlines import (
     shared_timeout,
     time_for_request,
 )
-from paxos.objects._client.fences import SCOPES, Guard, fences_of, send_fenced
+from paxos.objects._client.fences import SCOPES, Guard, fences_of
 from paxos.objects._client.reserve import is_essential, submit_to_reserve
 from paxos.objects._client.signals import recording_stop_signals
 from paxos.objects._leases.ephemeral_keys import Overwrite, Place
@@ -161,8 +161,8 @@ class ObjectClient:
                 await self.call_timeout()
             timeout = DEFAULT_TIMEOUT
         timeout = timeout or ONE_TRY_TIMEOUT
-        if holding is None and SCOPES.get():
-            return await send_fenced(self.locks, partial(self._call, call, timeout))
+        if holding is None and (SCOPES.get() or self.locks.fencing.in_generators):
+            return await self.locks.send_fenced(partial(self._call, call, timeout))
         return await self._call(call, timeout, holding)
 
     async def _call(self, call: Call[R], timeout: float, guard: Guard) -> R:
@@ -302,9 +302,9 @@ class ObjectClient:
         guarded: Call[Any]
         if holding is not None:
             guarded = _guarded(call, holding)
-        elif SCOPES.get():
+        elif SCOPES.get() or self.locks.fencing.in_generators:
             send = partial(self.change, call, sized_as=sized_as, timeout=timeout, on_late=on_late)
-            return await send_fenced(self.locks, send)
+            return await self.locks.send_fenced(send)
         else:
             guarded = call
         if sized_as is None or sized_as is call:
@@ -434,9 +434,9 @@ class ObjectClient:
         holding: Guard,
     ) -> R:
         """Send a write whose turn it is. If a key that it keeps has lapsed, restore that first."""
-        if holding is None and SCOPES.get():
+        if holding is None and (SCOPES.get() or self.locks.fencing.in_generators):
             send = partial(self._send_overwrite, overwrite, call, sized_as, deadline)
-            return await send_fenced(self.locks, send)
+            return await self.locks.send_fenced(send)
         lease = self.locks.lease
         guarded = _guarded(call, holding)
 

@@ -275,9 +275,10 @@ class ObjectCluster(ObjectClient):
     ) -> AcquiredLock:
         """Acquire a lock, and hold it until you call `release` on the result.
 
-        The arguments and errors are the same as for `lock`. But no task is cancelled if the lock is
-        lost or the cluster is closed, and no write is fenced. So pass `on_lost`, or use `holding`
-        or `check`.
+        The arguments and errors are the same as for `lock`, and the caller's writes are fenced as
+        in its block, until the result is released or garbage collected, or the caller takes the
+        lock again. But no task is canceled if the lock is lost or the cluster is closed. So pass
+        `on_lost`, or use `check`.
         """
         return await self.locks.acquire(name, note, timeout, on_lost)
 

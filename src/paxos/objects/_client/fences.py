@@ -1,26 +1,35 @@
-"""The locks that fence a write by default: those of the blocks in whose context it runs."""
+"""The locks that fence a write by default. No I/O, so the simulator runs these rules.
+
+A write depends on the blocks and handles of its context. If there is none, it depends on those that
+a generator holds open. It carries their tokens, and the log checks them.
+"""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Generator
+import weakref
+from collections.abc import Generator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, Token
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias
+from enum import Enum, auto
+from types import FrameType
+from typing import Any, ClassVar, Final, NamedTuple, TypeAlias
 
 from paxos.errors import MisuseError
+from paxos.objects._client.generators import Caller, calling_generators
 from paxos.objects._client.names import stored_text
-from paxos.objects._leases.lock_handle import HeldLock, Holding
+from paxos.objects._leases.lease_requests import LockRequest
+from paxos.objects._leases.lock_handle import HeldLock, Holding, LockLostError
 from paxos.objects._machine.locks import not_held
+from paxos.objects._machine.machine import Objects
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._fenced_calls import Fences
 
 SCOPES: Final[ContextVar[tuple[Scope, ...]]] = ContextVar("paxos lock scopes", default=())
-"""The enclosing blocks of all clients, outermost first. Tasks inherit them, as may threads."""
+"""The blocks and handles of all clients, oldest first. Tasks inherit them, as may threads."""
 
 
 class Enclosing(NamedTuple):
-    """The locks of the enclosing blocks, in place of the `holding` of a write."""
+    """The locks that fence a write by default, in place of its `holding`."""
 
     fences: Fences
 
@@ -28,62 +37,69 @@ class Enclosing(NamedTuple):
 Guard: TypeAlias = Holding | Enclosing
 
 
-class FenceOwner(Protocol):
-    """The `Locks` of a client."""
+class Stage(Enum):
+    """How far the release of a lock has come."""
 
-    @property
-    def is_closed(self) -> bool:
-        """Whether the client can no longer write."""
-        ...
+    HELD = auto()
+    LEAVING = auto()
+    ENDED = auto()
 
 
 class Fence:
-    """The lock of one block, as the writes of that block and of its tasks see it."""
+    """The lock of one block or handle, as the writes that depend on it see it."""
 
-    def __init__(self, owner: FenceOwner, lock: str, held: HeldLock) -> None:
-        """`lock` is the stored form of the name."""
+    def __init__(self, owner: Fencing, request: LockRequest, held: HeldLock) -> None:
         self.owner = owner
-        self.lock = lock
+        self.request = request
         self.held = held
-        self.is_released = False
-        """Whether the block has ended with its lock intact. The fence then has no effect."""
+        self.handle: weakref.ref[Any] | None = None
+        """What `acquire` has returned, or None for a block."""
 
+        self.stage = Stage.HELD
         self._was_lost = False
-        self._leaving: asyncio.Future[None] | None = None
-        """Completes when the outcome of the release is known. None until the block exits."""
 
     @property
     def is_lost(self) -> bool:
         """Whether this client knows that the lock is lost."""
-        return self._was_lost or (self._leaving is None and self.held.is_lost)
+        return self._was_lost or (self.stage is Stage.HELD and self.held.is_lost)
+
+    @property
+    def is_released(self) -> bool:
+        """Whether the lock was intact until its release."""
+        return self.stage is Stage.ENDED and not self._was_lost
+
+    @property
+    def is_discarded(self) -> bool:
+        """Whether the handle was collected without a release."""
+        return self.stage is Stage.HELD and self.handle is not None and self.handle() is None
 
     @property
     def is_void(self) -> bool:
-        """Whether it can never affect a write again."""
-        return self.is_released or self.owner.is_closed
+        """Whether it affects no later write."""
+        return self.is_released or self.is_discarded
 
-    def begin_leaving(self) -> None:
-        """Record that the block is about to release its lock."""
-        self._was_lost = self.is_lost
-        self._leaving = asyncio.get_running_loop().create_future()
+    def begin_leaving(self, *, was_lost: bool) -> None:
+        """Record that the release is about to be sent."""
+        self._was_lost |= was_lost
+        self.stage = Stage.LEAVING
 
     def end(self, *, was_lost: bool) -> None:
-        """Record that the block has ended."""
+        """Record the outcome of the release, or that nobody waits for it any longer."""
         self._was_lost |= was_lost
-        self.is_released = not self._was_lost
-        if self._leaving is not None:
-            self._leaving.set_result(None)
+        self.stage = Stage.ENDED
+
+    @property
+    def condition(self) -> tuple[str, int]:
+        """The stored form of the lock's name, and the token."""
+        return self.request.lock, self.held.fencing_token
 
     def has_caused(self, error: CommandError) -> bool:
         """Whether the log has rejected a write because of this fence."""
-        return error.args == not_held(self.lock, self.held.fencing_token).args
+        return error.args == not_held(*self.condition).args
 
-    async def settle_rejection(self) -> None:
-        """Find out whether the lock is lost, or the block's own release overtook the write."""
-        if self._leaving is None:
-            self._was_lost = True
-        elif not self._leaving.done():
-            await asyncio.wait([self._leaving])
+    def record_loss(self) -> None:
+        """Record that the log no longer has the lock."""
+        self._was_lost = True
 
 
 class Scope:
@@ -94,20 +110,27 @@ class Scope:
         self._is_left = False
         self._token: Token[tuple[Scope, ...]] | None = None
 
-    def enter(self) -> None:
-        """Start to fence the writes of this context."""
-        # Inherited scopes, and those whose exit was interrupted, must not pile up.
-        outer = [scope for scope in current_scopes() if not scope.fence.is_void]
-        self._token = SCOPES.set((*outer, self))
+    @property
+    def is_left(self) -> bool:
+        """Whether the block has exited, or the handle was released or collected."""
+        fence = self.fence
+        if fence.handle is None:
+            return self._is_left  # a thread stays in its block after the lock is given back
+        return fence.stage is Stage.ENDED or fence.is_discarded
+
+    def enter(self, caller: FrameType | None) -> None:
+        """Start to fence the writes of this context. `caller` is the frame that takes the lock."""
+        self._token = SCOPES.set(self.fence.owner.enter(self, current_scopes(), caller))
 
     def leave(self) -> None:
         """Stop fencing this context, which need not be the one that has entered."""
         self._is_left = True
+        self.fence.owner.forget(self)
         SCOPES.set(tuple(scope for scope in current_scopes() if scope is not self))
 
     def is_over_here(self) -> bool:
         """Whether it was left, and this context entered it. If so, this resets `SCOPES`."""
-        if not self._is_left or self._token is None:
+        if self._token is None or not self.is_left:
             return False
         try:
             SCOPES.reset(self._token)  # the only way to tell a context from its copies
@@ -115,6 +138,120 @@ class Scope:
             return False
         self._token = None
         return True
+
+
+class FencedWrite:
+    """The fences of one write. They only get fewer, which limits how often it is sent."""
+
+    def __init__(self, fences: list[Fence], *, is_outside: bool = False) -> None:
+        self._fences = fences
+        self._is_outside = is_outside
+
+    def guard(self) -> Guard:
+        """Return what to send the write with. Raises `LockLostError` after a loss."""
+        for fence in self._fences:
+            if fence.is_lost or fence.request.is_lost:  # a release may be answered after its block
+                raise self._refusal(fence)
+        # Only the answer to a release shows that the lock was still held.
+        self._fences = [it for it in self._fences if it.stage is Stage.HELD or it.request.releases]
+        if not self._fences:
+            return False
+        return Enclosing([fence.condition for fence in self._fences])
+
+    def is_fenced_off(self, error: CommandError) -> bool:
+        """Record a rejection. If a fence has caused it, await `releases`, and try again."""
+        for fence in self._fences:
+            if fence.has_caused(error):
+                self._record_rejection(fence)
+                return True
+        return False
+
+    def _record_rejection(self, fence: Fence) -> None:
+        if fence.stage is Stage.HELD:  # otherwise, its own release may have overtaken the write
+            fence.record_loss()
+
+    def releases(self) -> list[LockRequest]:
+        """Return the locks whose releases have yet to show whether they were lost."""
+        requests = (fence.request for fence in self._fences if not fence.is_lost)
+        return [request for request in requests if request.releases]
+
+    def _refusal(self, fence: Fence) -> LockLostError:
+        error = fence.held.lost()
+        if self._is_outside:
+            error.add_note(
+                "A generator holds it, which fences this client's writes from outside any block. "
+                "If this write does not need the lock, pass `holding=False`."
+            )
+        elif fence.handle is not None and fence.stage is not Stage.ENDED:
+            error.add_note("It came from `acquire`: release it before you write again.")
+        return error
+
+
+class Fencing:
+    """Decides which locks of one client fence a write. Any thread may use it."""
+
+    write_class: ClassVar[type[FencedWrite]] = FencedWrite
+
+    def __init__(self) -> None:
+        self.is_closed = False
+        self.in_generators: dict[Scope, list[Caller]] = {}
+        """The scopes that were entered with a generator on the stack."""
+
+    def enter(
+        self, new: Scope, outer: tuple[Scope, ...], caller: FrameType | None
+    ) -> tuple[Scope, ...]:
+        """Return the scopes of a context that has just taken a lock."""
+        kept: list[Scope] = []
+        for scope in outer:
+            if self._replaces(new.fence, scope):
+                self.forget(scope)
+            # Inherited scopes, and those whose exit was interrupted, must not pile up.
+            elif not (scope.fence.is_void or scope.fence.owner.is_closed):
+                kept.append(scope)
+        if generators := calling_generators(caller):
+            self._forget_ended()
+            self.in_generators[new] = generators
+        return *kept, new
+
+    def _replaces(self, new: Fence, scope: Scope) -> bool:
+        """Whether code that takes a lock again no longer depends on an earlier grant."""
+        old = scope.fence
+        is_same_lock = old.owner is self and old.request.lock == new.request.lock
+        return is_same_lock and (scope.is_left or old.handle is not None)
+
+    def forget(self, scope: Scope) -> None:
+        """Stop fencing the writes of other contexts with a scope."""
+        self.in_generators.pop(scope, None)
+
+    def _forget_ended(self) -> None:
+        for scope, generators in self.in_generators.copy().items():
+            have_finished = all(generator.has_finished for generator in generators)
+            if have_finished or scope.is_left or scope.fence.is_released:
+                self.forget(scope)
+
+    def begin_write(self) -> FencedWrite:
+        """Return the fences of a write that the current context starts now."""
+        self._forget_ended()  # first, because that may free a handle
+        scopes = current_scopes()
+        own = [scope.fence for scope in scopes if scope.fence.owner is self]
+        own = [fence for fence in own if not fence.is_void]
+        if own or _EXEMPT in scopes:
+            return self.write_class(own)
+        return self.write_class(self._held_open(), is_outside=True)
+
+    def _held_open(self) -> list[Fence]:
+        """Return the locks of generators, except those that are being released intact."""
+        fences: list[Fence] = []
+        for scope, generators in self.in_generators.copy().items():
+            fence = scope.fence
+            is_in_force = fence.stage is Stage.HELD or fence.is_lost
+            if is_in_force and any(generator.has_moved_on for generator in generators):
+                fences.append(fence)
+        return fences
+
+
+_EXEMPT: Final = Scope(Fence(Fencing(), LockRequest("", Objects.token_of.call, 0), HeldLock("", 0)))
+"""A block of no client. Code in it is not outside any block, so no generator fences it."""
 
 
 def current_scopes() -> tuple[Scope, ...]:
@@ -138,30 +275,12 @@ def context_with_fences() -> Context:
 
 @contextmanager
 def unfenced() -> Generator[None]:
-    """Exempt the writes in this block, which the library makes for itself."""
-    token = SCOPES.set(())
+    """Exempt the writes in this block, such as those that the library makes for itself."""
+    token = SCOPES.set((_EXEMPT,))
     try:
         yield
     finally:
         SCOPES.reset(token)
-
-
-async def send_fenced[R](owner: FenceOwner, send: Callable[[Guard], Awaitable[R]]) -> R:
-    """Send a write under the enclosing locks of one client. Raises `LockLostError` after a loss."""
-    own = [scope.fence for scope in current_scopes() if scope.fence.owner is owner]
-    while fences := [fence for fence in own if not fence.is_released]:
-        for fence in fences:
-            if fence.is_lost:
-                raise fence.held.lost()
-        try:
-            return await send(Enclosing([(it.lock, it.held.fencing_token) for it in fences]))
-        except CommandError as error:
-            cause = next((fence for fence in fences if fence.has_caused(error)), None)
-            if cause is None:
-                raise
-        await cause.settle_rejection()
-    unguarded: Guard = False
-    return await send(unguarded)
 
 
 def fences_of(guard: Guard) -> Fences:

@@ -1,43 +1,61 @@
-"""Passes the fences of a block on to the threads that it starts, and to its work in thread pools.
+"""Passes the fences of a block on to the threads that it starts, and to its work in pools.
 
-Python copies no context to either, and has no hook for that. So the first block of a process wraps
-two methods of the standard library. Outside a block, they behave as before. Only the fences are
+Python copies no context to either, and has no hook for that. So the first lock of a process wraps
+some methods of the standard library. Outside a block, they behave as before. Only the fences are
 passed on, and no other context variable.
+
+The threads of a pool also serve other callers. So they get no fence, and each job gets its own.
 """
 
 import sys
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cache, partial, wraps
+from inspect import signature
 from threading import Thread
-from typing import Any
+from typing import Any, Final
 
-from paxos.objects._client.fences import (
-    SCOPES,
-    Scope,
-    context_with_fences,
-    current_scopes,
-    unfenced,
+from paxos.objects._client.fences import SCOPES, Scope, context_with_fences, current_scopes
+
+_POOL_MODULES: Final = (
+    "concurrent.futures.thread",
+    "concurrent.futures.process",
+    "multiprocessing.pool",
 )
+
+_WITH_CALLBACKS: Final = ("apply_async", "map_async", "starmap_async")
+_WITH_JOBS: Final = (*_WITH_CALLBACKS, "map", "starmap", "imap", "imap_unordered")
+"""The methods of `multiprocessing.pool.Pool`. `apply` calls `apply_async`."""
 
 
 @cache
 def pass_fences_to_threads() -> None:
-    """Wrap `Thread.start` and `ThreadPoolExecutor.submit`, once."""
-    if not sys.flags.thread_inherit_context:
-        Thread.start = _fencing_start(Thread.start)  # type: ignore[method-assign] # see above
+    """Wrap the methods, once."""
+    Thread.start = _fencing_start(Thread.start)  # type: ignore[method-assign] # see above
     ThreadPoolExecutor.submit = _fencing_submit(ThreadPoolExecutor.submit)  # type: ignore[method-assign] # see above
+    _pass_fences_to(Future, "add_done_callback", "fn")
+    _wrap_pools_if_imported()
 
 
 def _fencing_start(start: Callable[[Thread], None]) -> Any:
     @wraps(start)
     def fencing_start(thread: Thread) -> None:
+        if _belongs_to_pool(thread):
+            _wrap_pools_if_imported()
+            _run_in((), start, thread)
+            return
         # `_context` holds the argument `context`, whose default `start` fills in.
-        if current_scopes() and vars(thread).get("_context") is None:
+        has_context = sys.flags.thread_inherit_context or vars(thread).get("_context") is not None
+        if current_scopes() and not has_context:
             vars(thread)["_context"] = context_with_fences()
         start(thread)
 
     return fencing_start
+
+
+def _belongs_to_pool(thread: Thread) -> bool:
+    code = vars(thread).get("_target") or type(thread)
+    return getattr(code, "__module__", None) in _POOL_MODULES
 
 
 def _fencing_submit(submit: Callable[..., Future[Any]]) -> Any:
@@ -50,8 +68,7 @@ def _fencing_submit(submit: Callable[..., Future[Any]]) -> Any:
             return submit(pool, work, *args, **kwargs)
         if _shares_memory(pool):
             work = partial(_run_in, scopes, work)
-        with unfenced():  # this may start a thread, which will also run the work of others
-            return submit(pool, work, *args, **kwargs)
+        return _run_in((), submit, pool, work, *args, **kwargs)  # a subclass may start any thread
 
     return fencing_submit
 
@@ -61,9 +78,43 @@ def _shares_memory(pool: ThreadPoolExecutor) -> bool:
     return module is None or not isinstance(pool, module.InterpreterPoolExecutor)
 
 
-def _run_in(
-    scopes: tuple[Scope, ...], work: Callable[..., object], /, *args: object, **kwargs: object
-) -> object:
+def _wrap_pools_if_imported() -> None:
+    module: Any = sys.modules.get("multiprocessing.pool")  # importing it is slow
+    if hasattr(module, "ThreadPool"):
+        _wrap_pools(module.Pool, module.ThreadPool)
+
+
+@cache
+def _wrap_pools(any_pool: type, thread_pool: type) -> None:
+    for method in _WITH_CALLBACKS:
+        _pass_fences_to(any_pool, method, "callback", "error_callback")
+    for method in _WITH_JOBS:
+        _pass_fences_to(thread_pool, method, "func")
+
+
+def _pass_fences_to(owner: type, name: str, *parameters: str) -> None:
+    """Wrap a method, so that the functions in these parameters run with its caller's fences."""
+    method = getattr(owner, name)
+    bind = signature(method).bind
+
+    @wraps(method)
+    def fencing_method(*args: object, **kwargs: object) -> object:
+        scopes = current_scopes()
+        if not scopes:
+            return method(*args, **kwargs)
+        call = bind(*args, **kwargs)
+        for parameter in parameters:
+            function = call.arguments.get(parameter)
+            if function is not None:
+                call.arguments[parameter] = partial(_run_in, scopes, function)
+        return method(*call.args, **call.kwargs)
+
+    setattr(owner, name, fencing_method)
+
+
+def _run_in[R](
+    scopes: tuple[Scope, ...], work: Callable[..., R], /, *args: object, **kwargs: object
+) -> R:
     token = SCOPES.set(scopes)
     try:
         return work(*args, **kwargs)

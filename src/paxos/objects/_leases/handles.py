@@ -8,6 +8,7 @@ from datetime import timedelta
 from typing import Generic, Never, TypeAlias, TypeVar
 
 from paxos.errors import MisuseError
+from paxos.objects._client.fences import Scope
 from paxos.objects._leases.holds import Hold, Holds
 from paxos.objects._leases.lock_handle import HeldLock
 from paxos.state_machine._typed.durations import milliseconds
@@ -17,12 +18,13 @@ V_co = TypeVar("V_co", covariant=True)
 OnLost: TypeAlias = Callable[[], object] | None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, weakref_slot=True)
 class AcquiredLock(HeldLock):
     """A lock that is held until you `release` it, as `ObjectCluster.acquire` returns it."""
 
     _locks: Holds = field(kw_only=True, repr=False, compare=False)
     _hold: Hold = field(kw_only=True, repr=False, compare=False)
+    _scope: Scope = field(kw_only=True, repr=False, compare=False)
 
     @property
     def is_lost(self) -> bool:
@@ -40,10 +42,19 @@ class AcquiredLock(HeldLock):
         Raises:
             LockLostError: The lock had been lost.
         """
-        if self._hold.is_returned:
+        hold = self._hold
+        if hold.is_returned:
             return
-        await self._locks.release(self._hold)
-        if self._hold.was_lost:
+        fence = self._scope.fence
+        is_sent = self._locks.begin_release(hold)
+        try:
+            fence.begin_leaving(was_lost=hold.was_lost or hold.request.is_lost)
+            if is_sent:
+                await self._locks.finish_release(hold)
+        finally:
+            fence.end(was_lost=hold.was_lost or hold.request.is_lost)
+            self._scope.leave()
+        if hold.was_lost:
             raise self.lost()
 
 

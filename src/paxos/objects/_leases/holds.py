@@ -24,7 +24,7 @@ from paxos.objects._client.deadlines import (
     not_past,
     time_until,
 )
-from paxos.objects._client.fences import SCOPES
+from paxos.objects._client.fences import unfenced
 from paxos.objects._client.signals import callers_error
 from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects._leases.lease_driver import CallSender, LeaseDriver
@@ -463,10 +463,10 @@ def _wake(waiter: asyncio.Future[None]) -> None:
 
 
 async def _call_back(on_lost: Callable[[], object]) -> None:
-    SCOPES.set(())  # this task has inherited the context of whichever call noticed the loss
     try:
-        result = on_lost()
-        if isawaitable(result):
-            await result
+        with unfenced():
+            result = on_lost()
+            if isawaitable(result):
+                await result
     except Exception:
         log.exception("the on_lost callback of a lock raised an exception")

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
+import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
@@ -27,7 +29,7 @@ from paxos.objects._client.deadlines import (
     time_until,
     wait_of,
 )
-from paxos.objects._client.fences import Fence, Scope
+from paxos.objects._client.fences import Fence, Fencing, Guard, Scope
 from paxos.objects._client.names import lock_name, stored_text
 from paxos.objects._client.signals import is_crash, observe_shutdown
 from paxos.objects._client.thread_fences import pass_fences_to_threads
@@ -44,6 +46,7 @@ from paxos.objects._machine.records import PLAIN, READ, Retry, Source, Terms
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._queues.queue_hints import QueueHints
 from paxos.objects._values.limits import check_name
+from paxos.state_machine._errors import CommandError
 from paxos.state_machine._values.serializers import Timeout, check_seconds
 
 R = TypeVar("R")
@@ -92,6 +95,7 @@ class Locks(Holds):
         """Start without locks. The lease lasts `duration` seconds."""
         super().__init__(cluster, duration, {LOCK: MAX_LOCKS, ITEM: MAX_LOCKS, JOB: MAX_JOBS})
         self._owner = cluster
+        self.fencing = Fencing()
         self.hints = QueueHints()
         self.turns: dict[str, int] = {}
         """When `receive` last served each queue, as a running number, oldest first."""
@@ -122,15 +126,15 @@ class Locks(Holds):
         """Acquire a lock, and hold it for the block, whose writes it fences."""
         pass_fences_to_threads()
         hold = await self._acquire_lock(lock, note, timeout, on_lost, terms)
-        fence = Fence(self, hold.request.lock, hold.held)
+        fence = Fence(self.fencing, hold.request, hold.held)
         scope = Scope(fence)
         try:
             async with self._block(hold):
                 try:
-                    scope.enter()
+                    scope.enter(sys._getframe(1))  # pyright: ignore[reportPrivateUsage] - it is documented
                     yield replace(hold.held, _fence=fence)
                 finally:
-                    fence.begin_leaving()
+                    fence.begin_leaving(was_lost=hold.held.is_lost)
         finally:
             fence.end(was_lost=hold.was_lost or hold.request.is_lost)
             scope.leave()
@@ -138,12 +142,31 @@ class Locks(Holds):
     async def acquire(
         self, lock: str, note: str | None, timeout: Timeout, on_lost: OnLost
     ) -> AcquiredLock:
-        """Acquire a lock, and hold it until its handle is released."""
+        """Acquire a lock, and hold it until its handle is released. It fences the caller."""
+        pass_fences_to_threads()
         timeout = check_seconds(timeout, is_strict=True)
         hold = await self._acquire_lock(lock, note, timeout, on_lost, PLAIN)
         token = hold.held.fencing_token
         is_lost = partial(self._must_stop, hold.request, hold.thread)
-        return AcquiredLock(lock, token, is_lost, _locks=self, _hold=hold)
+        fence = Fence(self.fencing, hold.request, hold.held)
+        scope = Scope(fence)
+        handle = AcquiredLock(lock, token, is_lost, _locks=self, _hold=hold, _scope=scope)
+        fence.handle = weakref.ref(handle)
+        scope.enter(sys._getframe(1))  # pyright: ignore[reportPrivateUsage] - it is documented
+        return handle
+
+    async def send_fenced(self, send: Callable[[Guard], Awaitable[R]]) -> R:
+        """Send a write under its default fences. Raises `LockLostError` after a loss."""
+        write = self.fencing.begin_write()
+        while True:
+            try:
+                return await send(write.guard())
+            except CommandError as error:
+                if not write.is_fenced_off(error):
+                    raise
+            deadline = deadline_after(self._cluster.timeout)
+            for request in write.releases():
+                await self._wait_for_release(request, NEVER, until=deadline)
 
     async def _acquire_lock(
         self, lock: str, note: str | None, timeout: Timeout, on_lost: OnLost, terms: Terms
@@ -353,11 +376,6 @@ class Locks(Holds):
         """Whether `begin_closing` has been called."""
         return self._is_closing
 
-    @property
-    def is_closed(self) -> bool:
-        """Whether closing has ended the lease."""
-        return self.lease.is_closed
-
     def begin_closing(self) -> None:
         """Stop granting locks, wake all waiters, and make `held.check()` raise in threads."""
         self._is_closing = True
@@ -407,6 +425,7 @@ class Locks(Holds):
                 self._lease_client.give_back(request)
         await self._finish_calls(closer)
         await self.lease.close()
+        self.fencing.is_closed = True
 
     async def _finish_calls(self, closer: object) -> None:
         """Wait for pending batches, releases and acknowledgments while they make progress.
