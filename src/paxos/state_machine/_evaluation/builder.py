@@ -121,8 +121,8 @@ class Builder:
             elif isinstance(shape, Keyed):
                 is_uniform = self._schema.declare_key_format(shape.key.place, _format_of(shape.key))
                 # A view finds a key by its bytes, so every release must encode equal keys alike.
-                is_exact = shape.key.is_exact or shape.key.annotation is float
-                shape.has_view = is_uniform and is_exact and shape.kind is not frozenset
+                is_found = shape.key.is_exact or _can_index(shape.key)
+                shape.has_view = is_uniform and is_found and shape.kind is not frozenset
 
     def _shape(self, place: str, annotation: Any, example: Any = None) -> Shape:
         """`example` is an initial value. It supplies what an annotation cannot say."""
@@ -449,6 +449,13 @@ def _factory_of(item: Shape) -> Callable[[], Any] | None:
         return item.make
     factory: Callable[[], Any] | None = None if item.kind is object else item.kind
     return factory
+
+
+def _can_index(key: Shape) -> bool:
+    """Whether each stored key decodes to a constant, which equals no other stored key."""
+    records = [shape for shape in key.reachable() if isinstance(shape, RecordShape)]
+    are_distinct = all(each.description.compares_fields and not each.unknown for each in records)
+    return are_distinct and not key.is_mutable
 
 
 def _format_of(key: Shape) -> str:

@@ -10,6 +10,7 @@ from msgspec import ValidationError, msgpack
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.codecs import INVALID
+from paxos.state_machine._evaluation.key_index import KeyIndexes
 from paxos.state_machine._evaluation.shapes import Seen, Shape, View, encode
 from paxos.state_machine._tree.nodes import NIL, Node, array_of, entries_of, items_of, map_of
 
@@ -45,14 +46,17 @@ class Keyed(Container):
     """A container that is stored as a map."""
 
     key: Shape
+    indexes: KeyIndexes
 
     plain_key: type | None = None
     """A class of keys that msgspec encodes just as they are stored."""
 
     def finish(self) -> None:
         super().finish()
-        if self.key.is_native and not self.key.parts and self.key.annotation is self.key.kind:
-            self.plain_key = self.key.kind
+        key = self.key
+        self.indexes = KeyIndexes(key)
+        if key.is_native and key.is_exact and not key.parts and key.annotation is key.kind:
+            self.plain_key = key.kind
 
     def may_be(self, node: Node) -> bool:
         return type(node) is dict
@@ -63,13 +67,14 @@ class Keyed(Container):
 
     def encode_key(self, key: object) -> bytes | None:
         """Return None if no key of the declared type equals this one."""
-        hash(key)
-        try:
-            data = self.key.encode(_with_whole_numbers(key))
-            stored = self.key.decode(data)
-        except INVALID:
-            return None
-        return self.key.encode(stored) if stored == key else None
+        for convert in (_as_it_is, _with_whole_numbers):
+            try:
+                stored = self.key.decode(self.key.encode(convert(key)))
+            except INVALID:
+                continue
+            if stored == key:
+                return self.key.encode(stored)
+        return None
 
     def _inspect_keys(self, keys: Any, seen: Seen) -> None:
         """Refuse a key that would be read back as another, under which nobody would look."""
@@ -277,6 +282,10 @@ def _kind_of(value: object) -> type:
 def _was_reordered(ordered: Any) -> bool:
     """Whether `move_to_end` has changed an `OrderedDict`, which msgspec would miss."""
     return not isinstance(ordered, View) and [*ordered] != [*cast("Any", dict).keys(ordered)]
+
+
+def _as_it_is(key: Any) -> Any:
+    return key
 
 
 def _with_whole_numbers(key: Any) -> Any:

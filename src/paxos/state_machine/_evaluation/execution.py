@@ -13,6 +13,8 @@ from paxos.state_machine._classes.methods import traits_of
 from paxos.state_machine._disk.rows import Rows
 from paxos.state_machine._evaluation.cache import MIN_RUN, ScanCache
 from paxos.state_machine._evaluation.containers import ListShape
+from paxos.state_machine._evaluation.costs import report_decoding
+from paxos.state_machine._evaluation.handled_errors import LISTENER
 from paxos.state_machine._evaluation.layout import Layout
 from paxos.state_machine._evaluation.limits import (
     MAX_CHANGE_BYTES,
@@ -116,7 +118,7 @@ class Execution:
         self.undo: Undo | None = None
         self.views: Any = []
         self.refused: set[Shape] = set()
-        """The shapes of the views that code may have mistaken for an unknown type."""
+        """The shapes of the views that have fallen back."""
 
         self._context = context
         self._plan = plan
@@ -147,6 +149,8 @@ class Execution:
         if member.has_view and member.fits_view(node) and member not in self._plan.real:
             view = _VIEWS[member.kind](self, member, node, path)
             self.views.append(view)
+            if self.views and self not in LISTENER.calls:  # a call that never ends keeps no views
+                LISTENER.add(self)
             return view
         if (
             isinstance(member, RecordShape)
@@ -154,6 +158,8 @@ class Execution:
             and not _stays_whole(member, node)
         ):
             return self._open_record(member, node, path)
+        if member not in self._plan.real:
+            report_decoding(member, node)
         return self._decode(shape, join(node), path)
 
     def _decode(self, shape: Shape, data: bytes, path: Path) -> Any:
@@ -207,10 +213,12 @@ class Execution:
 
     def close(self) -> None:
         """Make the views unusable, and break their reference cycles."""
-        view: BaseView
-        for view in self.views:
-            view._end()  # pyright: ignore[reportPrivateUsage] - hidden from users
+        views: list[BaseView] = self.views
         self.views = ()
+        if views:
+            LISTENER.remove(self)
+            for view in views:
+                view._end()  # pyright: ignore[reportPrivateUsage] - hidden from users
         self.undo = None
 
     def call_inner(

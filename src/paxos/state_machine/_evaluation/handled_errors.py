@@ -1,49 +1,112 @@
-"""Notices that code has refused a view, even if the user's code then handles the `TypeError`.
+"""Notices that C code has refused a view, even if no error reaches the evaluator.
 
-Otherwise, an `except Exception` would take its branch only once a container has grown. Python
-reports each exception here. That instruments no instruction, so other code runs at full speed.
+Otherwise, an `except Exception` would take its branch only once a container has grown. So Python
+reports each exception here, from the first view of a call until no such call or node is left.
 """
 
 import sys
-from collections.abc import Callable
-from contextlib import suppress
-from functools import cache
-from types import CodeType, FrameType
+from _thread import RLock, get_ident
+from collections.abc import Generator
+from contextlib import contextmanager
+from json import JSONEncoder
+from sys import _getframe  # pyright: ignore[reportPrivateUsage] - Python documents it
+from types import CodeType
 from typing import Any, Final
 
-from paxos.state_machine._evaluation.refusals import suspects
+from paxos.state_machine._evaluation.refusals import suspect
+from paxos.state_machine._evaluation.views import BaseView, Reader, is_in_library
+from paxos.state_machine._evaluation.without_views import views_in
 
 _TOOLS: Final = (5, 3, 2)
-"""IDs of `sys.monitoring`, least used first, because the listener keeps its ID.
+"""IDs of `sys.monitoring`, least used first.
 
 Hypothesis needs 3, cProfile 2, the runtime 4, and debuggers and coverage tools 0 and 1.
 """
 
+_JSON: Final = JSONEncoder.iterencode.__code__
 
-@cache
-def watch_type_errors(run: Callable[..., Any]) -> None:
-    """Watch all code that `run` calls from now on. Its variable `call` is the `Execution`."""
-    run_code = run.__code__
-    get_frame = sys._getframe  # pyright: ignore[reportPrivateUsage] - Python documents it
 
-    def on_raise(_code: CodeType, _offset: int, error: BaseException) -> None:
-        if type(error) is TypeError:
-            _note(error, get_frame(1), run_code)
+class _Listener:
+    """Any thread may use it. A call takes the lock only to start or stop the listener."""
 
-    for tool in _TOOLS:
-        with suppress(ValueError):  # it is in use
-            sys.monitoring.use_tool_id(tool, "paxos views")
-            sys.monitoring.register_callback(tool, sys.monitoring.events.RAISE, on_raise)
-            sys.monitoring.set_events(tool, sys.monitoring.events.RAISE)
+    def __init__(self) -> None:
+        self.calls: dict[Reader, int] = {}
+        """The running calls that have views, and their threads."""
+
+        self._nodes: set[object] = set()
+        self._tool: int | None = None
+        self._lock = RLock()
+
+    def add(self, call: Reader) -> None:
+        """Listen until this call is removed."""
+        self.calls[call] = get_ident()
+        if self._tool is None:
+            self._start()
+
+    def remove(self, call: Reader) -> None:
+        """Forget a call."""
+        self.calls.pop(call, None)
+        if not self._nodes:
+            self._stop_if_unused()
+
+    @contextmanager
+    def kept(self) -> Generator[None]:
+        """Do not stop between calls, because starting again takes several microseconds."""
+        node = object()
+        try:
+            self._nodes.add(node)
+            yield
+        finally:
+            self._nodes.discard(node)
+            self._stop_if_unused()
+
+    def _start(self) -> None:
+        monitoring = sys.monitoring
+        with self._lock:
+            free = [tool for tool in _TOOLS if monitoring.get_tool(tool) is None]
+            if self._tool is not None or not free:
+                return
+            tool = free[0]
+            monitoring.use_tool_id(tool, "paxos views")
+            monitoring.register_callback(tool, monitoring.events.RAISE, self._on_raise)
+            monitoring.register_callback(tool, monitoring.events.PY_START, self._on_json)
+            monitoring.set_events(tool, monitoring.events.RAISE)
+            monitoring.set_local_events(tool, _JSON, monitoring.events.PY_START)
+            self._tool = tool
+
+    def _stop_if_unused(self) -> None:
+        with self._lock:
+            tool = self._tool
+            self._tool = None  # first, so that a call that is added from now on waits for the lock
+            if self.calls or self._nodes:
+                self._tool = tool
+            elif tool is not None:
+                sys.monitoring.set_local_events(tool, _JSON, 0)
+                sys.monitoring.free_tool_id(tool)
+
+    def _on_raise(self, _code: CodeType, _offset: int, error: BaseException) -> None:
+        if not self.calls or not isinstance(error, TypeError | ValueError | AttributeError):
             return
+        if is_in_library(_getframe(1)):
+            return  # if the library does not handle it, it is reported again for the user's frame
+        for call, thread in self.calls.copy().items():
+            view = None if call.refused else suspect(error, call, is_own=thread == get_ident())
+            if view is not None:
+                view._notice(_getframe(1))  # pyright: ignore[reportPrivateUsage] - hidden from users
+
+    def _on_json(self, _code: CodeType, _offset: int) -> None:
+        """Unlike other serializers, `json` passes an object to `default` without a look at it."""
+        if not self.calls:
+            return
+        frame = _getframe(1)
+        encoder, value = (frame.f_locals[name] for name in _JSON.co_varnames[:2])
+        if getattr(encoder.default, "__func__", None) is JSONEncoder.default:
+            return  # it raises `TypeError`
+        views: list[Any] = [view for view in views_in(value) if isinstance(view, BaseView)]
+        for view in views:
+            view._fall_back()
+        if any(view._call in self.calls for view in views):  # or else it would return wrong text
+            raise TypeError("a large container is not JSON serializable until the call runs again")
 
 
-def _note(error: TypeError, raising: FrameType, run_code: CodeType) -> None:
-    if str(raising.f_globals.get("__name__")).startswith("paxos.state_machine."):
-        return  # if the library does not handle it, it is reported again for the user's frame
-    frame: FrameType | None = raising
-    while frame is not None and frame.f_code is not run_code:
-        frame = frame.f_back
-    call = None if frame is None else frame.f_locals.get("call")
-    if call is not None and not call.refused:
-        call.refused = suspects(error, call)
+LISTENER: Final = _Listener()

@@ -1,16 +1,26 @@
 """Views of large lists and deques."""
 
+from _thread import RLock
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Iterator, MutableSequence
+from contextlib import suppress
 from functools import partial
 from itertools import accumulate, chain, islice
+from operator import countOf, indexOf
 from operator import index as as_index
-from operator import indexOf
-from typing import Any, Final
+from sys import maxsize
+from typing import Any, Final, Self
 
 from paxos.state_machine._evaluation.containers import ListShape
-from paxos.state_machine._evaluation.views import BaseView, Reader, Writer, rewriting, run_lengths
+from paxos.state_machine._evaluation.views import (
+    BaseView,
+    Reader,
+    Run,
+    Writer,
+    falling_back,
+    run_lengths,
+)
 from paxos.state_machine._tree.nodes import Node, Path
 
 type Piece = range | list[Any]
@@ -20,8 +30,12 @@ MAX_PIECES: Final = 2048
 """After more scattered insertions and deletions in one call, the whole list is decoded."""
 
 
-class ListView(BaseView, MutableSequence[Any]):
-    """A table of pieces. Those that are stored keep their order."""
+@MutableSequence.register
+class SequenceView(BaseView):
+    """A table of pieces. Those that are stored keep their order.
+
+    An operation that must fail runs on an empty container, which raises the real error.
+    """
 
     __slots__ = ("_first", "_length", "_maxlen", "_pieces", "_starts")
 
@@ -31,8 +45,9 @@ class ListView(BaseView, MutableSequence[Any]):
         self._node = node
         self._path = path
         self._live = {}
-        self._scans = ()
-        self._writes = 0
+        self._lock = RLock()
+        self._moves = 0
+        self._scans = set()
         self._first, self._maxlen = (0, None) if shape.kind is list else shape.bound_of(node)
         self._length = len(node) - self._first
         self._pieces: list[Piece] = [range(self._first, len(node))]
@@ -50,12 +65,14 @@ class ListView(BaseView, MutableSequence[Any]):
         self._read_all()
         return self._length
 
-    def _position(self, index: Any) -> int:
+    def _position(self, index: Any) -> int | None:
+        """Return None if the index is invalid."""
         length = len(self)
-        position = as_index(index)
-        if not -length <= position < length:
-            raise IndexError(f"{self._shape.kind.__name__} index out of range")
-        return position % length
+        try:
+            position = as_index(index)
+        except TypeError:
+            return None
+        return position % length if -length <= position < length else None
 
     def _locate(self, position: int) -> tuple[int, int]:
         """Return the number of the last piece that starts at or before this, and the offset."""
@@ -99,6 +116,7 @@ class ListView(BaseView, MutableSequence[Any]):
 
     def _splice(self, start: int, stop: int, values: list[Any]) -> None:
         undo = self._will_change()
+        self._moves += 1
         first, head = self._locate(start)
         last, tail = self._locate(stop)
         piece = self._pieces[first]
@@ -114,7 +132,7 @@ class ListView(BaseView, MutableSequence[Any]):
             self._set_pieces(pieces + self._pieces[last + 1 :], around=first)
         self._count()
         if len(self._pieces) > MAX_PIECES:
-            self._replace(self[:])
+            self._replace(self._slice(0, self._length))
 
     def _set_pieces(self, pieces: list[Piece], around: int) -> None:
         """Drop the empty pieces near a change, and join its new values with their neighbors."""
@@ -141,35 +159,31 @@ class ListView(BaseView, MutableSequence[Any]):
             undo.log(self._count)
             for name in ("_node", "_live", "_pieces"):
                 undo.log(partial(setattr, self, name, getattr(self, name)))
+        self._moves += 1
         self._pieces = [list(contents)]
         self._node = []
         self._live = {}
         self._count()
 
-    def __getitem__(self, index: Any) -> Any:
-        if isinstance(index, slice):
-            start, stop, step = index.indices(len(self))
-            if step == 1:
-                return list(self._slice(start, stop))
-            if step == -1:
-                return self._slice(stop + 1, start + 1)[::-1]
-            return [self[position] for position in range(start, stop, step)]
-        number, offset = self._locate(self._position(index))
-        piece = self._pieces[number]
-        value = piece[offset] if isinstance(piece, list) else self._stored(piece[offset])
-        if self._call.undo is not None:
-            self._hand_out((value,))
-        return value
+    def __getitem__(self, index: Any, /) -> Any:
+        with self._lock:
+            position = self._position(index)
+            if position is None:
+                return self._shape.kind()[index]
+            number, offset = self._locate(position)
+            piece = self._pieces[number]
+            value = piece[offset] if isinstance(piece, list) else self._stored(piece[offset])
+            if self._call.undo is not None:
+                self._hand_out((value,))
+            return value
 
-    def __setitem__(self, index: Any, value: Any) -> None:
-        if not isinstance(index, slice):
-            self._assign(self._position(index), value)
-        elif index.indices(0)[2] == 1:
-            values = list(value)
-            start, stop, _ = index.indices(len(self))
-            self._splice(start, max(start, stop), values)
-        else:
-            rewriting("__setitem__")(self, index, value)
+    def __setitem__(self, index: Any, value: Any, /) -> None:
+        with self._lock:
+            position = self._position(index)
+            if position is None:
+                self._shape.kind()[index] = value
+            else:
+                self._assign(position, value)
 
     def _assign(self, position: int, value: Any) -> None:
         undo = self._will_change()
@@ -186,84 +200,93 @@ class ListView(BaseView, MutableSequence[Any]):
                 )
             self._live[piece[offset]] = value
 
-    def __delitem__(self, index: Any) -> None:
-        if not isinstance(index, slice):
+    def __delitem__(self, index: Any, /) -> None:
+        with self._lock:
             position = self._position(index)
-            self._splice(position, position + 1, [])
-        elif index.indices(0)[2] == 1:
-            self[index] = []
-        else:
-            rewriting("__delitem__")(self, index)
+            if position is None:
+                del self._shape.kind()[index]
+            else:
+                self._splice(position, position + 1, [])
 
     def __iter__(self) -> Iterator[Any]:
-        return chain.from_iterable(self._runs())
-
-    def _runs(self) -> Iterator[Iterator[Any]]:
-        position = 0
-        lengths = run_lengths()
-        while position < len(self):
-            writes = self._writes
-            stop = min(position + next(lengths), self._length)
-            position += yield from self._scan_run(self._slice(position, stop))
-            if self._writes != writes:
-                lengths = run_lengths()
+        return chain.from_iterable(self._iterators(0, 1, self._moves))
 
     def __reversed__(self) -> Iterator[Any]:
-        return chain.from_iterable(self._runs_backward(len(self)))
+        return chain.from_iterable(self._iterators(len(self) - 1, -1, self._moves))
 
-    def _runs_backward(self, position: int) -> Iterator[Iterator[Any]]:
-        lengths = run_lengths()
-        while 0 < position <= len(self):
-            writes = self._writes
-            start = max(position - next(lengths), 0)
-            position -= yield from self._scan_run(self._slice(start, position)[::-1])
-            if self._writes != writes:
-                lengths = run_lengths()
+    def _iterators(self, position: int, step: int, moves: int) -> Iterator[Iterator[Any]]:
+        """After a change, go on at the same index."""
+        while (
+            was_read := (yield from self._follow(self._runs(position, step, moves)))
+        ) is not None:
+            position += step * was_read
 
-    def __contains__(self, value: object) -> bool:
+    def _runs(self, position: int, step: int, moves: int) -> Iterator[Run]:
+        if self._shape.kind is deque:
+            self._check_unmoved(moves)
+        for length in run_lengths():
+            if not 0 <= position < len(self):
+                return
+            if step == 1:
+                yield None, self._slice(position, min(position + length, self._length))
+            else:
+                yield None, self._slice(max(position + 1 - length, 0), position + 1)[::-1]
+            position += step * length
+
+    def __contains__(self, value: object, /) -> bool:
         return value in iter(self)
 
-    def index(self, value: Any, start: int = 0, stop: int | None = None) -> int:
-        start, stop, _ = slice(start, stop).indices(len(self))
-        return start + indexOf(islice(self, start, stop), value)
+    def count(self, value: object, /) -> int:
+        return countOf(self, value)
 
-    def insert(self, index: int, value: Any) -> None:
-        self[index:index] = [value]
+    def index(self, value: Any, start: int = 0, stop: int = maxsize, /) -> Any:
+        start, stop, _ = slice(as_index(start), as_index(stop)).indices(len(self))
+        values = chain.from_iterable(self._iterators(start, 1, self._moves))
+        with suppress(ValueError):
+            return start + indexOf(islice(values, max(stop - start, 0)), value)
+        return self._shape.kind().index(value)
 
-    def append(self, value: Any) -> None:
-        undo = self._will_change()
-        if undo is not None:
-            self._splice(self._length, self._length, [value])
+    def remove(self, value: Any, /) -> None:
+        with self._lock, suppress(ValueError):
+            del self[indexOf(self, value)]
             return
-        last = self._pieces[-1]
-        if isinstance(last, list):
-            last.append(value)
-        else:
-            self._pieces.append([value])
-            self._starts.append(self._length)
-        self._length += 1
+        self._shape.kind().remove(value)
 
-    def extend(self, values: Iterable[Any]) -> None:
-        new = list(values)
-        self._splice(self._length, self._length, new)
+    def insert(self, index: int, value: Any, /) -> None:
+        with self._lock:
+            position = slice(as_index(index), None).indices(len(self))[0]
+            self._splice(position, position, [value])
 
-    def pop(self, index: int = -1) -> Any:
-        if not self:
-            name = "an empty deque" if self._shape.kind is deque else "empty list"
-            raise IndexError(f"pop from {name}")
+    def append(self, value: Any, /) -> None:
+        with self._lock:
+            undo = self._will_change()
+            if undo is not None:
+                self._splice(self._length, self._length, [value])
+                return
+            last = self._pieces[-1]
+            if isinstance(last, list):
+                last.append(value)
+            else:
+                self._pieces.append([value])
+                self._starts.append(self._length)
+            self._length += 1
+
+    def extend(self, values: Iterable[Any], /) -> None:
+        for value in self.copy() if values is self else values:
+            self.append(value)
+
+    def __iadd__(self, values: Iterable[Any], /) -> Self:
+        self.extend(values)
+        return self
+
+    def _take(self, index: int) -> Any:
         value = self[index]
         del self[index]
         return value
 
     def clear(self) -> None:
-        self._replace(())
-
-    def copy(self) -> Any:
-        return self[:]
-
-    reverse = rewriting("reverse")
-    sort = rewriting("sort")
-    __imul__ = rewriting("__imul__")
+        with self._lock:
+            self._replace(())
 
     def _remaining(self) -> list[int]:
         """Return the indexes in `_live` of the items that have not been removed."""
@@ -298,7 +321,58 @@ class ListView(BaseView, MutableSequence[Any]):
             writer.splice(item, self._node, path, range(self._first, stop), values)
 
 
-class DequeView(ListView):
+class ListView(SequenceView, kind=list):
+    __slots__ = ()
+
+    def __getitem__(self, index: Any, /) -> Any:
+        if type(index) is not slice:
+            return super().__getitem__(index)
+        with self._lock:
+            start, stop, step = index.indices(len(self))
+            if step == 1:
+                return list(self._slice(start, stop))
+            if step == -1:
+                return self._slice(stop + 1, start + 1)[::-1]
+            return [self[position] for position in range(start, stop, step)]
+
+    def __setitem__(self, index: Any, value: Any, /) -> None:
+        if type(index) is not slice:
+            super().__setitem__(index, value)
+        elif index.indices(0)[2] == 1:
+            values = list(value)
+            with self._lock:
+                start, stop, _ = index.indices(len(self))
+                self._splice(start, max(start, stop), values)
+        else:
+            falling_back("__setitem__")(self, index, value)
+
+    def __delitem__(self, index: Any, /) -> None:
+        if type(index) is not slice:
+            super().__delitem__(index)
+        elif index.indices(0)[2] == 1:
+            self[index] = []
+        else:
+            falling_back("__delitem__")(self, index)
+
+    def extend(self, values: Iterable[Any], /) -> None:
+        if type(values) in {list, tuple}:  # these cannot look at this list meanwhile
+            self[maxsize:] = values
+        else:
+            super().extend(values)
+
+    def pop(self, index: int = -1, /) -> Any:
+        with self._lock:
+            if not self:
+                return list[Any]().pop(index)
+            if self._position(as_index(index)) is None:
+                raise IndexError("pop index out of range")
+            return self._take(index)
+
+    def copy(self) -> Any:
+        return self[:]
+
+
+class DequeView(SequenceView, kind=deque):
     __slots__ = ()
 
     @property
@@ -308,46 +382,51 @@ class DequeView(ListView):
     def _is_too_long(self) -> bool:
         return self._maxlen is not None and len(self) > self._maxlen
 
-    def append(self, value: Any) -> None:
-        super().append(value)
-        if self._is_too_long():
-            del self[0]
+    def append(self, value: Any, /) -> None:
+        with self._lock:
+            super().append(value)
+            self._moves += 1
+            if self._is_too_long():
+                del self[0]
 
-    def appendleft(self, value: Any) -> None:
-        self._splice(0, 0, [value])
-        if self._is_too_long():
-            del self[-1]
+    def appendleft(self, value: Any, /) -> None:
+        with self._lock:
+            self._splice(0, 0, [value])
+            if self._is_too_long():
+                del self[-1]
 
-    def insert(self, index: int, value: Any) -> None:
-        if len(self) == self._maxlen:
-            raise IndexError("deque already at its maximum size")
-        super().insert(index, value)
+    def insert(self, index: int, value: Any, /) -> None:
+        position = as_index(index)
+        with self._lock:
+            if len(self) == self._maxlen:
+                raise IndexError("deque already at its maximum size")
+            super().insert(position, value)
+
+    def pop(self) -> Any:
+        with self._lock:
+            return self._take(-1) if self else deque[Any]().pop()
 
     def popleft(self) -> Any:
-        return self.pop(0)
+        with self._lock:
+            return self._take(0) if self else deque[Any]().popleft()
 
-    def extend(self, values: Iterable[Any]) -> None:
-        for value in list(values):
-            self.append(value)
-
-    def extendleft(self, values: Iterable[Any]) -> None:
-        for value in list(values):
+    def extendleft(self, values: Iterable[Any], /) -> None:
+        for value in self.copy() if values is self else values:
             self.appendleft(value)
 
     def rotate(self, steps: int = 1, /) -> None:
-        length = len(self)
-        right = steps % length if length else 0
-        if right <= length // 2:
-            moved = self[length - right :]
-            del self[length - right :]
-            self[:0] = moved
-        else:
-            moved = self[: length - right]
-            del self[: length - right]
-            self[right:] = moved
+        with self._lock:
+            length = len(self)
+            right = as_index(steps) % max(length, 1)
+            start, stop = (length - right, length) if right <= length // 2 else (0, length - right)
+            moved = list(self._slice(start, stop))
+            self._splice(start, stop, [])
+            place = 0 if stop == length else right
+            self._splice(place, place, moved)
 
     def copy(self) -> Any:
-        return deque(self[:], self._maxlen)
+        with self._lock:
+            return deque(self._slice(0, len(self)), self._maxlen)
 
 
-LIST_VIEWS: Final[dict[type, type[ListView]]] = {list: ListView, deque: DequeView}
+LIST_VIEWS: Final[dict[type, type[SequenceView]]] = {list: ListView, deque: DequeView}

@@ -1,5 +1,6 @@
 """Views of large dicts and sets."""
 
+from _thread import RLock
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import (
     ItemsView,
@@ -12,25 +13,26 @@ from collections.abc import (
 )
 from enum import Enum, auto
 from functools import partial
-from itertools import chain, filterfalse, islice
-from typing import Any, Final, Self
+from itertools import chain, dropwhile, filterfalse, islice, takewhile, tee
+from types import MappingProxyType
+from typing import Any, ClassVar, Final, Self
 
 from paxos.state_machine._evaluation.containers import Keyed
-from paxos.state_machine._evaluation.shapes import View, encode
+from paxos.state_machine._evaluation.operators import Operand, SetOperand
+from paxos.state_machine._evaluation.shapes import encode
 from paxos.state_machine._evaluation.views import (
     BaseView,
     Reader,
+    Run,
     Writer,
-    reading,
-    rewriting,
-    runs_of,
+    on_a_copy,
+    run_lengths,
 )
-from paxos.state_machine._tree.nodes import Node, Path
-
-type _Run = tuple[list[Any] | None, list[Any]]
-"""The keys, if they are wanted, and the values."""
+from paxos.state_machine._tree.nodes import NIL, Node, Path
 
 _MISSING: Final[Any] = object()
+
+_OF_COUNTER: Final = vars(Counter)
 
 _ZEROS: Final = frozenset({encode(0.0), encode(-0.0)})
 """The only equal floats whose encodings differ."""
@@ -47,7 +49,9 @@ class _Wanted(Enum):
 class MapView(BaseView):
     """The keys of a stored map, without `_gone`, followed by `_added`. These keys are encoded."""
 
-    __slots__ = ("_added", "_gone")
+    __slots__ = ("_added", "_ends", "_gone", "_spellings")
+
+    _EMPTY: ClassVar[Any] = {}
 
     def __init__(self, call: Reader, shape: Keyed, node: dict[bytes, Node], path: Path) -> None:
         self._call = call
@@ -55,42 +59,65 @@ class MapView(BaseView):
         self._node = node
         self._path = path
         self._live = {}
-        self._scans = ()
-        self._writes = 0
+        self._lock = RLock()
+        self._moves = 0
+        self._scans = set()
         self._gone: dict[bytes, None] = {}
-        self._added: dict[bytes, None] = {}
+        self._added: OrderedDict[bytes, bool] = OrderedDict()
+        """The value is whether `move_to_end` has put the key before the stored ones."""
+
+        self._ends: dict[bool, Iterator[bytes]] = {}
+        """For each direction, the stored keys after those that were removed at that end."""
+
+        self._spellings: dict[Any, set[bytes | None]] = {}
+        """For each inexact key that the call has used, the encodings that it may have."""
 
     def _encoded(self, key: Any) -> Any:
         """Return None if no key of the declared type equals this one."""
         reads = self._call.reads
-        shape = self._shape
         try:
-            data = encode(key) if type(key) is shape.plain_key else shape.encode_key(key)
+            data = encode(key) if type(key) is self._shape.plain_key else self._find(key)
         except OverflowError, UnicodeError:
             data = None
-        if data in _ZEROS:
-            self._read_all()
-            return next(filter(self._has, _ZEROS), data)
         if reads is not None:
             reads.add((*self._path, data))
         return data
 
+    def _find(self, key: Any) -> bytes | None:
+        _ = key in self._EMPTY  # raises the real error for an unhashable key
+        shape = self._shape
+        data: bytes | None = shape.encode_key(key)
+        if shape.key.is_exact or self._has(data):
+            return data
+        if shape.key.annotation is float:
+            if data not in _ZEROS:
+                return data
+            spellings = set[bytes | None](_ZEROS)
+        else:
+            spellings = self._spellings.setdefault(key, set())
+            position = self._path, self._call.is_command
+            spellings |= {data, shape.indexes.find(self._node, position, key)}
+        self._read_all()
+        return next(filter(self._has, spellings), data)
+
     def _has(self, data: bytes | None) -> bool:
         return (data in self._node and data not in self._gone) or data in self._added
 
-    def _put(self, key: Any, value: Any) -> None:
-        data = self._encoded(key)
-        if data is None:
-            raise self._shape.key.misfit(key)
-        is_new = (data not in self._node or data in self._gone) and data not in self._added
-        undo = self._will_change()
-        if undo is not None:
-            undo.log(partial(self._restore_live, data, self._saved_live(data)))
-            if is_new:
-                undo.log(partial(self._forget_added, data))
-        if is_new:
-            self._added[data] = None
-        self._live[data] = value
+    def _put(self, key: Any, value: Any, /) -> None:
+        with self._lock:
+            data = self._encoded(key)
+            if data is None:  # a real container would hold it, until the command ends
+                self._fall_back()
+                raise self._shape.key.misfit(key)
+            undo = self._will_change()
+            if undo is not None:
+                undo.log(partial(self._restore_live, data, self._saved_live(data)))
+            if (data not in self._node or data in self._gone) and data not in self._added:
+                self._moves += 1
+                self._added[data] = False
+                if undo is not None:
+                    undo.log(partial(self._forget_added, data))
+            self._live[data] = value
 
     def _forget_added(self, data: bytes) -> None:
         del self._added[data]
@@ -103,11 +130,29 @@ class MapView(BaseView):
                 undo.log(partial(setattr, self, "_added", self._added.copy()))
             else:
                 undo.log(partial(self._gone.pop, data))
+                undo.log(self._ends.clear)
+        self._moves += 1
         self._live.pop(data, None)
         if data in self._added:
             del self._added[data]
         else:
             self._gone[data] = None
+
+    def _discard(self, key: Any) -> bool:
+        """Return whether the key was there."""
+        with self._lock:
+            data = self._encoded(key)
+            was_there = self._has(data)
+            if was_there:
+                self._remove(data)
+            return was_there
+
+    def _pop_end(self, *, last: bool) -> tuple[Any, Any]:
+        """Remove an item. There must be one."""
+        data = next(self._encoded_keys(backward=last))
+        item = self._shape.key.decode(data), self._value(data)
+        self._remove(data)
+        return item
 
     def _value(self, data: bytes) -> Any:
         call = self._call
@@ -123,46 +168,49 @@ class MapView(BaseView):
 
     def _encoded_keys(self, *, backward: bool) -> Iterator[bytes]:
         stored: Iterator[bytes] = reversed(self._node) if backward else iter(self._node)
-        if self._gone:
-            stored = filterfalse(self._gone.__contains__, stored)
+        if self._gone:  # skip those at the end only once, or else draining would be quadratic
+            end = self._ends.setdefault(backward, _forked(stored))
+            while next(_forked(end), None) in self._gone:
+                next(end)
+            stored = filterfalse(self._gone.__contains__, _forked(end))
         if not self._added:
             return stored
-        added = list(self._added)
-        return chain(reversed(added), stored) if backward else chain(stored, added)
+        added = self._added
+        order = reversed if backward else iter
+
+        def comes_first(data: bytes) -> bool:
+            return added[data] != backward
+
+        before = takewhile(comes_first, order(added))
+        return chain(before, stored, dropwhile(comes_first, order(added)))
 
     def _scan(self, wanted: _Wanted, *, backward: bool = False) -> Iterator[Any]:
-        return chain.from_iterable(self._runs(wanted, len(self), backward=backward))
+        self._read_all()
+        return chain.from_iterable(self._iterators(wanted, self._moves, backward=backward))
 
-    def _runs(self, wanted: _Wanted, size: int, *, backward: bool) -> Iterator[Iterable[Any]]:
+    def _iterators(self, wanted: _Wanted, moves: int, *, backward: bool) -> Iterator[Iterable[Any]]:
         """Yield runs until the loop changes this view, and then the rest, one at a time."""
-        self._check_size(size)
-        writes = self._writes
-        position = 0
-        if wanted is _Wanted.KEYS:
-            runs = self._key_runs(backward=backward)
-        elif self._live or self._gone or backward:
-            runs = self._changed_runs(wanted, backward=backward)
-        else:
-            runs = self._stored_runs(wanted)
-        for keys, values in runs:
-            position += yield from self._scan_run(values, keys)
-            self._check_size(size)
-            if self._writes != writes:
-                yield self._rest(wanted, size, position, backward=backward)
-                return
+        was_read = yield from self._follow(self._runs(wanted, moves, backward=backward))
+        if was_read is not None:
+            yield self._rest(wanted, moves, was_read, backward=backward)
 
-    def _decode_keys(self, run: list[bytes], position: int) -> list[Any]:
-        return self._call.open_run(self._shape.key, run, (self._path, position)) or []
+    def _runs(self, wanted: _Wanted, moves: int, *, backward: bool) -> Iterator[Run]:
+        self._check_unmoved(moves)
+        if wanted is not _Wanted.KEYS and not (self._live or self._gone or backward):
+            yield from self._stored_runs(wanted)
+            return
+        for position, run in _runs_of(self._encoded_keys(backward=backward)):
+            if wanted is _Wanted.KEYS:
+                yield None, self._decode_keys(run, position)
+            else:
+                keys = self._decode_keys(run, position) if wanted is _Wanted.ITEMS else None
+                yield keys, self._values(run, position, None)
 
-    def _key_runs(self, *, backward: bool) -> Iterator[_Run]:
-        for position, run in runs_of(self._encoded_keys(backward=backward)):
-            yield None, self._decode_keys(run, position)
-
-    def _stored_runs(self, wanted: _Wanted) -> Iterator[_Run]:
+    def _stored_runs(self, wanted: _Wanted) -> Iterator[Run]:
         """The fastest scan, of an unchanged map. It looks up no key, and may not even read one."""
         is_tracked = self._call.tracks(self._shape.item)
         stored_keys: Iterator[bytes] = iter(self._node)
-        for position, nodes in runs_of(iter(self._node.values())):
+        for position, nodes in _runs_of(iter(self._node.values())):
             if wanted is _Wanted.VALUES and not is_tracked:
                 values = self._call.open_run(self._shape.item, nodes, (self._path, position))
                 yield None, values or []
@@ -172,10 +220,8 @@ class MapView(BaseView):
             has_read_others = len(self._live) > position
             yield keys, self._values(run, position, None if has_read_others else nodes)
 
-    def _changed_runs(self, wanted: _Wanted, *, backward: bool) -> Iterator[_Run]:
-        for position, run in runs_of(self._encoded_keys(backward=backward)):
-            keys = self._decode_keys(run, position) if wanted is _Wanted.ITEMS else None
-            yield keys, self._values(run, position, None)
+    def _decode_keys(self, run: list[bytes], position: int) -> list[Any]:
+        return self._call.open_run(self._shape.key, run, (self._path, position)) or []
 
     def _values(self, run: list[bytes], position: int, nodes: list[Node] | None) -> list[Any]:
         """Return the values of these keys. Pass their `nodes` only if none of them is live."""
@@ -190,41 +236,39 @@ class MapView(BaseView):
             self._hand_out(values)
         return values
 
-    def _rest(self, wanted: _Wanted, size: int, start: int, *, backward: bool) -> Iterator[Any]:
+    def _rest(self, wanted: _Wanted, moves: int, start: int, *, backward: bool) -> Iterator[Any]:
         decode_key = self._shape.key.decode
-        for data in islice(self._encoded_keys(backward=backward), start, None):
-            if not self._has(data):
-                raise RuntimeError("dictionary keys changed during iteration")
-            if wanted is _Wanted.KEYS:
-                yield decode_key(data)
-            elif wanted is _Wanted.VALUES:
-                yield self._value(data)
-            else:
-                yield decode_key(data), self._value(data)
-            self._check_size(size)
-
-    def _check_size(self, size: int) -> None:
-        if len(self) != size:
-            name = "Set" if self._shape.kind is set else "dictionary"
-            raise RuntimeError(f"{name} changed size during iteration")
+        with self._lock:
+            rest = islice(self._encoded_keys(backward=backward), start, None)
+        while True:
+            with self._lock:
+                self._check_unmoved(moves)
+                data = next(rest, None)
+                if data is None:
+                    return
+                value = decode_key(data) if wanted is _Wanted.KEYS else self._value(data)
+            yield (decode_key(data), value) if wanted is _Wanted.ITEMS else value
 
     def __iter__(self) -> Iterator[Any]:
-        self._note_serializer()  # with `default=list`, `json` would write only the keys
         return self._scan(_Wanted.KEYS)
 
-    def __contains__(self, key: object) -> bool:
-        return self._has(self._encoded(key))
+    def __contains__(self, key: Any, /) -> bool:
+        with self._lock:
+            return self._has(self._encoded(key))
 
     def __len__(self) -> int:
         self._read_all()
         return len(self._node) - len(self._gone) + len(self._added)
 
     def clear(self) -> None:
-        undo = self._will_change()
-        for name in ("_node", "_live", "_gone", "_added"):
-            if undo is not None:
-                undo.log(partial(setattr, self, name, getattr(self, name)))
-            setattr(self, name, {})
+        with self._lock:
+            undo = self._will_change()
+            self._moves += 1
+            for name in ("_node", "_live", "_gone", "_added", "_ends"):
+                old = getattr(self, name)
+                if undo is not None:
+                    undo.log(partial(setattr, self, name, old))
+                setattr(self, name, old.__class__())
 
     def _touched(self) -> Iterable[Any]:
         self._read_all()
@@ -236,6 +280,8 @@ class MapView(BaseView):
         added = self._added
         for data in self._gone:
             writer.delete(node[data], (*path, data))
+        if added:
+            self._write_order(writer, path)
         if len(self._live) > len(added):
             for data, value in self._live.items():
                 if data not in added:
@@ -243,148 +289,179 @@ class MapView(BaseView):
         for data in added:
             writer.write(item, None, self._live[data], (*path, data))
 
+    def _write_order(self, writer: Writer, path: Path) -> None:
+        """Make room for the keys that come first. A change can add a key only at the end."""
+        if next(iter(self._added.values())):
+            stored = self._node.copy()
+            for data in self._gone:
+                del stored[data]
+            first = takewhile(self._added.__getitem__, self._added)
+            writer.reorder(dict.fromkeys(first, NIL) | stored, path)
 
-class DictView(MapView, MutableMapping[Any, Any]):
+
+@MutableMapping.register
+class DictView(MapView, kind=dict):
     __slots__ = ()
 
-    __setitem__ = MapView._put  # pyright: ignore[reportAssignmentType] - it saves a call
+    __setitem__ = MapView._put  # it saves a call
+    update = MutableMapping.update  # it stores each item before it asks for the next
+    fromkeys = on_a_copy("fromkeys")
 
-    def __getitem__(self, key: Any) -> Any:
-        data = self._encoded(key)
-        return self._value(data) if self._has(data) else self._missing(key)
+    def __getitem__(self, key: Any, /) -> Any:
+        with self._lock:
+            data = self._encoded(key)
+            return self._value(data) if self._has(data) else self._missing(key)
 
     def _missing(self, key: Any) -> Any:
         raise KeyError(key)
 
-    def __delitem__(self, key: Any) -> None:
-        data = self._encoded(key)
-        if self._has(data):
-            self._remove(data)
-        elif self._shape.kind is not Counter:
+    def __delitem__(self, key: Any, /) -> None:
+        if not self._discard(key) and self._shape.kind is not Counter:
             raise KeyError(key)
 
     def __reversed__(self) -> Iterator[Any]:
         return self._scan(_Wanted.KEYS, backward=True)
 
-    def __ior__(self, other: Any) -> Self:
+    def __ior__(self, other: Any, /) -> Self:
         self.update(other)
         return self
 
-    def get(self, key: Any, default: Any = None) -> Any:
-        data = self._encoded(key)
-        return self._value(data) if self._has(data) else default
+    def get(self, key: Any, default: Any = None, /) -> Any:
+        with self._lock:
+            data = self._encoded(key)
+            return self._value(data) if self._has(data) else default
 
-    def setdefault(self, key: Any, default: Any = None) -> Any:
-        value = self.get(key, _MISSING)
-        if value is _MISSING:
-            self._put(key, default)
-            return default
-        return value
-
-    def pop(self, key: Any, default: Any = _MISSING) -> Any:
-        data = self._encoded(key)
-        if self._has(data):
-            value = self._value(data)
-            self._remove(data)
+    def setdefault(self, key: Any, default: Any = None, /) -> Any:
+        with self._lock:
+            value = self.get(key, _MISSING)
+            if value is _MISSING:
+                self._put(key, default)
+                return default
             return value
+
+    def pop(self, key: Any, default: Any = _MISSING, /) -> Any:
+        with self._lock:
+            data = self._encoded(key)
+            if self._has(data):
+                value = self._value(data)
+                self._remove(data)
+                return value
         if default is _MISSING:
             raise KeyError(key)
         return default
 
-    def popitem(self) -> tuple[Any, Any]:
-        return self._pop_end(last=True)
+    def popitem(self) -> Any:
+        with self._lock:
+            return self._pop_end(last=True) if self else self._shape.kind().popitem()
 
-    def _pop_end(self, *, last: bool) -> tuple[Any, Any]:
-        if not self:
-            raise KeyError("popitem(): dictionary is empty")
-        key = self._shape.key.decode(next(self._encoded_keys(backward=last)))
-        return key, self.pop(key)
+    def keys(self) -> Any:
+        return DictViewKeys(self)
 
-    def keys(self) -> KeysView[Any]:
-        return _Keys(self)
+    def values(self) -> Any:
+        return DictViewValues(self)
 
-    def values(self) -> ValuesView[Any]:
-        return _Values(self)
-
-    def items(self) -> ItemsView[Any, Any]:
-        return _Items(self)
+    def items(self) -> Any:
+        return DictViewItems(self)
 
     def copy(self) -> Any:
-        return self._shape.make(self._scan(_Wanted.ITEMS))
+        with self._lock:
+            return self._shape.make(self._scan(_Wanted.ITEMS))
 
     def _replace(self, contents: Any) -> None:
         self.clear()
         for key, value in contents.items():
             self._put(key, value)
 
-    fromkeys = reading("fromkeys")
 
+class _Part(Operand):
+    """The keys, values or items of a view."""
 
-class _Keys(View, KeysView[Any]):
-    __slots__ = ()
-    _mapping: Any
+    __slots__ = ("_view",)
 
-    def __iter__(self) -> Iterator[Any]:
-        keys: Iterator[Any] = self._mapping._scan(_Wanted.KEYS)
-        return keys
+    _WANTED: ClassVar[_Wanted]
 
-    def __reversed__(self) -> Iterator[Any]:
-        keys: Iterator[Any] = self._mapping._scan(_Wanted.KEYS, backward=True)
-        return keys
+    def __init__(self, view: DictView) -> None:
+        self._view: Any = view
 
-    def __repr__(self) -> str:
-        return repr(self.copy())
+    @property
+    def mapping(self) -> Any:
+        return MappingProxyType(self._view)
 
-    def copy(self) -> Any:
-        return dict.fromkeys(self).keys()
+    def __len__(self) -> int:
+        return len(self._view)
 
+    def __iter__(self) -> Any:
+        return self._view._scan(self._WANTED)
 
-class _Values(View, ValuesView[Any]):
-    __slots__ = ()
-    _mapping: Any
-
-    def __iter__(self) -> Iterator[Any]:
-        values: Iterator[Any] = self._mapping._scan(_Wanted.VALUES)
-        return values
-
-    def __reversed__(self) -> Iterator[Any]:
-        values: Iterator[Any] = self._mapping._scan(_Wanted.VALUES, backward=True)
-        return values
-
-    def __contains__(self, value: object) -> bool:
-        return value in iter(self)
+    def __reversed__(self) -> Any:
+        return self._view._scan(self._WANTED, backward=True)
 
     def __repr__(self) -> str:
-        return repr(self._mapping.copy().values())
+        return repr(self._real())
+
+    def __reduce__(self) -> Any:
+        return self._real().__reduce__()
+
+    def _real(self) -> Any:
+        return getattr(self._view._real(), self._WANTED.name.lower())()
+
+    def _fall_back(self) -> None:
+        self._view._fall_back()
 
     def copy(self) -> Any:
         return list(self)
 
 
-class _Items(View, ItemsView[Any, Any]):
+@KeysView.register
+class DictViewKeys(_Part, SetOperand, kind=type({0: 0}.keys())):
     __slots__ = ()
-    _mapping: Any
+    __hash__ = None  # type: ignore[assignment]  # as in the real one
 
-    def __iter__(self) -> Iterator[Any]:
-        items: Iterator[Any] = self._mapping._scan(_Wanted.ITEMS)
-        return items
+    _WANTED = _Wanted.KEYS
 
-    def __reversed__(self) -> Iterator[Any]:
-        items: Iterator[Any] = self._mapping._scan(_Wanted.ITEMS, backward=True)
-        return items
+    def __contains__(self, key: Any, /) -> bool:
+        return key in self._view
 
-    def __contains__(self, item: Any) -> bool:
-        key, value = item
-        return bool(self._mapping.get(key, _MISSING) == value)
-
-    def __repr__(self) -> str:
-        return repr(self._mapping.copy().items())
+    def _of(self, items: Iterable[Any]) -> Any:
+        return dict.fromkeys(items).keys()
 
     def copy(self) -> Any:
-        return list(self)
+        return self._of(self)
+
+    def _real(self) -> Any:
+        return super()._real() if self._view._shape.kind is OrderedDict else self.copy()
 
 
-class DefaultDictView(DictView):
+@ValuesView.register
+class DictViewValues(_Part):
+    __slots__ = ()
+    __eq__ = object.__eq__
+    __ne__ = object.__ne__
+    __hash__ = object.__hash__
+
+    _WANTED = _Wanted.VALUES
+
+
+@ItemsView.register
+class DictViewItems(_Part, SetOperand, kind=type({0: 0}.items())):
+    __slots__ = ()
+    __hash__ = None  # type: ignore[assignment]  # as in the real one
+
+    _WANTED = _Wanted.ITEMS
+
+    def __contains__(self, item: Any, /) -> bool:
+        match item:
+            case tuple((key, value)) if key in self._view:
+                found = self._view[key]
+                return found is value or bool(found == value)
+            case _:
+                return False
+
+    def _of(self, items: Iterable[Any]) -> Any:
+        return dict(items).items()
+
+
+class DefaultDictView(DictView, kind=defaultdict):
     __slots__ = ()
 
     @property
@@ -399,85 +476,137 @@ class DefaultDictView(DictView):
         return value
 
 
-class OrderedDictView(DictView):
+class OrderedDictView(DictView, kind=OrderedDict):
     __slots__ = ()
 
-    def popitem(self, last: bool = True) -> tuple[Any, Any]:
-        return self._pop_end(last=last)
+    def popitem(self, last: bool = True) -> Any:
+        with self._lock:
+            return self._pop_end(last=bool(last)) if self else self._shape.kind().popitem()
 
     def move_to_end(self, key: Any, last: bool = True) -> None:
-        if last:
-            self._put(key, self.pop(key))
-        else:
-            rewriting("move_to_end")(self, key, last=False)
+        with self._lock:
+            data = self._encoded(key)
+            if not self._has(data):
+                raise KeyError(key)
+            if data == next(self._encoded_keys(backward=bool(last))):
+                return
+            self._put(self._shape.key.decode(data), self.pop(key))
+            if not last:
+                self._added[data] = True
+                self._added.move_to_end(data, last=False)
 
 
-class CounterView(DictView):
+class CounterView(DictView, kind=Counter):
+    """It borrows the methods of `Counter`, which are written in Python."""
+
     __slots__ = ()
+
+    update = _OF_COUNTER["update"]
+    subtract = _OF_COUNTER["subtract"]
+    total = _OF_COUNTER["total"]
+    most_common = _OF_COUNTER["most_common"]
+    elements = _OF_COUNTER["elements"]
+    __iadd__ = _OF_COUNTER["__iadd__"]
+    __isub__ = _OF_COUNTER["__isub__"]
+    __ior__ = _OF_COUNTER["__ior__"]
+    __iand__ = _OF_COUNTER["__iand__"]
+    _keep_positive = _OF_COUNTER["_keep_positive"]
+    __pos__ = on_a_copy("__pos__")
+    __neg__ = on_a_copy("__neg__")
 
     def _missing(self, key: Any) -> int:
         return 0
 
-    def update(self, other: Any = None, /, **more: Any) -> None:
-        for key, count in Counter(other, **more).items():
-            self[key] += count
 
-    def subtract(self, other: Any = None, /, **more: Any) -> None:
-        for key, count in Counter(other, **more).items():
-            self[key] -= count
-
-    most_common = reading("most_common")
-    total = reading("total")
-    elements = reading("elements")
-    __pos__ = reading("__pos__")
-    __neg__ = reading("__neg__")
-    __iadd__ = rewriting("__iadd__")
-    __isub__ = rewriting("__isub__")
-    __ior__ = rewriting("__ior__")
-    __iand__ = rewriting("__iand__")
-
-
-class SetView(MapView, MutableSet[Any]):
+@MutableSet.register
+class SetView(MapView, SetOperand, kind=set):
     __slots__ = ()
 
-    def __contains__(self, key: Any) -> bool:
-        return super().__contains__(frozenset(key) if key.__class__ is set else key)
+    _EMPTY = frozenset[Any]()
 
-    def add(self, value: Any) -> None:
-        self._put(value, None)
+    union = on_a_copy("union")
+    intersection = on_a_copy("intersection")
+    difference = on_a_copy("difference")
+    symmetric_difference = on_a_copy("symmetric_difference")
+    issubset = on_a_copy("issubset")
 
-    def discard(self, value: Any) -> None:
-        data = self._encoded(value)
-        if self._has(data):
-            self._remove(data)
+    def __contains__(self, item: Any, /) -> bool:
+        return super().__contains__(_hashable(item))
+
+    def add(self, item: Any, /) -> None:
+        self._put(item, None)
+
+    def discard(self, item: Any, /) -> None:
+        self._discard(_hashable(item))
+
+    def remove(self, item: Any, /) -> None:
+        if not self._discard(_hashable(item)):
+            raise KeyError(item)
+
+    def pop(self) -> Any:
+        with self._lock:
+            return self._pop_end(last=False)[0] if self else set[Any]().pop()
 
     def update(self, *others: Iterable[Any]) -> None:
-        for key in list(chain(*others)):
-            self._put(key, None)
+        for item in chain(*others):
+            self._put(item, None)
 
     def difference_update(self, *others: Iterable[Any]) -> None:
-        for key in list(chain(*others)):
-            self.discard(key)
+        for other in others:
+            for item in list(other) if other is self else other:
+                self._discard(item)
 
-    def issuperset(self, other: Iterable[Any]) -> bool:
-        return all(key in self for key in other)
+    def symmetric_difference_update(self, other: Iterable[Any], /) -> None:
+        for item in set(other):
+            if not self._discard(item):
+                self._put(item, None)
 
-    def copy(self) -> set[Any]:
-        return set(self)
+    def issuperset(self, other: Iterable[Any], /) -> bool:
+        return all(map(super().__contains__, other))
+
+    def __ior__(self, other: Any, /) -> Any:
+        return self._in_place(self.update, other)
+
+    def __isub__(self, other: Any, /) -> Any:
+        return self._in_place(self.difference_update, other)
+
+    def __ixor__(self, other: Any, /) -> Any:
+        return self._in_place(self.symmetric_difference_update, other)
+
+    def _in_place(self, method: Any, other: object) -> Any:
+        if not isinstance(other, set | frozenset):
+            return NotImplemented
+        method(other)
+        return self
+
+    def _of(self, items: Iterable[Any]) -> Any:
+        return set(items)
+
+    def copy(self) -> Any:
+        with self._lock:
+            return set(self)
 
     def _replace(self, contents: Any) -> None:
-        for key in [key for key in self if key not in contents]:
-            self.discard(key)
+        self.clear()
         self.update(contents)
 
-    union = reading("union")
-    intersection = reading("intersection")
-    difference = reading("difference")
-    symmetric_difference = reading("symmetric_difference")
-    issubset = reading("issubset")
-    intersection_update = rewriting("intersection_update")
-    symmetric_difference_update = rewriting("symmetric_difference_update")
-    __iand__ = rewriting("__iand__")
+
+def _hashable(item: Any) -> Any:
+    return frozenset(item) if issubclass(item.__class__, set) else item
+
+
+def _forked[T](items: Iterator[T]) -> Iterator[T]:
+    """Return an iterator that can be forked again, and that leaves such an iterator where it is."""
+    return tee(items, 1)[0]
+
+
+def _runs_of[T](items: Iterator[T]) -> Iterator[tuple[int, list[T]]]:
+    """Yield the position and the items of each run of a scan."""
+    lengths = run_lengths()
+    position = 0
+    while run := list(islice(items, next(lengths))):
+        yield position, run
+        position += len(run)
 
 
 MAP_VIEWS: Final[dict[type, type[MapView]]] = {

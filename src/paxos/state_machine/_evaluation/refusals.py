@@ -2,31 +2,42 @@
 
 from collections.abc import Iterator
 from contextlib import suppress
+from typing import Any
 
-from paxos.state_machine._evaluation.execution import Execution
-from paxos.state_machine._evaluation.shapes import Shape
+from paxos.state_machine._evaluation.shapes import Shape, View
+from paxos.state_machine._evaluation.views import BaseView, Reader
 from paxos.state_machine._evaluation.without_views import without_views
 
 
-def suspects(error: BaseException, call: Execution) -> set[Shape]:
-    """Return the shape of the latest view that may have caused this error, if there is one.
+def suspects(error: BaseException, call: Reader) -> set[Shape]:
+    """Return the shape of the view that may have caused this error or its causes, if any."""
+    views = (suspect(cause, call, is_own=True) for cause in _causes(error)) if call.views else ()
+    return {view._shape for view in views if view is not None}  # pyright: ignore[reportPrivateUsage] - hidden from users
 
-    C code says no more than the name of the type that it got, or of the one that it wanted.
+
+def suspect(error: BaseException, call: Reader, *, is_own: bool) -> BaseView | None:
+    """Return the latest view that may have caused an error.
+
+    C code says no more than the name of the type that it got, or of the one that it wanted. The
+    latter counts only if the error `is_own`, and not that of another thread.
     """
-    if not call.views:
-        return set()
-    for cause in _causes(error):
-        text = _text_of(cause, call)
-        for view in reversed(call.views):
-            names_view = any(cls.__name__ in text for cls in type(view).__mro__[:2])
-            wanted = (view._shape.kind.__name__, "__dict__")  # the latter is for `vars`
-            names_kind = isinstance(cause, TypeError) and any(name in text for name in wanted)
-            if names_view or (names_kind and "View" not in text):
-                return {view._shape}
-    return set()
+    text = _text_of(error)
+    names_view = "View" in text
+    if not names_view and not (is_own and isinstance(error, TypeError)):
+        return None
+    view: Any
+    for view in reversed(call.views):
+        if names_view:
+            names = [cls.__name__ for cls in type(view).__mro__ if cls is not View]
+        else:
+            names = [view._shape.kind.__name__, "__dict__"]  # the latter is for `vars`
+        if any(name in text for name in names):
+            found: BaseView = view
+            return found
+    return None
 
 
-def remove_views(error: BaseException, call: Execution) -> None:
+def remove_views(error: BaseException, call: Reader) -> None:
     """Let an error outlive its call."""
     if not call.views:
         return
@@ -44,11 +55,8 @@ def _causes(error: BaseException | None) -> Iterator[BaseException]:
         error = error.__cause__ or error.__context__
 
 
-def _text_of(error: BaseException, call: Execution) -> str:
-    refused = set(call.refused)  # printing a view here is no reason to run again
+def _text_of(error: BaseException) -> str:
     try:
         return str(error)
     except Exception:  # noqa: BLE001 - the user's `__str__` can raise anything
         return ""
-    finally:
-        call.refused = refused

@@ -80,6 +80,9 @@ class Shape:
         """The class of the decoded values."""
 
         self.parts: Sequence[Shape] = ()
+        self.decoded_by: set[str] = set()
+        """The methods that the log has named for decoding a large value of this shape whole."""
+
         self.encode: Callable[[Any], bytes] = self._encode
         self.decode: Callable[[bytes], Any] = self._decode
         self._decode_array: Callable[[bytes], list[Any]] | None = None

@@ -1,28 +1,38 @@
 """What all views share. A view stands in for a large container, and decodes its items on demand.
 
-It is not a subclass of dict, list or set, although `isinstance` says so. C code reads a subclass's
-storage directly, and would silently find it empty. A view makes it raise `TypeError`, and the
-evaluator then runs the call again with a real container.
+It has a short list of operations, whose cost follows what they touch. Those that only compute a
+new value run on a real copy. Anything else *falls back*: the evaluator drops this run, and runs the
+call again with a real container. The dropped run goes on, as well as a copy allows.
+
+A view is not a subclass of dict, list or set, although `isinstance` says so. C code reads a
+subclass's storage directly, and would silently find it empty.
 """
 
-import operator
-import sys
+import dis
+from _thread import RLock
 from collections import Counter
 from collections.abc import Callable, Generator, Hashable, Iterator, Sequence
 from copy import deepcopy
-from itertools import islice
+from operator import getitem
+from sys import _getframe  # pyright: ignore[reportPrivateUsage] - Python documents it
+from types import FrameType
 from typing import Any, Final, NoReturn, Protocol
 
 from paxos.errors import MisuseError
-from paxos.state_machine._evaluation.shapes import Shape, View
+from paxos.state_machine._evaluation.costs import report_decoding
+from paxos.state_machine._evaluation.operators import Operand, real
+from paxos.state_machine._evaluation.shapes import Shape
 from paxos.state_machine._evaluation.undo import Undo
 from paxos.state_machine._tree.nodes import Node, Path
+
+type Run = tuple[list[Any] | None, list[Any]]
+"""Some keys, if a loop wants pairs, and their values. The lists may be shared."""
 
 MAX_RUN: Final = 1024
 """A scan decodes runs that grow to this length, so that a single `next` is cheap, too."""
 
-_SERIALIZERS: Final = frozenset({"iterencode", "_iterencode", "model_dump", "dump_python"})
-"""The functions from which `json` and Pydantic enter C."""
+_TYPE_TESTS: Final = frozenset({"isinstance", "_abc_instancecheck", "__class__"})
+_MATCH_CLASS: Final = dis.opmap["MATCH_CLASS"]
 
 
 class Reader(Protocol):
@@ -31,6 +41,12 @@ class Reader(Protocol):
     reads: set[Path] | None
     undo: Undo | None
     refused: set[Shape]
+    views: Any
+
+    @property
+    def is_command(self) -> bool:
+        """Whether the changes of this run are meant to last."""
+        ...
 
     def open(self, shape: Shape, node: Node, path: Path) -> Any:
         """Return the value of a node."""
@@ -52,6 +68,9 @@ class Writer(Protocol):
     def delete(self, old: Node, path: Path) -> None:
         """Delete a key."""
 
+    def reorder(self, branch: Node, path: Path) -> None:
+        """Replace a map by one with the same size."""
+
     def splice(
         self, shape: Shape, old: list[Node], path: Path, part: range, new: list[Any]
     ) -> None:
@@ -71,26 +90,40 @@ class _Ended:
 _ENDED: Final[Any] = _Ended()
 
 
-class Scan:
-    """A run of values that a loop is reading at the speed of C, until the view changes."""
+class _Scan:
+    """A loop that reads runs of values at the speed of C, until the view changes."""
 
-    __slots__ = ("values", "was_read")
+    __slots__ = ("is_interrupted", "values", "was_read")
 
-    def __init__(self, values: list[Any]) -> None:
-        self.values: Any = iter(values)
-        self.was_read = len(values)
+    def __init__(self) -> None:
+        self.values: Iterator[Any] = iter(())
+        self.was_read = 0
+        self.is_interrupted = False
+
+    def begin(self, keys: list[Any] | None, values: list[Any]) -> Iterator[Any]:
+        self.values = iter(values)
+        self.was_read += len(values)
+        return self.values if keys is None else zip(keys, self.values, strict=False)
 
     def interrupt(self) -> None:
         """End the run here, so that the loop returns to the view."""
-        length = self.was_read
-        self.was_read -= self.values.__length_hint__()
-        self.values.__setstate__(length)
+        self.was_read -= len(list(self.values))
+        self.is_interrupted = True
 
 
-class BaseView(View):
+class _Probe:
+    """An attribute that serializers look for in an unknown object, bypassing `__getattr__`."""
+
+    def __get__(self, view: BaseView | None, owner: type) -> NoReturn:
+        if view is not None:
+            view._notice(_getframe(1))  # pyright: ignore[reportPrivateUsage] - hidden from users
+        raise AttributeError
+
+
+class BaseView(Operand):
     """Never changes its node. Each member is private, because the user's code holds the view."""
 
-    __slots__ = ("_call", "_live", "_node", "_path", "_scans", "_shape", "_writes")
+    __slots__ = ("_call", "_live", "_lock", "_moves", "_node", "_path", "_scans", "_shape")
 
     _call: Reader
     _shape: Any
@@ -100,22 +133,22 @@ class BaseView(View):
     _live: dict[Any, Any]
     """The values that were assigned, or that may change, by their encoded key or stored index."""
 
-    _scans: tuple[Scan, ...]
-    _writes: int
+    _lock: RLock
+    """Makes each operation atomic, as it is in a real container, for the threads of one call."""
 
-    __hash__ = None  # type: ignore[assignment]  # as in any mutable container
+    _moves: int
+    """Counts the changes that add, remove or reorder items."""
 
-    @property  # type: ignore[misc]  # it cannot be assigned
-    def __class__(self) -> type:  # pyright: ignore[reportIncompatibleMethodOverride] - read-only
-        self._note_serializer()
-        kind: type = self._shape.kind
-        return kind
+    _scans: set[_Scan]
 
-    def _note_serializer(self) -> None:
-        """These pass over an unknown type, or give it to a hook, without raising an error."""
-        caller = sys._getframe(1).f_back  # pyright: ignore[reportPrivateUsage] - Python documents it
-        if caller and caller.f_code.co_name in _SERIALIZERS and self._call is not _ENDED:
-            self._call.refused.add(self._shape)
+    __dataclass_fields__ = _Probe()
+
+    def __init_subclass__(cls, kind: type | None = None) -> None:
+        """Fall back for each method of the real class that this one lacks."""
+        super().__init_subclass__(kind)
+        for name in dir(kind) if kind else ():
+            if not hasattr(cls, name) and callable(getattr(kind, name)):
+                setattr(cls, name, falling_back(name))
 
     def __len__(self) -> int:
         raise NotImplementedError
@@ -132,33 +165,43 @@ class BaseView(View):
         """Make this view unusable, and release its items."""
         if self._scans:
             self._interrupt_scans()
-        self._call = _ENDED
-        self._node = self._live = _ENDED
+        self._call = self._node = self._live = _ENDED
 
     def _will_change(self) -> Undo | None:
         """Prepare for a change. Return the log that needs its inverse, if there is one."""
         undo = self._call.undo
-        self._writes += 1
         if self._scans:
             self._interrupt_scans()
         return undo if undo is not None and undo.is_active else None
 
-    def _scan_run(
-        self, values: list[Any], keys: list[Any] | None = None
-    ) -> Generator[Iterator[Any], None, int]:
-        """Yield one iterator, which a change interrupts. Return how many values it has yielded."""
-        scan = Scan(values)
-        self._scans += (scan,)
+    def _follow(self, runs: Iterator[Run]) -> Generator[Iterator[Any], None, int | None]:
+        """Yield an iterator for each run. After a change, return how many values were read."""
+        scan = _Scan()
+        self._scans.add(scan)
         try:
-            yield scan.values if keys is None else zip(keys, scan.values, strict=False)
+            while True:
+                with self._lock:
+                    if scan.is_interrupted:
+                        return scan.was_read
+                    run = next(runs, None)
+                    if run is None:
+                        return None
+                    values = scan.begin(*run)
+                yield values
         finally:
-            self._scans = tuple(other for other in self._scans if other is not scan)
-        return scan.was_read
+            self._scans.discard(scan)
 
     def _interrupt_scans(self) -> None:
-        for scan in self._scans:
+        for scan in list(self._scans):
             scan.interrupt()
-        self._scans = ()
+        self._scans.clear()
+
+    def _check_unmoved(self, moves: int) -> None:
+        """Only the real container knows what a loop sees after such a change."""
+        self._read_all()
+        if self._moves != moves:
+            self._fall_back()
+            raise RuntimeError(f"{self._shape.kind.__name__} changed during iteration")
 
     def _hand_out(self, values: Sequence[Any]) -> None:
         undo = self._call.undo
@@ -180,37 +223,69 @@ class BaseView(View):
     def _saved_live(self, step: object) -> Sequence[Any]:
         return (self._live[step],) if step in self._live else ()
 
+    def _real(self) -> Any:
+        contents = self.copy()
+        report_decoding(self._shape, self._node)
+        return contents
+
+    def _fall_back(self) -> None:
+        self._call.refused.add(self._shape)
+        report_decoding(self._shape, self._node)
+
+    def _notice(self, caller: FrameType) -> None:
+        """Fall back, because code may be treating this view as an object of an unknown type."""
+        if self._call is not _ENDED and not is_in_library(caller):
+            self._fall_back()
+
+    @property  # type: ignore[misc]  # it cannot be assigned
+    def __class__(self) -> type:  # pyright: ignore[reportIncompatibleMethodOverride] - read-only
+        """Python code asks in order to use the view. C code asks in order to convert it."""
+        caller = _getframe(1)
+        code = caller.f_code
+        if _TYPE_TESTS.isdisjoint(code.co_names) and code.co_code[caller.f_lasti] != _MATCH_CLASS:
+            self._notice(caller)
+        kind: type = self._shape.kind
+        return kind
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("__"):  # such as `__array__`
+            self._notice(_getframe(1))
+        return getattr(self._shape.kind(), name)
+
+    def __repr__(self) -> str:
+        if self._call is _ENDED:
+            return f"<{self._shape.place} in an earlier call>"
+        self._notice(_getframe(1))  # `str` is a common hook for unknown types
+        return repr(self.copy())
+
+    def __reduce_ex__(self, protocol: object) -> Any:
+        self._notice(_getframe(1))
+        return getitem, ([self.copy()], 0)
+
+    def __reduce__(self) -> Any:
+        self._fall_back()
+        return self.__reduce_ex__(0)
+
     def __copy__(self) -> Any:
         return self.copy()
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Any:
         if self._shape.has_records:  # `dataclasses.asdict` would leave them as they are
-            self._call.refused.add(self._shape)
+            self._fall_back()
         return deepcopy(self.copy(), memo)
 
-    def __reduce_ex__(self, protocol: object) -> Any:
-        return operator.getitem, ([self.copy()], 0)
-
-    def __repr__(self) -> str:
-        if self._call is _ENDED:
-            return f"<{self._shape.place} in an earlier call>"
-        self._call.refused.add(self._shape)  # `json.dumps(view, default=str)` raises nothing
-        return repr(self.copy())
-
-    def __eq__(self, other: object) -> bool:
+    def __eq__(self, other: object) -> Any:
         is_empty = type(other) in {dict, list, set} and not other
         if is_empty and len(self) and self._shape.kind is not Counter:
             return False
-        result: bool = self.copy() == real(other)
-        return result
+        return super().__eq__(other)
 
-    def __ne__(self, other: object) -> bool:
-        return not self == other
+    __hash__ = None  # type: ignore[assignment]  # as in any mutable container
 
 
-def real(value: Any) -> Any:
-    """Return a real container in place of a view."""
-    return value.copy() if isinstance(value, View) else value
+def is_in_library(frame: FrameType) -> bool:
+    """Whether a frame runs code that knows about views."""
+    return str(frame.f_globals.get("__name__")).startswith("paxos.state_machine.")
 
 
 def run_lengths() -> Iterator[int]:
@@ -221,52 +296,23 @@ def run_lengths() -> Iterator[int]:
         length = min(4 * length, MAX_RUN)
 
 
-def runs_of[T](items: Iterator[T]) -> Iterator[tuple[int, list[T]]]:
-    """Yield the position and the items of each run of a scan."""
-    lengths = run_lengths()
-    position = 0
-    while run := list(islice(items, next(lengths))):
-        yield position, run
-        position += len(run)
-
-
-def reading(name: str) -> Callable[..., Any]:
-    """Return a method that runs on a real copy."""
+def on_a_copy(name: str) -> Callable[..., Any]:
+    """Return a method that only computes a new value."""
 
     def method(self: BaseView, /, *args: Any, **kwargs: Any) -> Any:
-        return getattr(self.copy(), name)(*map(real, args), **kwargs)
+        return getattr(real(self), name)(*args, **kwargs)
 
     return method
 
 
-def rewriting(name: str) -> Callable[..., Any]:
-    """Return a method that runs on a real copy, which then replaces the contents."""
+def falling_back(name: str) -> Callable[..., Any]:
+    """Return a method that needs the real container."""
 
     def method(self: BaseView, /, *args: Any, **kwargs: Any) -> Any:
+        self._fall_back()  # pyright: ignore[reportPrivateUsage] - it becomes a method
         contents = self.copy()
         result = getattr(contents, name)(*map(real, args), **kwargs)
         self._replace(contents)  # pyright: ignore[reportPrivateUsage] - it becomes a method
         return self if result is contents else result
 
     return method
-
-
-def _operator(function: Callable[[Any, Any], Any], *, is_reflected: bool) -> Callable[..., Any]:
-    def method(self: BaseView, other: Any) -> Any:
-        if is_reflected:
-            return function(real(other), self.copy())
-        return function(self.copy(), real(other))
-
-    return method
-
-
-def _add_operators() -> None:
-    for name in ("lt", "le", "gt", "ge"):
-        setattr(BaseView, f"__{name}__", _operator(getattr(operator, name), is_reflected=False))
-    for name in ("add", "sub", "mul", "and", "or", "xor"):
-        function = getattr(operator, f"__{name}__")
-        setattr(BaseView, f"__{name}__", _operator(function, is_reflected=False))
-        setattr(BaseView, f"__r{name}__", _operator(function, is_reflected=True))
-
-
-_add_operators()

@@ -1,5 +1,6 @@
 """Replaces the views in a value that outlives its call."""
 
+from collections.abc import Iterator
 from copy import copy
 from operator import is_
 from typing import Any
@@ -25,3 +26,15 @@ def without_views(value: Any) -> Any:
     duplicate = copy(value)
     contents.write_to(duplicate)
     return duplicate
+
+
+def views_in(value: object) -> Iterator[View]:
+    """Yield the outermost views in a value."""
+    visited: set[int] = set()
+    pending = [value]
+    for each in pending:  # grows during the loop
+        if isinstance(each, View):
+            yield each
+        elif class_of(each) not in SCALARS and id(each) not in visited:
+            visited.add(id(each))
+            pending += Contents(each).inner()
