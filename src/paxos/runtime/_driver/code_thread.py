@@ -19,6 +19,7 @@ from paxos.runtime._driver.abandoning import Abandoned, abandon_thread, forget_t
 from paxos.runtime._driver.debuggers import is_in_debugger
 from paxos.runtime._process.native_threads import is_patched, stop_hub, unpatched
 from paxos.state_machine._errors import MachineError
+from paxos.state_machine._evaluation.handled_errors import LISTENER
 
 MAX_ABANDONED: Final = 100
 """A node stops if this many abandoned threads are still stuck, each in a call into C."""
@@ -122,7 +123,7 @@ class _Worker:
 
     def _run(self) -> None:
         try:
-            with suppress(Abandoned):
+            with suppress(Abandoned), LISTENER.kept():
                 self._serve()
         finally:
             forget_thread()

@@ -12,7 +12,6 @@ from paxos.errors import MisuseError
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._evaluation.blueprint import IN_COMMAND, Blueprint
 from paxos.state_machine._evaluation.execution import Context, Execution, NeedsViews, Plan
-from paxos.state_machine._evaluation.handled_errors import watch_type_errors
 from paxos.state_machine._evaluation.instances import READ_CONSTANTS
 from paxos.state_machine._evaluation.kept import FirstSeen, QuerySample, check_unchanged
 from paxos.state_machine._evaluation.layout import Layout
@@ -161,7 +160,6 @@ class Evaluator:
     def _layout_for(self, root: Root) -> Layout:
         layout = self._layout
         if layout is None or layout.stored != root.get(SCHEMA):
-            watch_type_errors(Evaluator._run)
             layout = self._layout = self._blueprint.layout(root)
             self._plans = {}
         return layout
@@ -193,7 +191,6 @@ class Evaluator:
         """Run with views. If code refuses one, run again with a real container, and remember.
 
         Only a command has `seen`. It gets an `Evaluation`, and any other task just its result.
-        `watch_type_errors` reads the variable `call`.
         """
         additions = layout.additions(root, self._leaf_bytes)
         if additions:

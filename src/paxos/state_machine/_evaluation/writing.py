@@ -101,6 +101,10 @@ class Changes:
         self.growth -= size_of(old) + _key_size(path)
         self.found.append((DELETE, path))
 
+    def reorder(self, branch: Node, path: Path) -> None:
+        """Replace a map by one with the same size."""
+        self.found.append((SET, path, branch))
+
     def splice(
         self, shape: Shape, old: list[Node], path: Path, part: range, new: list[Any]
     ) -> None:
