@@ -10,6 +10,7 @@ from engine.service_cluster import COUNT, TIMING, Cluster, add, members
 from paxos import Envelope, FaultError, Tick
 from paxos._engine.events import (
     Called,
+    PeerAnnounced,
     PeerConnected,
     PeerLost,
     ProbeAcknowledged,
@@ -38,6 +39,7 @@ from paxos._wire.rpc import (
 )
 from paxos.log.messages import AcceptedIn, TakeOver
 from paxos.messages import NO_PROPOSAL, Heartbeat, HeartbeatAnswer
+from paxos.state_machine._calls.levels import NEWEST_LEVEL
 from paxos.state_machine._calls.sessions import REQUEST_OVERHEAD, ActivateVersion, encode_request
 from paxos.state_machine._typed.versions import is_outdated, version_of
 from support.ledger import Ledger, replace_number
@@ -379,6 +381,7 @@ def test_a_new_member_must_support_the_active_version_unless_it_is_forced(call, 
     cluster = Cluster("A", Ledger2).elect()
     cluster.call("A", AskToActivate(0, 2))
     cluster.give("A", PeerConnected("D", version))
+    cluster.give("A", PeerAnnounced("D", NEWEST_LEVEL))
     assert cluster.call("A", call(0, members("AD"))).reason.startswith(reason)
 
 

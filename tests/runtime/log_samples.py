@@ -22,9 +22,7 @@ from paxos.runtime._sockets import protocol
 from paxos.runtime._sockets.protocol import FRAME
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, Outcome, SessionID, Verdict
 
-RAISE_PROTOCOL = (
-    "the wire format has changed: raise `PROTOCOL`, and write the fixtures of that number"
-)
+RAISE_PROTOCOL = "the wire format has changed: see `PROTOCOL` for what a rolling upgrade allows"
 
 MEMBER = ("A", "of A", "127.0.0.1:7001")
 OUTCOME = Outcome(SessionID(3, 1), 7, Verdict.ANSWERED, b"an answer")
@@ -118,6 +116,7 @@ PARTS: dict[str, peers.Part | peers.PeerReport] = {
     "last report": peers.LastReport(30),
     "headroom": peers.HeadroomReport(1, 2, {"disk": 3}, peers.HeadroomReport(4, 5, {})),
     "clock": peers.ClockReport(2e9),
+    "level": peers.LevelReport(2),
     "unreachable": peers.Unreachable(has_new_client=True),
     "digests": peers.Digests(b"a report"),
 }

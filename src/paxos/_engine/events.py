@@ -61,6 +61,13 @@ class PeerConnected(Immutable):
     incarnation: str = ""
 
 
+class PeerAnnounced(Immutable):
+    """Input: a connected peer has named the highest format level that its code supports."""
+
+    node_id: str
+    level: int
+
+
 class PeerLost(Immutable):
     """Input: a peer has disconnected."""
 
@@ -181,6 +188,7 @@ HostInput: TypeAlias = HostFailed | ReportedUnreachable | Measured | FilesChange
 RareInput: TypeAlias = (
     PartReceived
     | PeerConnected
+    | PeerAnnounced
     | PeerLost
     | LinkEvent
     | RefusedByNode

@@ -24,6 +24,7 @@ from paxos._engine.capacity.snapshot_schedule import SnapshotSchedule
 from paxos._engine.cluster.identity import FirstEntry, bootstrap_version
 from paxos._engine.cluster.membership import MemberChanges, why_not_activate
 from paxos._engine.cluster.rollback_detection import PeerDisks, StaleDataError
+from paxos._engine.cluster.upgrade import Upgrade
 from paxos._engine.events import (
     CallBatch,
     Called,
@@ -38,6 +39,7 @@ from paxos._engine.events import (
     Note,
     Outputs,
     PartReceived,
+    PeerAnnounced,
     PeerConnected,
     PeerLost,
     ProbeAcknowledged,
@@ -76,6 +78,7 @@ from paxos._engine.reports.readiness import not_ready_reason
 from paxos._engine.reports.stats import Stats
 from paxos._engine.storage.activations import activation_request
 from paxos._engine.storage.database_checks import DatabaseChecks
+from paxos._history.rolling_upgrade import usable_version
 from paxos._wire.peers import ConversionMessage, DatabaseMessage, Part
 from paxos._wire.rpc import (
     Ask,
@@ -148,7 +151,7 @@ from paxos.state_machine._calls.sessions import (
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk.migrations import runs_migrations
 from paxos.state_machine._disk.stored import disk_machine_in
-from paxos.state_machine._replica.replica import Replica
+from paxos.state_machine._replica.replica import Replica, level_of
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES
 from paxos.state_machine._trust import Doubt
 from paxos.state_machine._typed.versions import is_outdated, joined, knows, parts_of, requested
@@ -292,7 +295,8 @@ class LogService(Generic[M]):
 
         self._database = self._new_database_checks()
         self._preface = Preface(unix_time, clocks)
-        self._first_entry = FirstEntry(origin, machine, self._connected, self._preface)
+        self._upgrade = self._new_upgrade()
+        self._first_entry = self._new_first_entry(origin)
         self._leader_transfer = LeaderTransfer(machine, self._connected)
         self._schedule = self._new_schedule(is_aligned=aligned_snapshots)
         self._host = HostHealth(machine, self._leader_transfer, self._out)
@@ -315,6 +319,12 @@ class LogService(Generic[M]):
     def _new_database_checks(self) -> DatabaseChecks:
         entry_bytes = self.node.log.slots.limits.batch_weight
         return DatabaseChecks(self.replica, self._connected, self._out, entry_bytes)
+
+    def _new_upgrade(self) -> Upgrade:
+        return Upgrade(self._machine, self.replica)
+
+    def _new_first_entry(self, origin: Origin | None) -> FirstEntry:
+        return FirstEntry(origin, self._machine, self._connected, self._preface, self._upgrade)
 
     def _new_crossing(self) -> Crossing:
         saving = Saving(self._store, self._snapshot, self._schedule.hurry)
@@ -545,6 +555,8 @@ class LogService(Generic[M]):
                 self._on_link_event(input)
             case PeerConnected() | PeerLost() | RefusedByNode():
                 self._on_peer_change(input)
+            case PeerAnnounced(node_id, level):
+                self._upgrade.record(node_id, level, self._now)
             case Stop() | StepDown():
                 self._give_up_leading(input)
             case (
@@ -607,6 +619,8 @@ class LogService(Generic[M]):
 
     def _on_peer_change(self, input: PeerConnected | PeerLost | RefusedByNode) -> None:
         self._crossing.forget(input.node_id, self._now)
+        if not isinstance(input, RefusedByNode):
+            self._upgrade.forget(input.node_id)
         match input:
             case PeerConnected(node_id, version, incarnation):
                 self._members.incarnations[node_id] = incarnation
@@ -624,6 +638,10 @@ class LogService(Generic[M]):
                 if save_positions is not None:
                     self._out.jobs.append(save_positions)
                     self._retire()
+
+    def _advance_upgrade(self) -> None:
+        if self.leads and self._trust.may.lead and self._machine.stopped is None:
+            self._upgrade.advance(self._now)
 
     def _on_envelope(self, envelope: Envelope[LogMessage[bytes]]) -> bool:
         """Pass a message to the machine. Return whether `ready` may have work as a result."""
@@ -661,6 +679,7 @@ class LogService(Generic[M]):
                 sender = envelope.sender.node_id
                 self._measure(sender, message.round)
                 self._members.record_answer(before.heartbeats, sender, message.round)
+                self._upgrade.record_answer(sender, message.round)
         elif now < self._election_paused_until and _is_pre_vote(message):
             return False  # a promise for the current election is still in transit
         self.stats.observe(message, before.heartbeats, now)
@@ -955,6 +974,8 @@ class LogService(Generic[M]):
         """Return the version to activate for this request, and why not yet, or an empty string."""
         own_version = self.replica.machine.version
         version = requested(version, own_version)
+        if knows(own_version, version):
+            version = usable_version(version, level_of(self.replica))
         members = self.node.log.voters
         objects_version, _ = parts_of(version)
         recorded, _ = parts_of(self._active_version)
@@ -992,14 +1013,15 @@ class LogService(Generic[M]):
         return not reason
 
     def _outdated_peers(self) -> set[str]:
-        """Return the connected nodes whose code would stop at the log's active version."""
+        """Return the connected nodes whose code would stop at the log's version or level."""
         machine = self.replica.machine
         has_storage = disk_machine_in(machine) is not None
-        return {
+        lack_version = {
             name
             for name, version in self._connected.items()
             if is_outdated(version, machine.active_version, has_storage=has_storage)
         }
+        return lack_version.union(self._upgrade.outdated(self._connected))
 
     def _reply(self, client: Client, reply: LogReply) -> None:
         self._out.replies.append((client, reply))
@@ -1230,6 +1252,7 @@ class LogService(Generic[M]):
             if self.leads:
                 self._pace.round_started(self.node, now)
                 self.stats.reports.record(self.node.log.chosen_below, now)
+                self._advance_upgrade()
         # On a stale node the read is never confirmed, which ends the extended polls.
         read = self._reads.next_shared_read(self.node.heartbeats.timeout, now)
         if read is not None and self._machine.stopped is None:

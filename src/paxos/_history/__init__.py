@@ -18,6 +18,8 @@ Current code calls this package only at the places below. The import contract `h
     objects             earlier versions of the shared objects    by `Objects`, as a base class,
                                                                   and for the flag of a new lease
     change_limits       their limits for the change history       when a change is recorded
+    rolling_upgrade     what running beside 0.12.0 takes          after a handshake, and whatever
+                                                                  activates the objects
     peer_disks          the first form of the file `peer-disks`   when that file is read
     celery              what earlier brokers have left            by the broker's store and worker
     scenario_behavior   what `behavior=N` selects in a scenario   when a log scenario is described

@@ -129,6 +129,12 @@ class ClockReport(Wire, tag="clock", frozen=True):
     unix_time: float
 
 
+class LevelReport(Wire, tag="level", frozen=True):
+    """Follows the handshake, with the highest format level that the sender's code supports."""
+
+    level: Number
+
+
 class Unreachable(Wire, tag="unreachable", frozen=True):
     """Tells the leader that the sender cannot open a connection to it."""
 
@@ -148,5 +154,7 @@ class Digests(Wire, tag="digests", frozen=True):
 Part: TypeAlias = SnapshotMessage | DatabaseMessage | ConversionMessage
 """The messages that a service sends and receives."""
 
-PeerReport: TypeAlias = DiskMessage | HeadroomReport | ClockReport | Unreachable | Digests
+PeerReport: TypeAlias = (
+    DiskMessage | HeadroomReport | ClockReport | LevelReport | Unreachable | Digests
+)
 """The messages that a `PeerGate` handles."""

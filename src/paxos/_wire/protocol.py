@@ -11,7 +11,8 @@ from paxos.messages import MAX_NAME_LENGTH
 PROTOCOL: Final = 2
 """Every frame carries this number, starting with the handshake. Both sides must have the same.
 
-Raise it if a message changes, or if the shared objects get a new version.
+Raising it rules out a rolling upgrade. So add a message instead of changing one, and send it only
+to code with a format level that has it: see `paxos.state_machine._calls.levels`.
 """
 
 MAX_REASON_LENGTH: Final = 1000

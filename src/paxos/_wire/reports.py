@@ -1,4 +1,7 @@
-"""What a node reports about itself, in its replies to the inquiries of `rpc`."""
+"""What a node reports about itself, in its replies to the inquiries of `rpc`.
+
+Each `Struct` here is encoded as a map, so an earlier release ignores a new field.
+"""
 
 from typing import Final, NamedTuple
 
@@ -41,6 +44,12 @@ class NodeInfo(Struct, frozen=True):
 
     node_id: str = ""
     has_tls: bool = False
+
+    level: int = 1
+    """The highest format level that the node's code supports."""
+
+    active_level: int = 1
+    """The format level of the log, as of the last entry that the node has applied."""
 
 
 class TrustStatus(Struct, frozen=True):

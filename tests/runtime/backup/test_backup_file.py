@@ -107,7 +107,7 @@ def test_a_newer_format_is_reported(file: Path) -> None:
     image = bytearray(file.read_bytes())
     image[15] = 9
     file.write_bytes(image)
-    with pytest.raises(BackupError, match="format 9, but this library reads format 1"):
+    with pytest.raises(BackupError, match="format 9, but this library reads formats 1 to"):
         read_backup(file)
 
 

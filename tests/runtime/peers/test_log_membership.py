@@ -20,6 +20,7 @@ from paxos._wire.handshakes import (
     LogPeerHandshake,
     SharedSettings,
 )
+from paxos._wire.peers import LevelReport
 from paxos.heartbeat import Heartbeats, Timing
 from paxos.log.entries import Configuration, Member
 from paxos.log.events import ChangeMembers
@@ -30,6 +31,7 @@ from paxos.runtime._server import log_server
 from paxos.runtime._sockets import log_protocol as wire
 from paxos.runtime._sockets import protocol
 from paxos.runtime._sockets.protocol import HANDSHAKE_BYTES
+from paxos.state_machine._calls.levels import NEWEST_LEVEL
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, SessionLimits
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import (
@@ -214,9 +216,10 @@ async def test_a_newcomer_that_has_not_caught_up_is_refused(log_with_d: LogLoopb
         handshake = LogPeerHandshake(
             "shop", "D", "of D", str(address), leader, common, 1, members=known
         )
+        announcement = wire.encode_part(LevelReport(NEWEST_LEVEL))
         async with (
             handshakes_at(address) as handshakes,
-            log_with_d.speaking(leader, protocol.encode(handshake)),
+            log_with_d.speaking(leader, protocol.encode(handshake) + announcement),
         ):
             await handshakes.get()  # the leader has met it, and has not heard how far it is
             with pytest.raises(RefusedError, match="D has not caught up yet"):

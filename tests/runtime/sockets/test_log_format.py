@@ -1,6 +1,6 @@
 """The wire format of a log: it is frozen, and any input is safe to decode.
 
-A change that breaks the fixture needs a higher `PROTOCOL`, and the fixture of that number.
+A new message, or a new field of a map, changes the fixture. Anything else needs a new `PROTOCOL`.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from paxos.codec import MalformedError
 from paxos.objects._machine.machine import Objects
 from paxos.runtime._sockets import log_protocol as wire
 from paxos.runtime._sockets.protocol import Frames
+from paxos.state_machine._calls.levels import NEWEST_LEVEL
 from runtime.log_samples import CALLS, HANDSHAKES, PARTS, RAISE_PROTOCOL, REPLIES, body, written
 
 FROZEN: dict[str, str] = json.loads(
@@ -117,9 +118,9 @@ def test_the_fixture_has_one_of_each_kind() -> None:
     assert FROZEN.keys() == written().keys(), RAISE_PROTOCOL
 
 
-def test_a_protocol_has_one_version_of_the_objects() -> None:
-    """The leader activates that version without asking the members."""
-    assert (PROTOCOL, Objects.version) == (2, 9), RAISE_PROTOCOL
+def test_a_format_level_has_one_version_of_the_objects() -> None:
+    """The leader activates it without asking the members. So raise a level that is released."""
+    assert (NEWEST_LEVEL, Objects.version) == (2, 9)
 
 
 @pytest.mark.parametrize("name", FROZEN)

@@ -17,25 +17,28 @@ from paxos._engine.leadership.preface import (
     first_mode,
     first_version,
     needs_first_entry,
+    newest_objects,
 )
 from paxos._wire.reports import NodeInfo
 from paxos._wire.rpc import Identify, LogCall
 from paxos.codec._decision import MalformedError
 from paxos.log.entries import MAX_MEMBERS, Commands, Entry
 from paxos.log.events import Append
+from paxos.state_machine._calls.levels import LEVEL_2
 from paxos.state_machine._calls.sessions import (
     MAX_POSITION,
     ActivateVersion,
     KeepCalls,
     Origin,
-    Request,
     StartRecords,
     decode_request,
     encode_request,
+    switch_request,
 )
 from paxos.state_machine._typed.versions import BOOTSTRAP, knows, parts_of, version_of
 
 if TYPE_CHECKING:  # clients import this module, too
+    from paxos._engine.cluster.upgrade import Upgrade
     from paxos.log.log_node import LogMachine
     from paxos.state_machine._replica.replica import Replica
 
@@ -49,7 +52,11 @@ one.
 _MAX_OBJECTS_VERSION: Final = 15
 """An encoded origin has four bits for the version of shared objects."""
 
-_MODES: Final = {(), (encode_request(StartRecords()),), (encode_request(KeepCalls()),)}
+_SETTINGS: Final = {
+    encode_request(StartRecords()),
+    encode_request(KeepCalls()),
+    switch_request(LEVEL_2),
+}
 """What may follow the origin in an entry that has no command."""
 
 
@@ -154,7 +161,7 @@ def why_not_grow(in_file: Collection[str]) -> str:
 def is_only_origin(entry: Entry[bytes]) -> bool:
     """Whether an entry only starts a cluster, so that the log belongs to no state machine yet."""
     with suppress(MalformedError):
-        if isinstance(entry, Commands) and entry.commands[1:] in _MODES:
+        if isinstance(entry, Commands) and _SETTINGS.issuperset(entry.commands[1:]):
             request = decode_request(entry.commands[0])
             return isinstance(request, ActivateVersion) and request.version >= BOOTSTRAP
     return False
@@ -203,9 +210,11 @@ class FirstEntry:
         machine: LogMachine[bytes],
         connected: Mapping[str, int],
         preface: Preface | None = None,
+        upgrade: Upgrade | None = None,
     ) -> None:
         """`connected` maps each connected node to the highest command version that it supports."""
         self._preface = preface or Preface()
+        self._upgrade = upgrade
         self._origin = origin
         self._machine = machine
         self._connected = connected
@@ -230,7 +239,7 @@ class FirstEntry:
         proposer = node.log.proposer
         is_idle = proposer.next_slot == replica.applied_below and not proposer.queue
         if is_due and is_idle and node.log.may_change_members:
-            commands = self._commands(origin, replica)
+            commands = self._commands(origin, replica, now)
             # Hold back the rest: a second slot could be chosen even if the origin's slot is not.
             count, _ = node.log.slots.limits.first_batch(commands)
             self.rest = commands[count:]
@@ -258,19 +267,19 @@ class FirstEntry:
         if is_own and self._machine.node.log.leads:
             self._machine.receive(Append(rest), now)
 
-    def _commands(self, origin: Origin, replica: Replica[Any]) -> tuple[bytes, ...]:
+    def _commands(self, origin: Origin, replica: Replica[Any], now: float) -> tuple[bytes, ...]:
         """Return the commands that record the origin, with the objects that all nodes support."""
         objects = _MAX_OBJECTS_VERSION
-        for version in (replica.machine.version, *self._connected.values()):
+        for version in (newest_objects(replica), *self._connected.values()):
             supported, _ = parts_of(version)
             objects = min(objects, supported)
         packed = BOOTSTRAP + objects * MAX_POSITION + origin.position
-        requests: list[Request] = [ActivateVersion(packed, origin.cluster_id)]
-        requests += first_mode(replica)
-        preface: list[bytes] = []
+        commands = [encode_request(ActivateVersion(packed, origin.cluster_id))]
+        commands += map(encode_request, first_mode(replica))
         if objects:
-            preface = self._preface.commands(replica, partial(knows, version_of(objects, 1)))
-        commands = [*map(encode_request, requests), *preface]
+            commands += self._preface.commands(replica, partial(knows, version_of(objects, 1)))
+        if self._upgrade is not None:
+            commands += self._upgrade.take_commands(now)
         version = first_version(replica, self._connected.values())
         if version > 1:  # last, because a migration may read the time
             commands.append(encode_request(ActivateVersion(version, 0)))

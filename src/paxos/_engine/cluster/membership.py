@@ -230,7 +230,7 @@ def _validate(
     if outdated_members and not call.force:
         reason = (
             f"the code of {', '.join(outdated_members)} does not support the cluster's active "
-            "version: run the same program as the members, and try again"
+            "version: run the same program and release as the members, and try again"
         )
         return Declined(call.number, reason[:MAX_REASON_LENGTH])
     return wanted

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from paxos._engine.leadership.wall_clocks import MajorityClock
 from paxos._engine.pacing.budget import stopped_clock
+from paxos._history.rolling_upgrade import usable_version
 from paxos.state_machine._calls.composite import Composite, own_machine
 from paxos.state_machine._calls.sessions import (
     ActivateVersion,
@@ -74,22 +75,30 @@ def needs_first_entry(replica: Replica[Any]) -> bool:
 
 
 def newest_objects(replica: Replica[Any]) -> int:
-    """Return the version that activates this code's shared objects, and nothing else."""
+    """Return the version that activates the newest objects of the log's level, and nothing else."""
+    # Clients import this module too, and must not load the replica.
+    from paxos.state_machine._replica.replica import level_of  # noqa: PLC0415 - see above
+
     objects, _ = parts_of(replica.machine.version)
-    return version_of(objects, 1)
+    return usable_version(version_of(objects, 1), level_of(replica))
+
+
+def _lacks_newest(objects: Any, replica: Replica[Any]) -> bool:
+    newest, _ = parts_of(newest_objects(replica))
+    return bool(objects.active_version < newest)
 
 
 def activation(replica: Replica[Any], may_activate: Callable[[int], bool]) -> list[bytes]:
     """Return the request that activates the current version of the objects, if that is due.
 
-    All nodes with this protocol number have that version, so the leader asks nobody. But in a log
+    All nodes with the log's format level have that version, so the leader asks nobody. But in a log
     without objects, a member may run a bare class: `may_activate` says whether none does.
     """
     machine: object = replica.machine
     if not isinstance(machine, Composite):
         return []
     if machine.has_objects:
-        is_due = machine.objects.active_version < machine.objects.version
+        is_due = _lacks_newest(machine.objects, replica)
     else:
         is_due = bool(machine.required_version) and may_activate(newest_objects(replica))
     if not is_due:
@@ -125,7 +134,7 @@ class Preface:
             return []
         objects = machine.objects
         requests: list[bytes] = []
-        if objects.active_version < objects.version:
+        if objects.active_version < objects.version and _lacks_newest(objects, replica):
             requests = activation(replica, may_activate)
         elif self._clocks is not None and not self._clocks.is_recent(objects.clock_mark):
             # A record counts once it is applied, because one that is in flight may be lost.

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypeAlias
 from paxos._engine.access.policy import AccessPolicy
 from paxos._engine.capacity.headroom import LARGE_WRITE, headroom_in
 from paxos._engine.cluster.rollback_detection import PeerDisks
-from paxos._engine.events import PartReceived, PeerConnected, PeerLost, ServiceInput
+from paxos._engine.events import PartReceived, PeerAnnounced, PeerConnected, PeerLost, ServiceInput
 from paxos._engine.log_service import LogService
 from paxos._engine.peers.affiliation import Affiliation
 from paxos._engine.peers.cluster_guard import ClusterGuard
@@ -30,6 +30,7 @@ from paxos._engine.peers.rules import (
 )
 from paxos._engine.peers.succession import Succession, conflicting_incarnation
 from paxos._engine.replication.deferred import size_of
+from paxos._history.rolling_upgrade import level_as_time, level_in_time
 from paxos._wire.handshakes import LogPeerHandshake, SharedSettings, require_own
 from paxos._wire.peers import (
     ClockReport,
@@ -38,6 +39,7 @@ from paxos._wire.peers import (
     DiskReport,
     HeadroomReport,
     LastReport,
+    LevelReport,
     Part,
     PeerReport,
     Unreachable,
@@ -47,6 +49,7 @@ from paxos._wire.protocol import RefusalError
 from paxos.errors import FaultError
 from paxos.log.messages import LogMessage
 from paxos.messages import Envelope
+from paxos.state_machine._replica.replica import supported_level_of
 from paxos.store._disk_tasks import SavePeerPositions
 
 if TYPE_CHECKING:  # it does I/O, but the gate only reads its counters
@@ -152,6 +155,10 @@ class PeerGate:
             members=own.members,
         )
 
+    def announcement(self) -> PeerReport:
+        """Return the message that follows each handshake, with the level of this node's code."""
+        return ClockReport(level_as_time(supported_level_of(self._service.replica)))
+
     def report_to(self, node_id: str) -> list[DiskMessage]:
         """Return the messages that describe this node's disk to a peer."""
         report = self.disks.report(node_id, self._store.synced)
@@ -197,7 +204,7 @@ class PeerGate:
                 elif reduced := self.succession.for_learning(message, predecessor):
                     inputs.append(reduced)
             elif isinstance(message, PeerReport):
-                self._on_report(peer, message)
+                inputs += self._on_report(peer, message)
             else:
                 inputs.append(PartReceived(peer.node_id, message))
         return inputs
@@ -216,9 +223,14 @@ class PeerGate:
         else:
             self._world.save_positions(task)
 
-    def _on_report(self, peer: LogPeerHandshake, report: PeerReport) -> None:
+    def _on_report(self, peer: LogPeerHandshake, report: PeerReport) -> list[ServiceInput]:
+        """Handle a report, and return what the service must learn of it."""
         node_id = peer.node_id
         match report:
+            case LevelReport(level):
+                return [PeerAnnounced(node_id, level)]
+            case ClockReport(unix_time) if announced := level_in_time(unix_time):
+                return [PeerAnnounced(node_id, announced)]
             case DiskReport():
                 self._compare_disks(peer, report)
             case WantLastReport() | LastReport():
@@ -232,6 +244,7 @@ class PeerGate:
                 self._world.compare_clocks(node_id, report)
             case Unreachable():
                 self._world.reported_unreachable(node_id, report)
+        return []
 
     def _is_large(self, envelope: Envelope[LogMessage[bytes]]) -> bool:
         return size_of(envelope.message, self._service.node.log.slots.limits) > LARGE_WRITE

@@ -143,7 +143,7 @@ class DatabaseChecks:
 
     def _lacks_rules(self) -> bool:
         """Whether the log can activate a newer version of the objects, which has rules for SQL."""
-        newest, _ = parts_of(self._replica.machine.version)
+        newest, _ = parts_of(newest_objects(self._replica))
         followed = objects_version_of(self._replica.machine, self._replica.origin)
         return followed < newest and self._all_have_objects()
 

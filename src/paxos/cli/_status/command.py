@@ -24,6 +24,7 @@ from paxos.cli._status.comparison import (
 )
 from paxos.cli._status.load import describe_load, load_as_json
 from paxos.cli._status.table import limit_width, print_table
+from paxos.cli._status.upgrade import upgrade_findings
 from paxos.cli._status.user_class import class_findings
 from paxos.cli._status.watch import watch
 from paxos.cli.output import FAILED, OK, UNKNOWN, Answer, Output
@@ -153,10 +154,14 @@ def _show(report: _Report, problems: list[str], out: Output) -> tuple[int, dict[
     _print_memory(statuses, details, out)
     _print_shortages(details, out)
     notices, class_problems = class_findings(report.members, statuses, details)
-    for notice in [*notices, *notices_in(details)]:
+    infos = {node_id: node.info for node_id, node in details.items() if node.has_answered}
+    upgrade = upgrade_findings(report.members, infos)
+    for notice in [*notices, *upgrade.notices, *notices_in(details)]:
         out.print(notice)
-    problems = problems + class_problems
+    problems = problems + class_problems + upgrade.problems
     result: dict[str, object] = {"nodes": _nodes_as_json(statuses, details)}
+    if upgrade.awaited:
+        result["upgrade_awaits"] = upgrade.awaited
     access = access_in(cluster, report.members, details)
     if access is not None:
         out.print(access.text)
@@ -219,6 +224,8 @@ def _nodes_as_json(
         fields = described[node_id]
         fields["cluster_id"] = node_details.info.cluster_id or None
         fields["library_version"] = node_details.info.library_version or None
+        fields["format_level"] = node_details.info.active_level
+        fields["supported_format_level"] = node_details.info.level
         fields.update(load_as_json(node_details.load))
         fields.update(_metrics_as_json(node_details.metrics))
         if node_details.findings is not None:

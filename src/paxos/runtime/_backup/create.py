@@ -65,7 +65,7 @@ from paxos.runtime._process.private_files import for_owner_only
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, SessionLimits
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._disk.stored import is_ahead, skip_ahead
-from paxos.state_machine._replica.replica import Make, Replica
+from paxos.state_machine._replica.replica import Make, Replica, level_of
 from paxos.state_machine._replica.snapshots import Digest, SnapshotError, decode_description
 from paxos.store import open_log_store
 from paxos.store._anchor import Anchor, decode_anchor
@@ -196,6 +196,7 @@ async def _fetch(
             active_version=description.active_version,
             limits=description.limits,
             cluster_id=client.cluster_id,
+            format_level=description.format_level,
         )
         stream = without_sessions(snapshot_chunks(client, first_part, reader_id, below, timeout))
         try:
@@ -409,6 +410,7 @@ def rescue(
             limits=replica.limits,
             cluster_id=cluster_id_of(replica, furthest.owner.cluster),
             is_suspect=bool(damage or differences),
+            format_level=level_of(replica),
         )
         backup = write_backup(file, metadata, chunks)
     return Rescue(

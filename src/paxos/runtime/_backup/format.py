@@ -2,7 +2,7 @@
 
 | part | bytes |
 |---|---|
-| the name and version of the format | 16 |
+| the name of the format, and the log's format level | 16 |
 | the state: an ordinary snapshot stream that contains only the state machine | `LogBackup.size` |
 | a `LogBackup` in msgpack | n |
 | n, as a big-endian number | 4 |
@@ -34,6 +34,7 @@ from paxos.runtime._backup.padding import Padding
 from paxos.runtime._backup.scratch import exclusive, scratch_dir
 from paxos.runtime._process.large_files import sync_periodically
 from paxos.runtime._process.private_files import for_owner_only
+from paxos.state_machine._calls.levels import LEVEL_1, NEWEST_LEVEL, split_level
 from paxos.state_machine._replica.snapshots import (
     CHUNK_BYTES,
     DIGEST_BYTES,
@@ -42,9 +43,8 @@ from paxos.state_machine._replica.snapshots import (
     chunks_of,
 )
 
-FORMAT_VERSION: Final = 1
 _MAGIC: Final = b"Paxos backup\0\0"
-_HEAD: Final = _MAGIC + FORMAT_VERSION.to_bytes(2, "big")
+_HEAD: Final = struct.Struct(f">{len(_MAGIC)}sH")
 _LENGTH: Final = struct.Struct(">I")
 _PART: Final = struct.Struct(">BI")
 """The kind and the length of a part, before its bytes: see `chunks_of`."""
@@ -84,7 +84,7 @@ class BackupChunks:
 
     def __iter__(self) -> Iterator[bytes]:
         with self._path.open("rb") as file:
-            file.seek(len(_HEAD))
+            file.seek(_HEAD.size)
             for start in range(0, self._size, CHUNK_BYTES):
                 yield file.read(min(CHUNK_BYTES, self._size - start))
 
@@ -230,14 +230,15 @@ def _write(file: IO[bytes], metadata: LogBackup, stream: Iterable[bytes]) -> Log
     if file.isatty():
         raise MisuseError("cannot write a backup to a terminal: name a file, or use a pipe")
     digest = Digest()
-    _write_all(file, _HEAD)
+    head = _HEAD.pack(_MAGIC, metadata.format_level)
+    _write_all(file, head)
     for chunk in stream:
         digest.add(chunk)
         _write_all(file, chunk)
     written = replace(metadata, size=digest.size, digest=digest.value())
     encoded = msgspec.msgpack.encode(written)
     trailer = encoded + _LENGTH.pack(len(encoded))
-    _write_all(file, trailer + _checksum(trailer))
+    _write_all(file, trailer + _checksum(head, trailer))
     file.flush()
     return written
 
@@ -249,24 +250,24 @@ def _write_all(file: IO[bytes], data: bytes) -> None:
         data = data[written:]
 
 
-def _checksum(trailer: bytes) -> bytes:
-    return blake2b(_HEAD + trailer, digest_size=DIGEST_BYTES).digest()
+def _checksum(head: bytes, trailer: bytes) -> bytes:
+    return blake2b(head + trailer, digest_size=DIGEST_BYTES).digest()
 
 
 def _check_head(path: object, head: bytes) -> None:
     if not head.startswith(_MAGIC):
         raise BackupError(f"{path} is not a backup: pass a file created by `paxos backup`")
-    if head != _HEAD:
-        version = int.from_bytes(head[len(_MAGIC) :], "big")
+    level = int.from_bytes(head[len(_MAGIC) :], "big")
+    if not LEVEL_1 <= level <= NEWEST_LEVEL:
         raise BackupError(
-            f"{path} is a backup of format {version}, but this library reads format "
-            f"{FORMAT_VERSION}: install the version of the library that wrote it, or a newer one"
+            f"{path} is a backup of format {level}, but this library reads formats 1 to "
+            f"{NEWEST_LEVEL}: install the version of the library that wrote it, or a newer one"
         )
 
 
 def _read(path: object, file: IO[bytes], copy: IO[bytes] | None) -> LogBackup:
     """Verify a backup in one pass. `path` is only for messages."""
-    head = file.read(len(_HEAD))
+    head = file.read(_HEAD.size)
     _check_head(path, head)
     if copy is not None:
         copy.write(head)
@@ -282,7 +283,7 @@ def _read(path: object, file: IO[bytes], copy: IO[bytes] | None) -> LogBackup:
         tail += piece
         digest.add(tail[:-_MAX_END_BYTES])
         tail = tail[-_MAX_END_BYTES:]
-    rest_of_state, metadata = _split_tail(path, padding.strip(tail))
+    rest_of_state, metadata = _split_tail(path, head, padding.strip(tail))
     digest.add(rest_of_state)
 
     if digest.size != metadata.size or digest.value() != metadata.digest:
@@ -292,19 +293,22 @@ def _read(path: object, file: IO[bytes], copy: IO[bytes] | None) -> LogBackup:
     return metadata
 
 
-def _split_tail(path: object, tail: bytes) -> tuple[bytes, LogBackup]:
+def _split_tail(path: object, head: bytes, tail: bytes) -> tuple[bytes, LogBackup]:
     """Split the last bytes of a backup into the rest of its state, and its verified metadata."""
     checksum = tail[-DIGEST_BYTES:]
     tail = tail[:-DIGEST_BYTES]
     metadata_bytes = int.from_bytes(tail[-_LENGTH.size :], "big")
     trailer_bytes = metadata_bytes + _LENGTH.size
     trailer = tail[-trailer_bytes:]
-    if _checksum(trailer) != checksum:
+    if _checksum(head, trailer) != checksum:
         raise BackupError(f"{path} is damaged or incomplete: use another backup")
     try:
         metadata = msgpack_decoder(LogBackup).decode(trailer[: -_LENGTH.size])
     except UNREADABLE as error:
         raise BackupError(f"{path} has invalid metadata: {error}") from error
+    version, level = split_level(metadata.active_version)
+    if level > LEVEL_1:  # a client of 0.12.0 has copied this number from a later snapshot
+        metadata = replace(metadata, active_version=version, format_level=level)
     return tail[:-trailer_bytes], metadata
 
 

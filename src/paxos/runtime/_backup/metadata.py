@@ -7,6 +7,7 @@ from msgspec.structs import asdict
 
 from paxos.immutable import Immutable
 from paxos.messages import Name, Number
+from paxos.state_machine._calls.levels import LEVEL_1
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._replica.snapshots import DIGEST_BYTES
 
@@ -51,12 +52,15 @@ class LogBackup(Immutable):
     is_suspect: bool = False
     """Whether the state was salvaged, or may differ from the one that clients saw."""
 
+    format_level: Number = LEVEL_1
+    """The format level of the log. A release that lacks it refuses the backup."""
+
     @property
     def id(self) -> str:
         """The backup's unique ID. Only copies of the same file share it."""
         fields = asdict(self)
         # A restored directory stores this ID, so it covers only the original fields.
-        del fields["cluster_id"], fields["is_suspect"]
+        del fields["cluster_id"], fields["is_suspect"], fields["format_level"]
         return blake2b(msgspec.msgpack.encode(fields), digest_size=DIGEST_BYTES).hexdigest()
 
 

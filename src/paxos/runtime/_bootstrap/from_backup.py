@@ -123,6 +123,7 @@ def _load(
         log_digest=metadata.digest,  # there are no entries yet, so start from the state's digest
         state_digest=metadata.digest,
         size=metadata.size,
+        format_level=metadata.format_level,
     )
     restore(replica, description, BackupChunks(backup, metadata.size))
     on_the_loop(partial(_begin_new_cluster, replica.machine, first_slot))

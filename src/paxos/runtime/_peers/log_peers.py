@@ -72,9 +72,10 @@ class LogPeers(PeerWorld):
     # Server hooks.
 
     def handshake_to(self, node_id: str) -> bytes:
-        """Return the handshake for a peer, followed by this node's wall clock."""
+        """Return the handshake for a peer, followed by this node's level and wall clock."""
         handshake = self.gate.handshake_to(node_id, self._own_address)
-        return protocol.encode(handshake) + wire.encode_part(self._clocks.report())
+        reports = self.gate.announcement(), self._clocks.report()
+        return protocol.encode(handshake) + b"".join(map(wire.encode_part, reports))
 
     def disk_report(self, node_id: str) -> list[bytes]:
         """Return the messages that describe this node's disk to a peer."""

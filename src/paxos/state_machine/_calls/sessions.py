@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
 from itertools import islice
+from math import inf
 from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -31,6 +32,7 @@ from paxos.errors import MisuseError, PaxosError
 from paxos.immutable import Encodable
 from paxos.messages import Number
 from paxos.state_machine._calls.error_details import describe_error, rebuild_error
+from paxos.state_machine._calls.levels import LEVEL_1, LEVEL_2, switch_version
 from paxos.state_machine._errors import (
     MAX_REASON_LENGTH,
     CommandError,
@@ -237,6 +239,11 @@ def encode_request(request: Request) -> bytes:
     return data
 
 
+def switch_request(level: int) -> bytes:
+    """Return the command that switches a log to this format level. A repetition changes nothing."""
+    return encode_request(ActivateVersion(switch_version(level), 0))
+
+
 def decode_request(data: bytes) -> Request:
     """Decode a request. Raises only `MalformedError`."""
     (request,) = decode_requests((data,))
@@ -334,7 +341,7 @@ def _with_real_limit(reason: str) -> str:
         )
     return (
         f"done, but the reply was lost, and the answer has {size} bytes, of {cached} that are kept "
-        "for a retry: read the data with a query"
+        "for a retry until all members are upgraded: read the data with a query"
     )
 
 
@@ -424,13 +431,14 @@ class SessionLimits(Encodable):
     """How far a request's number may be ahead of the lowest unacknowledged one."""
 
     answer_bytes: Number = 1 << 16
-    """The largest result that is cached. A larger one is sent once, and if it is lost, the client
-    learns only that the command was applied. The results of shared objects are always cached.
+    """The largest result that is cached for as long as its session lasts. A larger one, of up to
+    1 MiB, is cached until newer ones take half of `kept_bytes`. A retry then learns only that the
+    command was applied.
     """
 
     kept_bytes: Number = 1 << 26
-    """The maximum total size of cached results, including overhead. Beyond that, the least recently
-    used sessions expire.
+    """The maximum total size of cached results, including overhead. Beyond that, the oldest large
+    results are dropped, and then the least recently used sessions expire.
     """
 
     def __post_init__(self) -> None:
@@ -449,6 +457,9 @@ class SessionLimits(Encodable):
 
 
 DEFAULT_LIMITS: Final = SessionLimits()
+
+WHOLE_RESULTS: Final = SessionLimits(window=1, answer_bytes=MAX_VALUE_BYTES)
+"""With these limits, `answered` returns any result that fits in a reply."""
 
 
 class _Session(Struct, array_like=True, forbid_unknown_fields=True):
@@ -488,6 +499,17 @@ class Sessions:
         self.keeps_calls = False
         """Whether the log has applied `KeepCalls`, and no boundary since."""
 
+        self.level = LEVEL_1
+        """The format level of the log. A snapshot has it in its description."""
+
+        self._result_limits = limits
+        self._share: float = inf
+        """A session that has cached more bytes gets a smaller window."""
+
+        self._small_bytes = max(limits.answer_bytes, ANSWER_OVERHEAD)
+        self._may_have_large: set[SessionID] = set()
+        """At least the sessions that have cached a result of more than `_small_bytes`."""
+
         self._sessions: OrderedDict[SessionID, _Session] = OrderedDict()
         """The open sessions, least recently used first. They always stay within the limits."""
         self._opened_by: dict[int, SessionID] = {}
@@ -508,6 +530,15 @@ class Sessions:
         oldest = islice(self._sessions.values(), DEFAULT_LIMITS.sessions)
         large = [session for session in oldest if session.kept >= min_bytes]
         return [CachedResults(each.id, each.first, each.kept) for each in large[:count]]
+
+    def raise_level(self, level: int) -> None:
+        """Follow the rules of this format level from now on, unless the log is beyond it."""
+        self.level = max(self.level, level)
+        if self.level >= LEVEL_2:
+            limits = self.limits
+            full_window = limits.window * (limits.answer_bytes + ANSWER_OVERHEAD)
+            self._result_limits = WHOLE_RESULTS
+            self._share = max(limits.kept_bytes // 4, full_window)
 
     def open(self, id: SessionID, number: int) -> Outcome:
         """Open a session with this ID, unless a request with this number has already opened one."""
@@ -537,7 +568,7 @@ class Sessions:
     ) -> Outcome:
         """Run the request's command, unless it was applied before; return its first outcome.
 
-        The result of a command that `is_exempt` is cached even if it exceeds `answer_bytes`.
+        The result of a command that `is_exempt` is cached however large it is.
         """
         session_id = request.session
         sequence = request.sequence
@@ -555,14 +586,18 @@ class Sessions:
         if sequence in session.answers:
             cached = self._detailed.get(session_id, {}).get(sequence, session.answers[sequence])
             return replace(cached, repeated=True)
-        if sequence >= session.first + self.limits.window:
+        window = self.limits.window if session.kept <= self._share else self._smaller_window()
+        if sequence >= session.first + window:
             return Outcome(session_id, sequence, Verdict.TOO_FAR_AHEAD)
-        outcome = answered(session_id, sequence, run, request.command, self.limits, is_exempt)
+        limits = self._result_limits
+        outcome = answered(session_id, sequence, run, request.command, limits, is_exempt)
         if type(outcome) is DetailedOutcome:
             self._cache_detailed(session, outcome)
         else:
             session.answers[sequence] = outcome
         size = len(outcome.answer) + ANSWER_OVERHEAD
+        if size > self._small_bytes:
+            self._may_have_large.add(session_id)
         session.kept += size
         self._kept += size
         if self._kept > self.limits.kept_bytes:
@@ -610,7 +645,16 @@ class Sessions:
                 sessions._sessions[session.id] = session
                 sessions._opened_by[session.number] = session.id
                 sessions._kept += session.kept
+                if session.kept > sessions._small_bytes:
+                    sessions._may_have_large.add(session.id)
         return sessions
+
+    def _smaller_window(self) -> int:
+        """Return a window whose largest results fit in a session's share.
+
+        Otherwise, one client's burst of large results would displace its own.
+        """
+        return min(self.limits.window, max(1, int(self._share) // MAX_VALUE_BYTES))
 
     def _cache_detailed(self, session: _Session, outcome: DetailedOutcome) -> None:
         session.answers[outcome.sequence] = outcome.replicated
@@ -653,16 +697,51 @@ class Sessions:
         fit in `kept_bytes`, unless `answer_bytes` is smaller than an error message.
         """
         limits = self.limits
+        if self.level >= LEVEL_2 and self._kept > limits.kept_bytes:
+            self._drop_large_results()
         while len(self._sessions) > 1:
             if len(self._sessions) <= limits.sessions and self._kept <= limits.kept_bytes:
                 return
             oldest = next(iter(self._sessions))
             self._end(oldest)
 
+    def _drop_large_results(self) -> None:
+        """Keep only the newest large results, in half of `kept_bytes`. No session expires."""
+        room = self.limits.kept_bytes // 2
+        large = {id: self._large_results_of(self._sessions[id]) for id in self._may_have_large}
+        self._may_have_large = {id for id, outcomes in large.items() if outcomes}
+        if sum(len(each.answer) for outcomes in large.values() for each in outcomes) <= room:
+            return
+        for id in filter(large.get, reversed(self._sessions)):
+            for outcome in reversed(large[id]):
+                room -= len(outcome.answer)
+                if room < 0:
+                    self._drop(self._sessions[id], outcome)
+
+    def _large_results_of(self, session: _Session) -> list[Outcome]:
+        return [
+            outcome
+            for outcome in session.answers.values()
+            if len(outcome.answer) > self._small_bytes and outcome.verdict is _ANSWERED
+        ]
+
+    def _drop(self, session: _Session, outcome: Outcome) -> None:
+        """Replace a cached result with a notice. Its text is replicated, so it never changes."""
+        size = len(outcome.answer)
+        notice = (
+            f"done, but its answer of {size} bytes is no longer kept: read the data with a query"
+        )
+        dropped = replace(outcome, verdict=Verdict.TOO_LARGE, answer=notice.encode())
+        session.answers[outcome.sequence] = dropped
+        freed_bytes = size - len(dropped.answer)
+        session.kept -= freed_bytes
+        self._kept -= freed_bytes
+
     def _end(self, id: SessionID) -> None:
         session = self._sessions.pop(id)
         del self._opened_by[session.number]
         self._detailed.pop(id, None)
+        self._may_have_large.discard(id)
         self._kept -= session.kept
 
 

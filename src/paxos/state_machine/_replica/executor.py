@@ -20,9 +20,11 @@ from paxos.errors import FaultError
 from paxos.log.entries import Entry
 from paxos.state_machine._calls.composite import Composite, Fired, WithObjects
 from paxos.state_machine._calls.journals import follow_log, journal_of
+from paxos.state_machine._calls.levels import LEVEL_1, NEWEST_LEVEL, split_level
 from paxos.state_machine._calls.sessions import (
     MAX_POSITION,
     NO_REQUEST,
+    WHOLE_RESULTS,
     ActivateVersion,
     AddClass,
     Boundary,
@@ -97,14 +99,14 @@ MAX_MISTAKES = 16
 SLOW: Final = 0.2
 """How many seconds a command may take. A node that is blocked for longer may lose leadership."""
 
-QUERY_LIMITS: Final = SessionLimits(window=1, answer_bytes=MAX_VALUE_BYTES)
+QUERY_LIMITS: Final = WHOLE_RESULTS
 """Query results are not cached, so they may be as large as a message."""
 
 SWITCHES: Final = (StartRecords, AddClass, Boundary)
 """The requests after which no call of the user's class runs."""
 
 _SWITCHED: Final = Outcome(None, 0, Verdict.ACTIVATED)
-"""The outcome of a `ModeRequest`, even of one that changes nothing."""
+"""The outcome of a `ModeRequest` or a switch of formats, even of one that changes nothing."""
 
 
 class ReplicaObserver(Protocol):
@@ -144,6 +146,9 @@ class Executor(Generic[M]):
         """Whether a service runs the statements of records later: see `Rows.is_deferred`."""
 
         self.sessions = Sessions(limits)
+        self.supported_level = NEWEST_LEVEL
+        """The highest format level that this node may apply."""
+
         self.incidents = Incidents()
         self._follow_log()
         self.savepoint = None if self.machine.undoes_failures else Savepoint(make)
@@ -393,7 +398,18 @@ class Executor(Generic[M]):
                     self._follow_log()
                 return Outcome(None, number, Verdict.ACTIVATED)
             case _:
-                return self._activate(request)
+                _, level = split_level(request.version)
+                return self._activate(request) if level == LEVEL_1 else self._raise_level(level)
+
+    def _raise_level(self, level: int) -> Outcome:
+        if level > self.supported_level:
+            self._failure = OutdatedError(
+                f"slot {self._slot} switches to format level {level}, but this release supports "
+                f"only {self.supported_level}: install a newer one, and restart the node"
+            )
+            raise self._failure
+        self.sessions.raise_level(level)
+        return _SWITCHED
 
     def _apply_mode(self, request: ModeRequest) -> Outcome:
         match request:

@@ -384,6 +384,7 @@ class Replica(Generic[M]):
             machine = stored.fitted(self._executor.make(), description.active_version)
             machine.active_version = description.active_version
             sessions = Sessions.of_parts(_session_parts(chunks), self.limits)
+            sessions.raise_level(description.format_level)
             follow_log(machine, sessions.origin, self._executor.incidents)
             self._executor.switch.restore(machine, machine_parts(chunks))
             checksummer = self._new_checksummer(machine)
@@ -417,6 +418,7 @@ class Replica(Generic[M]):
             state_digest=b"",
             size=0,
             is_partial=stored.takes_partial_snapshot(self.machine),
+            format_level=level_of(self),
         )
 
     def _on_snapshot_end(
@@ -458,6 +460,11 @@ class Replica(Generic[M]):
             raise SnapshotError(
                 f"the snapshot ends below slot {description.chosen_below}, but this replica is "
                 f"already at slot {self.applied_below}"
+            )
+        if description.format_level > supported_level_of(self):
+            raise SnapshotError(
+                f"it has format level {description.format_level}, but this release supports only "
+                f"{supported_level_of(self)}: install a newer one"
             )
         supported = stored.fitted(self.machine, description.active_version).version
         if not knows(supported, description.active_version):
@@ -504,6 +511,16 @@ def read_state(replica: Replica[M], checksummer: Checksummer) -> SnapshotStream:
 
     executor.snapshot = SnapshotStream(stream, metadata, on_end, keeps=False)
     return executor.snapshot
+
+
+def level_of(replica: Replica[M]) -> int:
+    """Return the format level that the log has switched to, as of the last applied entry."""
+    return executor_of(replica).sessions.level
+
+
+def supported_level_of(replica: Replica[M]) -> int:
+    """Return the highest format level that a replica's code supports."""
+    return executor_of(replica).supported_level
 
 
 def is_at_rest(replica: Replica[M]) -> bool:

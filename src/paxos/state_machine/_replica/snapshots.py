@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
 from hashlib import blake2b
-from typing import Annotated, Final, Generic, Self, TypeAlias, TypeVar
+from typing import Annotated, Final, Generic, NamedTuple, Self, TypeAlias, TypeVar
 
 from msgspec import Meta
 from msgspec.msgpack import Encoder
@@ -22,6 +22,7 @@ from paxos.immutable import Immutable
 from paxos.log.entries import Configuration, Configurations
 from paxos.messages import Number
 from paxos.state_machine._calls.journals import follow_log
+from paxos.state_machine._calls.levels import LEVEL_1, split_level, with_level
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._errors import CommandError, MachineError, is_from_signal, words
@@ -86,15 +87,30 @@ class Description(Immutable):
     is_partial: bool = False
     """Whether the stream only refers to a state that the machine keeps on this node's disk."""
 
+    format_level: int = LEVEL_1
+    """The format level that the log has switched to. A release that lacks it refuses the snapshot.
+    """
+
     @property
     def chunks(self) -> int:
         """The number of chunks."""
         return (self.size + CHUNK_BYTES - 1) // CHUNK_BYTES
 
 
+class _VersionAndLevel(NamedTuple):  # msgspec crashes on `Number | tuple[Number, Number]`
+    version: Number
+    level: Number
+
+
 _Digest: TypeAlias = Annotated[bytes, Meta(min_length=DIGEST_BYTES, max_length=DIGEST_BYTES)]
 _Steps: TypeAlias = Annotated[tuple[tuple[Number, Configuration], ...], Meta(max_length=MAX_STEPS)]
-_Wire: TypeAlias = tuple[Number, Number, _Steps, Number, SessionLimits, _Digest, _Digest, Number]
+_Active: TypeAlias = Number | _VersionAndLevel
+"""The active version and the format level: as a pair, unless `with_level` can combine them.
+
+A client of 0.12.0 copies a combined number into its backups, which so keep their level.
+"""
+
+_Wire: TypeAlias = tuple[Number, Number, _Steps, _Active, SessionLimits, _Digest, _Digest, Number]
 """The version, and the fields of a `Description` in their order."""
 
 _encode = Encoder().encode
@@ -103,9 +119,11 @@ _descriptions = msgpack_decoder(_Wire)
 
 def encode_description(description: Description) -> bytes:
     """Encode a description, with a checksum. Raises `MisuseError` if it is invalid."""
-    below, configurations, *rest, is_partial = astuple(description)
+    below, configurations, active_version, *rest, is_partial, level = astuple(description)
+    combined = with_level(active_version, level)
+    active = (active_version, level) if combined is None else combined
     version = _PARTIAL_VERSION if is_partial else DESCRIPTION_VERSION
-    content = _encode((version, below, configurations.steps, *rest))
+    content = _encode((version, below, configurations.steps, active, *rest))
     data = _checksum(content) + content
     try:
         decode_description(data)
@@ -124,12 +142,13 @@ def decode_description(data: bytes) -> Description:
         fields = _descriptions.decode(content)
     except (MisuseError, *UNREADABLE) as error:
         raise MalformedError(f"invalid snapshot description: {error}") from error
-    version, chosen_below, steps, active_version, limits, log_digest, state_digest, size = fields
+    version, chosen_below, steps, active, limits, log_digest, state_digest, size = fields
     if version not in {DESCRIPTION_VERSION, _PARTIAL_VERSION}:
         raise MalformedError(
             f"unsupported snapshot version {version}: this library reads versions "
             f"{DESCRIPTION_VERSION} and {_PARTIAL_VERSION}"
         )
+    active_version, level = active if isinstance(active, tuple) else split_level(active)
     return Description(
         chosen_below,
         Configurations(steps),
@@ -139,6 +158,7 @@ def decode_description(data: bytes) -> Description:
         state_digest,
         size,
         is_partial=version == _PARTIAL_VERSION,
+        format_level=level,
     )
 
 

@@ -62,6 +62,7 @@ from paxos.proof.sim.log.watched_machine import watched_machine
 from paxos.proof.sim.process import SimulatedProcess
 from paxos.proof.sim.server import NeverSentError, Nodes, Server
 from paxos.proof.sim.simulated_disk import SimulatedDisk
+from paxos.state_machine._calls.levels import LEVEL_1
 from paxos.state_machine._calls.sessions import (
     ANSWER_OVERHEAD,
     REQUEST_OVERHEAD,
@@ -69,7 +70,7 @@ from paxos.state_machine._calls.sessions import (
     SessionID,
     SessionLimits,
 )
-from paxos.state_machine._replica.replica import Replica, Restored
+from paxos.state_machine._replica.replica import Replica, Restored, executor_of
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES
 from paxos.store import create_log_store, open_log_store
 from paxos.store._archive import PAGE_BYTES, Archive
@@ -424,6 +425,7 @@ class LogMemory:
             self._machine_class(), limits=session_limits(cluster), window=store.window
         )
         self.replica = replica
+        executor_of(replica).supported_level = LEVEL_1
         replica.watch(self.identity.node_id, emit)
         catch_up(replica, store, self.archive.stored_chunks(CHUNK_BYTES))
         limits = Limits[bytes](
