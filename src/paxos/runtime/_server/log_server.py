@@ -94,7 +94,13 @@ from paxos.runtime._sockets import log_protocol as wire
 from paxos.state_machine._calls.composite import Composite
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, SessionLimits
 from paxos.state_machine._classes.application import StateMachine
-from paxos.state_machine._replica.replica import Make, Replica, come_to_rest
+from paxos.state_machine._replica.replica import (
+    Make,
+    Replica,
+    come_to_rest,
+    level_of,
+    supported_level_of,
+)
 from paxos.store._disk_tasks import CloseStore, SavePeerPositions
 
 log = logging.getLogger("paxos.runtime")
@@ -658,6 +664,8 @@ class LogServer(Embedding[M_co]):
             access=None if self._access is None else self._access.status(),
             node_id=self.identity.node_id,
             has_tls=self.cluster.tls is not None,
+            level=supported_level_of(self._service.replica),
+            active_level=level_of(self._service.replica),
         )
 
     def _why_invalid(self, call: rpc.AskForMembers) -> str:
