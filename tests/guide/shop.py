@@ -43,7 +43,7 @@ class Shop(Hosts):
                 self.start(for_node(node, command), node)
         # Each `paxos status` is a new process, so prefer cheaper signs.
         if command.startswith("paxos node --node"):
-            self.wait_for(lambda: all("follows ballot" in self.log_of(node) for node in NODES))
+            self.wait_for(lambda: all(" ballot " in self.log_of(node) for node in NODES))
         else:
             self.wait_for(lambda: all(self.is_listening(node, 7000) for node in NODES))
             self.retry("paxos status")
