@@ -27,6 +27,9 @@ QUERY_INTERVAL = 1.0
 MAX_QUERIES = 2 * MAX_MEMBERS
 """The maximum number of queries in progress."""
 
+SHORT_ECHO_BYTES = 2 << 10
+"""More than an ordinary Ethernet frame holds."""
+
 
 class PeerQueries:
     """The queries in progress: at most one per node ID and address."""
@@ -74,10 +77,19 @@ class PeerQueries:
         return None
 
     async def echoes(self, node_id: str, address: str, timeout: float) -> bool:
-        """Return whether large packets reach a peer on a new connection, and come back."""
+        """Return whether large packets reach a peer on a new connection, and come back.
+
+        On a slow link, a jumbo frame's worth of bytes would hold up the leader's heartbeats.
+        """
+        clock = asyncio.get_running_loop().time
         with suppress(PaxosError):
             async with self._client_of(node_id, address) as client:
-                await inquire(client, Echo(UNNUMBERED, bytes(ECHO_BYTES)), Echoed, timeout)
+                await client.node_info(timeout=timeout)  # so that connecting is not measured
+                started_at = clock()
+                await inquire(client, Echo(UNNUMBERED, bytes(SHORT_ECHO_BYTES)), Echoed, timeout)
+                long_echo_seconds = (clock() - started_at) * ECHO_BYTES / SHORT_ECHO_BYTES
+                if long_echo_seconds < self._cluster.timing.window / 2:
+                    await inquire(client, Echo(UNNUMBERED, bytes(ECHO_BYTES)), Echoed, timeout)
             return True
         return False
 
