@@ -11,7 +11,7 @@ from paxos._engine.replication.link import PROBE, Reassembler, SendQueue
 from paxos._wire.peers import Piece, Want
 from paxos.codec._decision import MalformedError
 from paxos.heartbeat import NEVER
-from paxos.log.entries import NO_OP
+from paxos.log.entries import NO_OP, Commands
 from paxos.log.messages import AcceptIn, ChosenBelow, Decisions, PromiseFrom
 from paxos.messages import Accept, Heartbeat, Proposal
 from paxos.timing import allowance_for_size
@@ -172,10 +172,39 @@ def test_a_stall_under_steady_writes_delays_no_retransmission_once_it_is_over(st
 def test_only_the_newest_report_follows_the_entries_that_it_covers():
     queue = paced()
     put(queue, WITH_ENTRIES[0], b"entry")
-    put(queue, ChosenBelow(BALLOT, 0), b"old report")
-    put(queue, ChosenBelow(BALLOT, 1), b"new report")
+    put(queue, ChosenBelow(BALLOT, 1), b"old report")
+    put(queue, ChosenBelow(BALLOT, 2), b"new report")
     put(queue, HEARTBEAT, b"heartbeat")
     assert queue.take(0.0) == [b"heartbeat", b"entry", b"new report"]
+
+
+def test_a_report_overtakes_the_entries_that_it_does_not_cover():
+    queue = paced()
+    for slot in range(3):
+        put(queue, AcceptIn(slot, PROPOSAL), b"entry %d" % slot)
+    put(queue, ChosenBelow(BALLOT, 1), b"report 1")
+    put(queue, ChosenBelow(BALLOT, 2), b"report 2")
+    assert queue.take(0.0) == [b"entry 0", b"report 1", b"entry 1", b"report 2", b"entry 2"]
+
+
+@pytest.mark.parametrize(("chosen_below", "position"), [(5, 0), (6, 1)])
+def test_a_report_waits_for_a_half_sent_entry_only_if_it_covers_it(chosen_below, position):
+    queue = paced()
+    put(queue, AcceptIn(5, PROPOSAL), bytes(1 << 20))
+    for _ in range(queue.take(0.0).count(PROBE)):
+        queue.acknowledged(0.0)
+    put(queue, ChosenBelow(BALLOT, chosen_below), b"report")
+    assert deliver_all(queue).index(b"report") == position
+
+
+@pytest.mark.parametrize(
+    ("entry_bytes", "slots_behind", "kept"),
+    [(100, 4, 4), (50_000, 4, 2), (256 << 10, 4, 1), (256 << 10, link.VOTING_REACH, 4)],
+)
+def test_a_page_fits_the_link_if_its_recipient_can_vote(entry_bytes, slots_behind, kept):
+    proposal = Proposal(BALLOT, Commands((bytes(entry_bytes),)))
+    page = Decisions(0, (proposal,) * 4, chosen_below=slots_behind)
+    assert paced().shortened(page, 0.0) == Decisions(0, (proposal,) * kept, slots_behind)
 
 
 def test_catch_up_traffic_has_the_lowest_priority_and_a_small_queue():
@@ -351,7 +380,7 @@ def test_only_waiting_messages_count_toward_the_limit_of_a_queue(monkeypatch):
         put(queue, AcceptIn(slot, PROPOSAL), b"first")
         put(queue, AcceptIn(slot + 1, PROPOSAL), b"second")
         for _ in range(3):
-            put(queue, ChosenBelow(BALLOT, slot), b"report")
+            put(queue, ChosenBelow(BALLOT, slot + 2), b"report")
         assert queue.take(0.0) == [b"first", b"second", b"report"]
 
 

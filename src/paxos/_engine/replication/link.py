@@ -3,7 +3,7 @@
 A connection is a FIFO pipe. Once an entry is in it, a heartbeat must wait until that entry has been
 transmitted, which on a slow link takes longer than the election timeout. So entries wait here
 instead. They are cut into fragments, and a `DelayWindow` limits how many bytes are in the pipe. All
-other messages overtake them, except `ChosenBelow`.
+other messages overtake them, but a `ChosenBelow` overtakes none that it covers.
 
 To measure the pipe, the sender adds *probes*, and the receiver acknowledges each one on the same
 connection.
@@ -13,7 +13,9 @@ Paxos tolerates lost and reordered messages, so a full queue drops its oldest on
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias, cast
+
+from msgspec.structs import replace
 
 from paxos._engine.pacing.delay_window import DelayWindow
 from paxos._engine.pacing.timeouts import for_round_trip, stretched
@@ -21,6 +23,7 @@ from paxos._wire.peers import Piece
 from paxos.codec._decision import MalformedError
 from paxos.heartbeat import NEVER, Timing
 from paxos.immutable import Immutable
+from paxos.log.entries import Commands, Limits
 from paxos.log.messages import AcceptedIn, AcceptIn, ChosenBelow, Decisions, PromiseFrom
 from paxos.messages import Accept, Accepted, Chosen, Promise, Request
 from paxos.timing import SMALL_PERSIST_BYTES, allowance_for_size
@@ -74,6 +77,12 @@ MAX_QUEUED_BYTES: Final = 8 << 20
 MAX_CATCH_UP_MESSAGES: Final = 2
 """The limit on catch-up messages in the queue. Dropped ones are requested again."""
 
+WINDOWS_PER_PAGE: Final = 16
+"""The limit on a page of old entries, in windows. A slow link carries that in about a second."""
+
+VOTING_REACH: Final = Limits[bytes]().reach
+"""How many slots a server may lag, and still vote."""
+
 MAX_REMEMBERED: Final = 1024
 """How many sent messages are remembered, to recognize their retransmissions."""
 
@@ -112,6 +121,11 @@ class Queued(Immutable):
     body: bytes
     key: Key | None
     since: float
+
+
+def _starts_at_or_after(message: Queued, slot: int) -> bool:
+    """Whether a log's message has entries, and none of them is below this slot."""
+    return message.key is not None and cast("int", message.key[1]) >= slot
 
 
 class Sent(Immutable):
@@ -226,10 +240,7 @@ class SendQueue:
             self._queued_keys.add(key)
             self._put_in_order(Queued(encode(), key, now))
         elif isinstance(message, ChosenBelow):
-            # If it overtook the entries that it covers, the peer would request them again.
-            if self._entries and self._entries[-1].key is None:  # an older `ChosenBelow`
-                self._entry_bytes -= len(self._entries.pop().body)
-            self._put_in_order(Queued(encode(), key=None, since=now))
+            self._put_report(message.slot, Queued(encode(), key=None, since=now))
         else:
             self._control.append(encode())
 
@@ -245,6 +256,22 @@ class SendQueue:
         elif len(self._catch_up) < MAX_CATCH_UP_MESSAGES and not self._is_repeat(key, now):
             self._queued_keys.add(key)
             self._catch_up.append(Queued(encode(), key, now))
+
+    def shortened(self, page: Decisions[bytes], now: float) -> Decisions[bytes]:
+        """Cut a page of old entries to what this link carries soon. The peer asks for the rest.
+
+        New entries cannot overtake a page that has started, and the quorum may need this peer's
+        votes. A peer that is too far behind to vote is better served by whole pages.
+        """
+        if page.chosen_below - page.slot >= VOTING_REACH:
+            return page
+        room = WINDOWS_PER_PAGE * self._window_size(now)
+        for count, proposal in enumerate(page.proposals):
+            if isinstance(proposal.value, Commands):
+                room -= sum(map(len, proposal.value.commands))
+            if room < 0 and count:
+                return replace(page, proposals=page.proposals[:count])
+        return page
 
     def allow_repeats(self) -> None:
         """Let the next retransmissions through, because the peer's replies may have been lost."""
@@ -286,6 +313,9 @@ class SendQueue:
             self._probe_at = now + PROBE_INTERVAL
         return probe.sent_at
 
+    def _window_size(self, now: float) -> float:
+        return INITIAL_WINDOW if self._window is None else self._window.size(now)
+
     def _set_round_trip(self, seconds: float) -> None:
         """Once a peer's stall is over, drop the delays that were based on its long round trip."""
         self.round_trip = seconds
@@ -312,6 +342,28 @@ class SendQueue:
             self._queued_keys.discard(self._promise.key)
         self._queued_keys.add(message.key)
         self._promise = message
+
+    def _put_report(self, chosen_below: int, report: Queued) -> None:
+        """Queue a `ChosenBelow` right behind the entries that it covers.
+
+        Ahead of them, it would make the peer request them again. Behind later ones, it would leave
+        the peer with votes that it does not know to be chosen, which a new leader must collect and
+        send again.
+        """
+        entries = self._entries
+        index = len(entries)
+        while index and _starts_at_or_after(entries[index - 1], chosen_below):
+            index -= 1
+        if index and entries[index - 1].key is None:  # an older report
+            index -= 1
+            self._entry_bytes -= len(entries[index].body)
+            del entries[index]
+        current = self._current
+        if index == 0 and (current is None or _starts_at_or_after(current, chosen_below)):
+            self._control.append(report.body)
+        else:
+            entries.insert(index, report)
+            self._entry_bytes += len(report.body)
 
     def _put_in_order(self, message: Queued) -> None:
         self._entries.append(message)

@@ -232,11 +232,13 @@ class Peers:
         link = self._links.get(recipient)
         if link is None or link.queue is None:
             return
+        now = asyncio.get_running_loop().time()
         if isinstance(message, Decisions):
+            message = link.queue.shortened(message, now)
             encode = partial(self._hooks.encode, Envelope(self._own, recipient, message))
         else:
             encode = partial(wire.part_body, message)
-        link.queue.put_catch_up(message, encode, asyncio.get_running_loop().time())
+        link.queue.put_catch_up(message, encode, now)
         link.flush()
 
     def send_control(self, recipient: str, body: bytes) -> None:
