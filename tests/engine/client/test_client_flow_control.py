@@ -324,3 +324,13 @@ def test_a_late_renewal_is_copied_once_if_it_may_be_behind_a_write(writes):
     renewal = write(priority=Priority.RENEWAL)
     in_session(client, *(write() for _ in range(writes)), renewal)
     assert [client.claim_copy(renewal) for _ in range(2)] == [writes > 0, False]
+
+
+def test_a_late_renewal_is_copied_if_it_waits_for_a_handshake():
+    client = caller()
+    client.lost(0.0)
+    renewal = write(priority=Priority.RENEWAL)
+    client.begin(renewal)
+    assert not client.claim_copy(renewal)
+    assert client.ready(1.0).connect is not None
+    assert client.claim_copy(renewal)

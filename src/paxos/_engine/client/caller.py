@@ -410,10 +410,16 @@ class Caller:
         return blocked
 
     def claim_copy(self, renewal: PendingOperation) -> bool:
-        """Grant a late renewal its one copy, if it may be stuck behind a command."""
+        """Grant a late renewal its one copy, if that may get further than the original.
+
+        The original may be behind another request or reply. Or it may wait for a TLS handshake, on
+        a path that drops large packets.
+        """
         if renewal.has_copy or renewal not in self._pending:
             return False
-        if not any(it.in_flight or it.retries for it in (self._commands, self._slow_commands)):
+        other_lanes = (lane for lane in self._lanes if lane is not self._renewals)
+        has_company = any(lane.in_flight or lane.retries for lane in other_lanes)
+        if not has_company and not self._dialer.is_connecting:
             return False
         _mark_copied(renewal)
         return True

@@ -54,6 +54,11 @@ class Dialer:
         return self._state is _State.OPEN
 
     @property
+    def is_connecting(self) -> bool:
+        """Whether an attempt to connect is in progress."""
+        return self._state is _State.CONNECTING
+
+    @property
     def must_hang_up(self) -> bool:
         """Whether the connection has been abandoned, but is still open."""
         return self._state is _State.ABANDONED
