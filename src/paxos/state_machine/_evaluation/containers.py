@@ -123,15 +123,16 @@ class DictShape(Keyed):
 
     def inspect(self, value: Any, seen: Seen) -> None:
         self.claim(value, seen)
-        if _kind_of(value) is not dict:
+        is_view = isinstance(value, View)
+        if (value._kind if is_view else value.__class__) is not dict:
             self._check_kind(value)
         if self.min_length or self.max_length is not None:
             self._check_length(value)
-        if not isinstance(value, View):
+        if not is_view:
             self._inspect_keys(value, seen)
             self.item.inspect_all(value.values(), seen)
         elif self.item.is_inspected:
-            self.item.inspect_all(value._touched(), seen)  # pyright: ignore[reportPrivateUsage] - hidden from users
+            self.item.inspect_all(value._touched(), seen)
 
     def _check_kind(self, value: Any) -> None:
         kind: type = value.__class__
@@ -274,9 +275,7 @@ _decode_bound: Final[Callable[[Any], int | None]] = msgpack_decoder(int | None).
 
 def _kind_of(value: object) -> type:
     """This is faster than a view's `__class__`."""
-    shape: Any = getattr(value, "_shape", None) if isinstance(value, View) else None
-    kind: type = value.__class__ if shape is None else shape.kind
-    return kind
+    return value._kind if isinstance(value, View) else value.__class__  # pyright: ignore[reportPrivateUsage] - hidden from users
 
 
 def _was_reordered(ordered: Any) -> bool:

@@ -39,7 +39,12 @@ def _frame_of_method() -> FrameType | None:
     """Return the innermost frame of a method of the user's class."""
     frame: FrameType | None = _getframe(1)
     while frame is not None:
-        if issubclass(type(frame.f_locals.get("self")), StateMachine):
+        if issubclass(type(frame.f_locals.get("self")), StateMachine) and not is_in_library(frame):
             return frame
         frame = frame.f_back
     return None
+
+
+def is_in_library(frame: FrameType) -> bool:
+    """Whether a frame runs code that knows about views."""
+    return str(frame.f_globals.get("__name__")).startswith("paxos.state_machine.")

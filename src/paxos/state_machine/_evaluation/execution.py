@@ -1,5 +1,6 @@
 """One run of a command or query. It never writes the tree, so dropping it undoes everything."""
 
+from _thread import get_ident
 from collections.abc import Callable, Hashable
 from contextlib import nullcontext
 from datetime import datetime
@@ -149,8 +150,10 @@ class Execution:
         if member.has_view and member.fits_view(node) and member not in self._plan.real:
             view = _VIEWS[member.kind](self, member, node, path)
             self.views.append(view)
-            if self.views and self not in LISTENER.calls:  # a call that never ends keeps no views
-                LISTENER.add(self)
+            if self.views:  # a call that never ends keeps none
+                LISTENER.calls.setdefault(self, get_ident())
+                if LISTENER.tool is None:
+                    LISTENER.start()
             return view
         if (
             isinstance(member, RecordShape)
@@ -213,12 +216,12 @@ class Execution:
 
     def close(self) -> None:
         """Make the views unusable, and break their reference cycles."""
-        views: list[BaseView] = self.views
+        view: BaseView
+        for view in self.views:
+            view._end()  # pyright: ignore[reportPrivateUsage] - hidden from users
         self.views = ()
-        if views:
-            LISTENER.remove(self)
-            for view in views:
-                view._end()  # pyright: ignore[reportPrivateUsage] - hidden from users
+        if LISTENER.calls.pop(self, None) and not LISTENER.nodes:
+            LISTENER.stop_if_unused()
         self.undo = None
 
     def call_inner(

@@ -13,8 +13,9 @@ from sys import _getframe  # pyright: ignore[reportPrivateUsage] - Python docume
 from types import CodeType
 from typing import Any, Final
 
+from paxos.state_machine._evaluation.costs import is_in_library
 from paxos.state_machine._evaluation.refusals import suspect
-from paxos.state_machine._evaluation.views import BaseView, Reader, is_in_library
+from paxos.state_machine._evaluation.views import BaseView, Reader
 from paxos.state_machine._evaluation.without_views import views_in
 
 _TOOLS: Final = (5, 3, 2)
@@ -27,44 +28,33 @@ _JSON: Final = JSONEncoder.iterencode.__code__
 
 
 class _Listener:
-    """Any thread may use it. A call takes the lock only to start or stop the listener."""
+    """Any thread may use it. A call adds and removes itself, which saves it two calls."""
 
     def __init__(self) -> None:
         self.calls: dict[Reader, int] = {}
         """The running calls that have views, and their threads."""
 
-        self._nodes: set[object] = set()
-        self._tool: int | None = None
+        self.nodes: set[object] = set()
+        self.tool: int | None = None
         self._lock = RLock()
-
-    def add(self, call: Reader) -> None:
-        """Listen until this call is removed."""
-        self.calls[call] = get_ident()
-        if self._tool is None:
-            self._start()
-
-    def remove(self, call: Reader) -> None:
-        """Forget a call."""
-        self.calls.pop(call, None)
-        if not self._nodes:
-            self._stop_if_unused()
 
     @contextmanager
     def kept(self) -> Generator[None]:
         """Do not stop between calls, because starting again takes several microseconds."""
         node = object()
         try:
-            self._nodes.add(node)
+            self.nodes.add(node)
             yield
         finally:
-            self._nodes.discard(node)
-            self._stop_if_unused()
+            self.nodes.discard(node)
+            self.stop_if_unused()
 
-    def _start(self) -> None:
+    def start(self) -> None:
+        """Call this after adding a call, unless there is a `tool`."""
         monitoring = sys.monitoring
         with self._lock:
             free = [tool for tool in _TOOLS if monitoring.get_tool(tool) is None]
-            if self._tool is not None or not free:
+            if self.tool is not None or not free:
                 return
             tool = free[0]
             monitoring.use_tool_id(tool, "paxos views")
@@ -72,14 +62,15 @@ class _Listener:
             monitoring.register_callback(tool, monitoring.events.PY_START, self._on_json)
             monitoring.set_events(tool, monitoring.events.RAISE)
             monitoring.set_local_events(tool, _JSON, monitoring.events.PY_START)
-            self._tool = tool
+            self.tool = tool
 
-    def _stop_if_unused(self) -> None:
+    def stop_if_unused(self) -> None:
+        """Call this after removing a call, unless there are `nodes`."""
         with self._lock:
-            tool = self._tool
-            self._tool = None  # first, so that a call that is added from now on waits for the lock
-            if self.calls or self._nodes:
-                self._tool = tool
+            tool = self.tool
+            self.tool = None  # first, so that a call that is added from now on waits for the lock
+            if self.calls or self.nodes:
+                self.tool = tool
             elif tool is not None:
                 sys.monitoring.set_local_events(tool, _JSON, 0)
                 sys.monitoring.free_tool_id(tool)

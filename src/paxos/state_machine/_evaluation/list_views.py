@@ -169,7 +169,7 @@ class SequenceView(BaseView):
         with self._lock:
             position = self._position(index)
             if position is None:
-                return self._shape.kind()[index]
+                return self._kind()[index]
             number, offset = self._locate(position)
             piece = self._pieces[number]
             value = piece[offset] if isinstance(piece, list) else self._stored(piece[offset])
@@ -181,7 +181,7 @@ class SequenceView(BaseView):
         with self._lock:
             position = self._position(index)
             if position is None:
-                self._shape.kind()[index] = value
+                self._kind()[index] = value
             else:
                 self._assign(position, value)
 
@@ -204,7 +204,7 @@ class SequenceView(BaseView):
         with self._lock:
             position = self._position(index)
             if position is None:
-                del self._shape.kind()[index]
+                del self._kind()[index]
             else:
                 self._splice(position, position + 1, [])
 
@@ -222,7 +222,7 @@ class SequenceView(BaseView):
             position += step * was_read
 
     def _runs(self, position: int, step: int, moves: int) -> Iterator[Run]:
-        if self._shape.kind is deque:
+        if self._kind is deque:
             self._check_unmoved(moves)
         for length in run_lengths():
             if not 0 <= position < len(self):
@@ -244,13 +244,13 @@ class SequenceView(BaseView):
         values = chain.from_iterable(self._iterators(start, 1, self._moves))
         with suppress(ValueError):
             return start + indexOf(islice(values, max(stop - start, 0)), value)
-        return self._shape.kind().index(value)
+        return self._kind().index(value)
 
     def remove(self, value: Any, /) -> None:
         with self._lock, suppress(ValueError):
             del self[indexOf(self, value)]
             return
-        self._shape.kind().remove(value)
+        self._kind().remove(value)
 
     def insert(self, index: int, value: Any, /) -> None:
         with self._lock:
@@ -355,7 +355,7 @@ class ListView(SequenceView, kind=list):
             falling_back("__delitem__")(self, index)
 
     def extend(self, values: Iterable[Any], /) -> None:
-        if type(values) in {list, tuple}:  # these cannot look at this list meanwhile
+        if type(values) in {list, tuple, range, set}:  # these cannot look at this list meanwhile
             self[maxsize:] = values
         else:
             super().extend(values)

@@ -109,15 +109,19 @@ class MapView(BaseView):
             if data is None:  # a real container would hold it, until the command ends
                 self._fall_back()
                 raise self._shape.key.misfit(key)
-            undo = self._will_change()
-            if undo is not None:
-                undo.log(partial(self._restore_live, data, self._saved_live(data)))
+            if self._scans or self._call.undo:  # otherwise, save the call
+                self._will_put(data)
             if (data not in self._node or data in self._gone) and data not in self._added:
                 self._moves += 1
                 self._added[data] = False
-                if undo is not None:
-                    undo.log(partial(self._forget_added, data))
             self._live[data] = value
+
+    def _will_put(self, data: bytes) -> None:
+        undo = self._will_change()
+        if undo is not None:
+            undo.log(partial(self._restore_live, data, self._saved_live(data)))
+            if not self._has(data):
+                undo.log(partial(self._forget_added, data))
 
     def _forget_added(self, data: bytes) -> None:
         del self._added[data]
@@ -280,7 +284,7 @@ class MapView(BaseView):
         added = self._added
         for data in self._gone:
             writer.delete(node[data], (*path, data))
-        if added:
+        if self._kind is OrderedDict:
             self._write_order(writer, path)
         if len(self._live) > len(added):
             for data, value in self._live.items():
@@ -291,7 +295,7 @@ class MapView(BaseView):
 
     def _write_order(self, writer: Writer, path: Path) -> None:
         """Make room for the keys that come first. A change can add a key only at the end."""
-        if next(iter(self._added.values())):
+        if next(iter(self._added.values()), False):
             stored = self._node.copy()
             for data in self._gone:
                 del stored[data]
@@ -316,7 +320,7 @@ class DictView(MapView, kind=dict):
         raise KeyError(key)
 
     def __delitem__(self, key: Any, /) -> None:
-        if not self._discard(key) and self._shape.kind is not Counter:
+        if not self._discard(key) and self._kind is not Counter:
             raise KeyError(key)
 
     def __reversed__(self) -> Iterator[Any]:
@@ -352,7 +356,7 @@ class DictView(MapView, kind=dict):
 
     def popitem(self) -> Any:
         with self._lock:
-            return self._pop_end(last=True) if self else self._shape.kind().popitem()
+            return self._pop_end(last=True) if self else self._kind().popitem()
 
     def keys(self) -> Any:
         return DictViewKeys(self)
@@ -429,11 +433,11 @@ class DictViewKeys(_Part, SetOperand, kind=type({0: 0}.keys())):
         return self._of(self)
 
     def _real(self) -> Any:
-        return super()._real() if self._view._shape.kind is OrderedDict else self.copy()
+        return super()._real() if self._view._kind is OrderedDict else self.copy()
 
 
 @ValuesView.register
-class DictViewValues(_Part):
+class DictViewValues(_Part, kind=type({0: 0}.values())):
     __slots__ = ()
     __eq__ = object.__eq__
     __ne__ = object.__ne__
@@ -481,7 +485,7 @@ class OrderedDictView(DictView, kind=OrderedDict):
 
     def popitem(self, last: bool = True) -> Any:
         with self._lock:
-            return self._pop_end(last=bool(last)) if self else self._shape.kind().popitem()
+            return self._pop_end(last=bool(last)) if self else self._kind().popitem()
 
     def move_to_end(self, key: Any, last: bool = True) -> None:
         with self._lock:

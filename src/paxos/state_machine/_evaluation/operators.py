@@ -30,6 +30,9 @@ class Operand(View):
     __slots__ = ()
 
     def __init_subclass__(cls, kind: type | None = None) -> None:
+        if kind is None:
+            return
+        cls._kind = kind
         for name, symbol in _SYMBOLS.items():
             if f"__{name}__" in dir(kind):
                 setattr(cls, f"__{name}__", _forward(name))
@@ -105,7 +108,8 @@ def _reflected(name: str, symbol: str) -> _Function:
 
 
 def _instruction(source: str) -> bytes:
-    found = next(each for each in dis.get_instructions(source) if each.opname == "BINARY_OP")
+    instructions = dis.get_instructions(compile(source, __name__, "exec"))
+    found = next(each for each in instructions if each.opname == "BINARY_OP")
     return bytes([found.opcode, found.arg or 0])
 
 

@@ -28,9 +28,9 @@ def suspect(error: BaseException, call: Reader, *, is_own: bool) -> BaseView | N
     view: Any
     for view in reversed(call.views):
         if names_view:
-            names = [cls.__name__ for cls in type(view).__mro__ if cls is not View]
+            names = [cls.__name__ for cls in type(view).__mro__ if _is_view_class(cls)]
         else:
-            names = [view._shape.kind.__name__, "__dict__"]  # the latter is for `vars`
+            names = [view._kind.__name__, "__dict__"]  # the latter is for `vars`
         if any(name in text for name in names):
             found: BaseView = view
             return found
@@ -53,6 +53,10 @@ def _causes(error: BaseException | None) -> Iterator[BaseException]:
         visited.add(id(error))
         yield error
         error = error.__cause__ or error.__context__
+
+
+def _is_view_class(cls: type) -> bool:
+    return cls is not View and cls.__name__.endswith("View")
 
 
 def _text_of(error: BaseException) -> str:

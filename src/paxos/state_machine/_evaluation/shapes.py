@@ -7,7 +7,7 @@ several times faster. The others take it apart in Python, and yield the same byt
 
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
-from typing import Any, Final, cast
+from typing import Any, ClassVar, Final, cast
 
 from msgspec import ValidationError, msgpack
 
@@ -25,6 +25,9 @@ class View:
     """The base class of the lazy stand-ins for large containers."""
 
     __slots__ = ()
+
+    _kind: ClassVar[type]
+    """The class that it stands in for."""
 
     def copy(self) -> Any:
         """Return a real container with the same items."""

@@ -19,7 +19,7 @@ from types import FrameType
 from typing import Any, Final, NoReturn, Protocol
 
 from paxos.errors import MisuseError
-from paxos.state_machine._evaluation.costs import report_decoding
+from paxos.state_machine._evaluation.costs import is_in_library, report_decoding
 from paxos.state_machine._evaluation.operators import Operand, real
 from paxos.state_machine._evaluation.shapes import Shape
 from paxos.state_machine._evaluation.undo import Undo
@@ -201,7 +201,7 @@ class BaseView(Operand):
         self._read_all()
         if self._moves != moves:
             self._fall_back()
-            raise RuntimeError(f"{self._shape.kind.__name__} changed during iteration")
+            raise RuntimeError(f"{self._kind.__name__} changed during iteration")
 
     def _hand_out(self, values: Sequence[Any]) -> None:
         undo = self._call.undo
@@ -244,13 +244,12 @@ class BaseView(Operand):
         code = caller.f_code
         if _TYPE_TESTS.isdisjoint(code.co_names) and code.co_code[caller.f_lasti] != _MATCH_CLASS:
             self._notice(caller)
-        kind: type = self._shape.kind
-        return kind
+        return self._kind
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__"):  # such as `__array__`
             self._notice(_getframe(1))
-        return getattr(self._shape.kind(), name)
+        return getattr(self._kind(), name)
 
     def __repr__(self) -> str:
         if self._call is _ENDED:
@@ -276,16 +275,11 @@ class BaseView(Operand):
 
     def __eq__(self, other: object) -> Any:
         is_empty = type(other) in {dict, list, set} and not other
-        if is_empty and len(self) and self._shape.kind is not Counter:
+        if is_empty and len(self) and self._kind is not Counter:
             return False
         return super().__eq__(other)
 
     __hash__ = None  # type: ignore[assignment]  # as in any mutable container
-
-
-def is_in_library(frame: FrameType) -> bool:
-    """Whether a frame runs code that knows about views."""
-    return str(frame.f_globals.get("__name__")).startswith("paxos.state_machine.")
 
 
 def run_lengths() -> Iterator[int]:
