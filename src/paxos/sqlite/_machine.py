@@ -83,7 +83,7 @@ class SQLiteStateMachine(DiskStateMachine):
         if Changes.KEY in self.__dict__:
             receipts_of(self).is_scan_requested = True
         else:
-            self.__dict__[RUNNING].rows.request_scan()
+            getattr(self, RUNNING).rows.request_scan()
 
     def open_reader(self) -> Connection:
         """Commit, and open a read-only connection that any thread can use. The caller closes it.
@@ -95,7 +95,7 @@ class SQLiteStateMachine(DiskStateMachine):
             MisuseError: A command or query is running.
         """
         if Changes.KEY not in self.__dict__:  # `read_local` has just committed
-            call = self.__dict__[RUNNING]
+            call = getattr(self, RUNNING)
             if call.is_command:
                 raise MisuseError(_NO_READER)
             return cast("Connection", call.rows.open_reader())

@@ -48,6 +48,7 @@ from paxos.runtime._config.cluster_file import (
     Cluster,
 )
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
+from paxos.state_machine._evaluation.blueprint import IN_TEST
 from paxos.state_machine._typed.durations import milliseconds
 from paxos.store import create_log_store
 from paxos.testing._gateway import Gateway
@@ -261,7 +262,7 @@ class AsyncLocalCluster(ObjectCluster):
             worker=VirtualDiskThread,
         )
         block = TaskBlock(node_context)
-        with on(host):
+        with on(host), IN_TEST.set(True):
             cluster = await block.enter()
             self._running[node] = _RunningNode(block, cluster)
         self._deployed[node] = machine

@@ -488,7 +488,7 @@ class World(TypedStateMachine):
         """It changes the state, too, which must have no effect."""
         try:
             return repr(exact(self.step(random.Random(seed))))
-        except (KeyError, IndexError, ValueError) as error:
+        except (KeyError, IndexError, ValueError, MisuseError) as error:
             return type(error).__name__
 
 
@@ -555,7 +555,10 @@ def test_a_watch_misses_no_change(leaf_bytes):
         stale = watches.affected(leader.changes)
         for watch in range(SEED * 100, SEED * 100 + 25):
             reads = set()
-            answer = leader.ask(World.peek.call(watch), reads)
+            try:
+                answer = leader.ask(World.peek.call(watch), reads)
+            except MisuseError as error:  # it has assigned an attribute, or changed a length
+                answer = str(error)
             if watch in stale or watch not in answers:
                 answers[watch] = answer
                 watches.watch(watch, reads)

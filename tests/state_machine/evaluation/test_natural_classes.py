@@ -16,7 +16,7 @@ from pydantic import BaseModel, Field
 
 from paxos.errors import MisuseError
 from paxos.state_machine import CommandError, Since, TypedStateMachine, command, query
-from paxos.state_machine._typed import constants
+from paxos.state_machine._evaluation import class_attributes
 from state_machine.evaluation.tree_kit import Leader
 
 
@@ -241,7 +241,7 @@ def theater():
 
 
 def test_each_change_to_a_large_attribute_without_an_annotation_fails(start, monkeypatch):
-    monkeypatch.setattr(constants, "MAX_COMPARED_ITEMS", 10_000)
+    monkeypatch.setattr(class_attributes, "MAX_COMPARED_ITEMS", 10_000)
     machine = start(theater())
     for _ in range(5):
         with pytest.raises(MisuseError, match="seats is not state"):
@@ -249,12 +249,13 @@ def test_each_change_to_a_large_attribute_without_an_annotation_fails(start, mon
 
 
 def test_a_large_table_that_stays_unchanged_is_no_longer_compared(start, monkeypatch):
-    monkeypatch.setattr(constants, "MAX_COMPARED_ITEMS", 10_000)
+    monkeypatch.setattr(class_attributes, "MAX_COMPARED_ITEMS", 10_000)
     cls = theater()
     machine = start(cls)
     for _ in range(3):
         machine.book("")
-    assert [constant.save() for constant in constants.constants_of(cls)] == [[]]
+    machine.book("ann")
+    assert cls.seats[7] == "ann"
 
 
 @pytest.mark.parametrize("leaf_bytes", [0, 1 << 20])

@@ -335,7 +335,7 @@ def test_queries_and_failed_commands_change_nothing(leaf_bytes):
     leader = started(leaf_bytes)
     before = list(leader.tree.snapshot()), leader.state()
     for code in AS_IN_PYTHON:
-        leader.ask(M.ask.call(code))
+        leader.evaluator.read(leader.tree.root, partial(M.ask.function, code=code), CONTEXT)
         with pytest.raises(ZeroDivisionError):
             leader.call(M.run.call(code + "\n1 / 0"))
     assert (list(leader.tree.snapshot()), leader.state()) == before

@@ -7,7 +7,6 @@ from typing import Final, override
 from msgspec import Struct
 
 from paxos._engine.events import CodeJob
-from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.errors import MisuseError
 from paxos.state_machine._calls.error_outcomes import outcome_of_error
 from paxos.state_machine._calls.sessions import Verdict
@@ -164,8 +163,6 @@ class Evaluate(CodeJob):
             _release_memory(error)
             if not _may_record(task, error):
                 return Run(None, error)
-        if len(result) > MAX_VALUE_BYTES:
-            return failed_run(task, _too_large(result))
         effects: tuple[StoredEffect, ...] = ()
         if evaluation.effects:
             effects = tuple(map(self._stored, evaluation.effects))
@@ -208,13 +205,6 @@ def failed_run(task: Task, error: BaseException) -> Run:
 def _may_record(task: Task, error: BaseException) -> bool:
     """Whether a failure is final. Otherwise, other code or another node must run the task."""
     return not isinstance(error, MachineError) and isinstance(task.cause, (ClientCall, DueTimer))
-
-
-def _too_large(result: bytes) -> MisuseError:
-    return MisuseError(
-        f"the result has {len(result)} bytes, but the limit is {MAX_VALUE_BYTES}, so the command "
-        "was undone: return less, and read the rest in pages with a query"
-    )
 
 
 def _release_memory(error: BaseException) -> None:

@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import suppress
-from contextvars import Context, ContextVar
+from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -378,7 +378,7 @@ class _Call(Generic[R]):
         self.discarded: asyncio.Future[None] = self._loop.create_future()
         """Completes once a late result has been discarded."""
 
-        _start_thread(self._run)
+        _start_thread(partial(copy_context().run, self._run))  # as `asyncio.to_thread` does
 
     def drop(self) -> None:
         """Discard the result if it has already arrived."""

@@ -35,6 +35,11 @@ from paxos.errors import MisuseError
 from paxos.messages import MAX_NAME_LENGTH
 from paxos.state_machine._classes.backing import BACKING, Backing
 from paxos.state_machine._classes.declaration import Declaration, declaration_of, other_attributes
+from paxos.state_machine._classes.initial_values import (
+    empty_special_dicts,
+    untracked_attributes,
+    untracked_jobs,
+)
 from paxos.state_machine._classes.methods import (
     AnyMethod,
     Call,
@@ -49,11 +54,6 @@ from paxos.state_machine._classes.methods import (
     traits_of,
     validates_first,
 )
-from paxos.state_machine._classes.plain_shapes import (
-    empty_special_dicts,
-    plain_attributes,
-    plain_jobs,
-)
 from paxos.state_machine._classes.shared_state import check_state_not_shared
 from paxos.state_machine._classes.without_log import WithoutLog
 from paxos.state_machine._encoding.chunking import encode_lazily
@@ -66,6 +66,7 @@ from paxos.state_machine._encoding.schemas import (
 from paxos.state_machine._errors import (
     UnknownCommandError,
 )
+from paxos.state_machine._typed.running import stored_vars
 from paxos.state_machine._typed.shapes import Shape
 from paxos.state_machine._typed.undo import Changes, State
 from paxos.state_machine._typed.versions import loses
@@ -219,6 +220,8 @@ class TypedStateMachine(StateMachine):
     _is_inspected_late: ClassVar[bool] = False
     """Whether to inspect the class for its first instance, so that clients import it quickly."""
 
+    __paxos_running__ = None  # see `RUNNING`
+
     _declaration: ClassVar = Declaration()
     _commands: ClassVar = Operations(())
     _queries: ClassVar = Operations(())
@@ -248,8 +251,8 @@ class TypedStateMachine(StateMachine):
             if not may_run_once:
                 raise
             cls._declaration = replace(cls._declaration, why_not_classic=str(error))
-            attributes = plain_attributes(cls, TypedStateMachine)
-            add_effect_attributes(cls, TypedStateMachine, plain_jobs)
+            attributes = untracked_attributes(cls, TypedStateMachine)
+            add_effect_attributes(cls, TypedStateMachine, untracked_jobs)
         operations = operations_of(cls)
         for method in operations:
             prepare(method, cls)
@@ -280,7 +283,7 @@ class TypedStateMachine(StateMachine):
 
     def __del__(self) -> None:
         """Free a replaced state now, instead of waiting for the garbage collector."""
-        changes: Changes | None = vars(self).get(Changes.KEY)
+        changes: Changes | None = stored_vars(self).get(Changes.KEY)
         if changes is not None:
             changes.accept({})  # its copy of the attributes is a reference cycle
 
@@ -390,7 +393,7 @@ def command_table_of(machine: TypedStateMachine) -> Operations:
 
 
 def _backing_of(machine: TypedStateMachine) -> Backing:
-    backing: Backing | None = machine.__dict__.get(BACKING)
+    backing: Backing | None = stored_vars(machine).get(BACKING)
     return WithoutLog(machine) if backing is None else backing
 
 
@@ -400,7 +403,8 @@ def _checking_state(init: Callable[..., None]) -> Callable[..., None]:
     @wraps(init)
     def checked_init(machine: Any, /, *args: Any, **kwargs: Any) -> None:
         init(machine, *args, **kwargs)
-        if type(machine).__init__ is checked_init:  # otherwise a subclass has more to do
+        is_last = type(machine).__init__ is checked_init  # otherwise a subclass has more to do
+        if is_last and machine.__paxos_running__ is None:  # a command may use it as a reset
             changes = changes_of(machine)
             if not machine._declaration.why_never_once:
                 others = set(machine.__dict__).intersection(other_attributes(machine))

@@ -4,6 +4,8 @@ from dataclasses import dataclass
 from types import MemberDescriptorType
 from typing import Any, Final
 
+from paxos.state_machine._typed.running import RUNNING, stored_vars
+
 _OVERRIDABLE: Final = ("apply", "query", "snapshot", "restore")
 _OBJECTS_ONLY: Final = "paxos.objects"
 """The `machine_name` of the empty machine that stands in for an application."""
@@ -49,9 +51,9 @@ def declaration_of(cls: Any, base: type) -> Declaration:
 
 def other_attributes(machine: Any) -> list[str]:
     """Return the names of an instance's attributes and slots that are not state."""
-    names: list[str] = [name for name in machine.__dict__ if name.isidentifier()]
+    names: list[str] = [name for name in stored_vars(machine) if name.isidentifier()]
     for cls in type(machine).__mro__:
         if "__slots__" in vars(cls):
             members = vars(cls).items()
             names += [name for name, it in members if isinstance(it, MemberDescriptorType)]
-    return sorted(set(names) - {"active_version", *machine._attributes})
+    return sorted(set(names) - {"active_version", RUNNING, *machine._attributes})

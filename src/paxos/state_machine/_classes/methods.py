@@ -30,9 +30,9 @@ from msgspec.structs import asdict, astuple
 from paxos.codec._decision import UNREADABLE, MalformedError
 from paxos.codec._decoders import type_info
 from paxos.errors import MisuseError
-from paxos.state_machine._classes import plain_calls
 from paxos.state_machine._classes.codecs import INVALID, decode_known, decoder_for
 from paxos.state_machine._classes.parameters import NAMED, Parameters, split_map
+from paxos.state_machine._classes.plain_instances import direct_calls_of, runs_once
 from paxos.state_machine._classes.renaming import renaming_for
 from paxos.state_machine._classes.traits import Traits
 from paxos.state_machine._encoding.schemas import (
@@ -172,17 +172,16 @@ class MachineMethod(Generic[S, P, R]):
     def __get__(self, machine: S | None, owner: type) -> Self | Callable[P, R]:
         if machine is None:
             return self if owner is self._owner else self._for_class(owner)
-        state = getattr(machine, "__dict__", {})
-        if RUNNING in state:
+        if getattr(machine, RUNNING, None) is not None:
             return MethodType(self._call_inner, machine)
         method: Callable[P, R] = self._body.__get__(machine, owner)
-        changes = state.get(Changes.KEY)
+        changes = getattr(machine, Changes.KEY, None)
         # Only a direct call of a command, as in a test, needs a transaction of its own.
         if changes is None:
             return method
         if changes.journal.is_open or changes.journal.is_bypassed:
             return method
-        if plain_calls.runs_once(machine):
+        if runs_once(machine):
             return self._as_on_leader(machine, method, changes)
         if self.kind == "query":
             isolated: Callable[P, R] = changes.isolated(method)
@@ -208,18 +207,22 @@ class MachineMethod(Generic[S, P, R]):
         return self._twin
 
     def _call_inner(self, machine: S, /, *args: Any, **kwargs: Any) -> Any:
-        return machine.__dict__[RUNNING].call_inner(self, machine, args, kwargs)
+        return getattr(machine, RUNNING).call_inner(self, machine, args, kwargs)
 
     def _as_on_leader(self, machine: S, method: Callable[P, R], changes: Changes) -> Callable[P, R]:
         @wraps(method)
         def run(*args: P.args, **kwargs: P.kwargs) -> R:
             if changes.journal.is_open:  # the caller has kept this bound method
                 return method(*args, **kwargs)
-            function = partial(self._function_of(machine), machine)
-            call = plain_calls.with_copies(function, self._traits.parameters, args, kwargs)
-            run_call = plain_calls.run_query if self.kind == "query" else plain_calls.run_command
-            answer: R = run_call(machine, self._traits, call)
-            return answer
+            parameters = self._traits.parameters
+            try:
+                payload = parameters.encode(args, kwargs)
+            except INVALID as error:
+                self._signature.bind(*args, **kwargs)  # a missing argument is a `TypeError`
+                raise self._invalid(error) from error
+            arguments = payload.removeprefix(parameters.head)
+            result = direct_calls_of(machine).run(machine, self, arguments)
+            return Call[R](self.name, self.kind, payload, parameters.result.decoder).decode(result)
 
         return run
 
@@ -369,8 +372,6 @@ class MachineMethod(Generic[S, P, R]):
         journal = changes_of(machine).journal
         journal.heaps = HeapGuard(machine.__dict__, journal)
         with journal.heaps.watching():
-            if journal.runs_once:
-                journal.heaps.make_undoable()
             return self._body(machine, *args, **kwargs)
 
     if not TYPE_CHECKING:  # let type checkers report this error at the call site

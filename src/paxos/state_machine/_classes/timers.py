@@ -9,7 +9,7 @@ from paxos.errors import MisuseError
 from paxos.state_machine._classes.calls import decode_call, named
 from paxos.state_machine._classes.codecs import INVALID, Codec
 from paxos.state_machine._classes.methods import Call
-from paxos.state_machine._classes.plain_calls import runs_once
+from paxos.state_machine._classes.plain_instances import runs_once
 from paxos.state_machine._errors import CommandError, shown
 from paxos.state_machine._typed.durations import milliseconds
 from paxos.state_machine._typed.effects import CancelTimer, EffectHandle, PutJob, SetTimer
@@ -71,8 +71,7 @@ class Timers(EffectHandle):
     def _runs_once(self) -> bool:
         if self._running is not None:
             return True
-        journal = self._effects.journal
-        return journal.runs_once if journal.is_open else runs_once(self._machine)
+        return not self._effects.journal.is_open and runs_once(self._machine)
 
     def _delay_of(self, seconds: float | timedelta | datetime) -> float | timedelta:
         if not isinstance(seconds, datetime):

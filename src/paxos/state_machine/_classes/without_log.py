@@ -5,19 +5,17 @@ In a replica, such a machine waits in its initial state. A plain instance runs c
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 from msgspec import msgpack
 
 from paxos.codec._decision import UNREADABLE
-from paxos.state_machine._classes import plain_calls
 from paxos.state_machine._classes.calls import decode_call, encode_result
-from paxos.state_machine._classes.methods import changes_of, traits_of
+from paxos.state_machine._classes.plain_instances import is_plain
 from paxos.state_machine._encoding.encoded import items_of
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._typed.shapes import Shape
-from paxos.state_machine._typed.undo import NEWEST
+from paxos.state_machine._typed.undo import NEWEST, Changes
 
 
 class WithoutLog:
@@ -25,29 +23,26 @@ class WithoutLog:
 
     def __init__(self, machine: Any) -> None:
         self._machine = machine
-        self._changes = changes_of(machine)
+        self._changes: Changes = getattr(machine, Changes.KEY)
 
     def apply(self, payload: bytes) -> bytes:
         """Run a command on a plain instance. Raises `MachineError` in a replica."""
-        if not plain_calls.is_plain(self._machine):
+        if not is_plain(self._machine):
             raise self._refusal("run a call on every node")
-        method, arguments = self._decode("command", payload)
-        return encode_result(method, getattr(self._machine, method.name)(**arguments))
+        return self._run("command", payload)
 
     def query(self, payload: bytes) -> bytes:
         """Run a query."""
-        method, arguments = self._decode("query", payload)
-        call = partial(method.function, self._machine, **arguments)
-        return encode_result(method, plain_calls.run_query(self._machine, traits_of(method), call))
+        return self._run("query", payload)
 
     def snapshot(self) -> Iterator[bytes]:
         """Yield the attributes of a plain instance. In a replica, there is no state yet."""
-        shapes = self._changes.attributes.values() if plain_calls.is_plain(self._machine) else ()
+        shapes = self._changes.attributes.values() if is_plain(self._machine) else ()
         return iter([shape.head + self._encode(shape) for shape in shapes])
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Load a plain instance. In a replica, raise `MachineError` if the chunks have data."""
-        if not plain_calls.is_plain(self._machine):
+        if not is_plain(self._machine):
             if not all(map(self._is_initial, chunks)):
                 raise self._refusal("load the snapshot of a classic class")
             return
@@ -59,8 +54,10 @@ class WithoutLog:
             setattr(self._machine, shape.name, shape.adopt(value, self._changes.journal))
         self._changes.accept(self._machine.__dict__)
 
-    def _decode(self, kind: str, payload: bytes) -> tuple[Any, dict[str, Any]]:
-        return decode_call(type(self._machine), kind, payload, self._machine.active_version)
+    def _run(self, kind: str, payload: bytes) -> bytes:
+        machine = self._machine
+        method, arguments = decode_call(type(machine), kind, payload, machine.active_version)
+        return encode_result(method, getattr(machine, method.name)(**arguments))
 
     def _encode(self, shape: Shape) -> bytes:
         return self._changes.journal.encode(shape.codec, getattr(self._machine, shape.name), NEWEST)

@@ -36,8 +36,15 @@ class _StoredChanges(Changes):
     def run(self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
         if self.journal.is_open:
             return run(*args)
-        self.receipts.prepare(state["active_version"])
-        return self.receipts.storage.change(partial(super().run, state, run, args))
+        return self.change_storage(state["active_version"], partial(super().run, state, run, args))
+
+    def change_storage(self, version: int, command: Callable[[], R]) -> R:
+        self.receipts.prepare(version)
+        return self.receipts.storage.change(command)
+
+    def read_storage(self, version: int, query: Callable[[], R]) -> R:
+        self.receipts.prepare_to_read(version)
+        return self.receipts.storage.read(query)
 
     def isolated(self, function: Callable[P, R]) -> Callable[P, R]:
         @wraps(function)
@@ -50,8 +57,8 @@ class _StoredChanges(Changes):
     def run_and_undo(self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
         if self.journal.is_open:
             return run(*args)
-        self.receipts.prepare_to_read(state["active_version"])
-        return self.receipts.storage.read(partial(super().run_and_undo, state, run, args))
+        query = partial(super().run_and_undo, state, run, args)
+        return self.read_storage(state["active_version"], query)
 
 
 class LateObjects:

@@ -2,10 +2,13 @@
 
 from contextvars import ContextVar
 from copy import copy, deepcopy
+from decimal import getcontext
 from typing import Any, Final
 
+from paxos.errors import MisuseError
+from paxos.state_machine._classes.codecs import field_hints, parts_of
 from paxos.state_machine._classes.declaration import other_attributes
-from paxos.state_machine._classes.methods import changes_of
+from paxos.state_machine._classes.methods import changes_of, parameters_of
 from paxos.state_machine._classes.mode import state_hints
 from paxos.state_machine._evaluation.cache import ScanCache
 from paxos.state_machine._evaluation.descriptions import cached_properties
@@ -14,11 +17,15 @@ from paxos.state_machine._evaluation.kept import Kept
 from paxos.state_machine._evaluation.layout import Layout
 from paxos.state_machine._evaluation.schema import SCHEMA
 from paxos.state_machine._tree.nodes import Root, join
+from paxos.state_machine._typed.annotations import origin_of
 from paxos.state_machine._typed.cached import cached_property
-from paxos.state_machine._typed.running import RUNNING
+from paxos.state_machine._values.models import is_model_class
 
 IN_COMMAND: Final = ContextVar("in_command", default=False)
 """Whether this thread is running a command of a class with attributes that are not state."""
+
+IN_TEST: Final = ContextVar("in_test", default=False)
+"""Whether a node that starts in this context is part of a test, where checks may take any time."""
 
 _MAX_LAYOUTS: Final = 4
 """During a deploy, the leader's worker and the queries see different schemas."""
@@ -27,21 +34,22 @@ _MAX_LAYOUTS: Final = 4
 class Blueprint:
     """Any thread may use it."""
 
-    def __init__(self, own: Any) -> None:
-        self.cls: Any = type(own)
-        self.hints = state_hints(self.cls)
-        self.initial = {name: _initial_value(own, name) for name in self.hints}
-        self.others = {
-            name: getattr(own, name) for name in other_attributes(own) if hasattr(own, name)
-        }
+    def __init__(
+        self, cls: type, initial: dict[str, Any], others: dict[str, Any], *, is_thorough: bool
+    ) -> None:
+        self.cls: Any = cls
+        self.hints = state_hints(cls)
+        self.initial = initial
+        self.others = others
         """The attributes that are not state. All calls on this node share their values."""
 
-        self.transient = {RUNNING, "active_version", *cached_properties(self.cls)}
-        """What else an instance may hold at the end of a command."""
+        self.cached_properties = cached_properties(cls)
+        self.decimal_context = getcontext().copy()
+        """Each call gets a copy."""
 
         self.cache = ScanCache()
-        self.kept_by_commands = Kept()
-        self.kept_by_queries = Kept()
+        self.kept_by_commands = Kept(is_thorough=is_thorough)
+        self.kept_by_queries = Kept(is_thorough=is_thorough)
         self._layouts: dict[bytes | None, Layout] = {}
 
     @cached_property
@@ -54,6 +62,15 @@ class Blueprint:
         """The class of such an instance after its call."""
         return ended_class(self.cls)
 
+    @property
+    def records_in_calls(self) -> list[type]:
+        """The classes of records in the types of the commands' arguments and results."""
+        parts: list[Any] = []
+        for parameters in map(parameters_of, self.cls._commands):
+            _, *of_arguments = parts_of(parameters.struct)
+            parts += [*of_arguments, *parts_of(parameters.result.annotation)]
+        return [cls for cls in map(origin_of, parts) if field_hints(cls) or is_model_class(cls)]
+
     def layout(self, root: Root) -> Layout:
         """Return the shapes for a root. Raises `SchemaError` if the class conflicts with it."""
         node = root.get(SCHEMA)
@@ -64,6 +81,24 @@ class Blueprint:
             latest = list(self._layouts.items())[1 - _MAX_LAYOUTS :]
             self._layouts = {**dict(latest), stored: layout}
         return layout
+
+
+def initial_values_of(own: Any) -> dict[str, Any]:
+    """Return a copy of each attribute that is state."""
+    return {name: _initial_value(own, name) for name in state_hints(type(own))}
+
+
+def others_of(own: Any) -> dict[str, Any]:
+    """Return the attributes of an instance that are not state."""
+    return {name: getattr(own, name) for name in other_attributes(own) if hasattr(own, name)}
+
+
+def kept_from_init(cls: type) -> MisuseError:
+    """Return the error for a command that uses another instance of its machine."""
+    return MisuseError(
+        f"this {cls.__name__} was kept from `__init__`, and is not the one that the command runs "
+        "on: pass the command's `self` to the helper"
+    )
 
 
 def _initial_value(own: Any, name: str) -> Any:
@@ -80,7 +115,9 @@ def _initial_value(own: Any, name: str) -> Any:
 
 def blueprint_of(own: Any) -> Blueprint:
     """Return the blueprint of an instance that no command has changed yet."""
-    return Blueprint(own)
+    initial = initial_values_of(own)
+    vars(own)  # if `__init__` has called a command, this restores the instance's class
+    return Blueprint(type(own), initial, others_of(own), is_thorough=IN_TEST.get())
 
 
 def schema_of(blueprint: Blueprint) -> bytes:

@@ -1,25 +1,30 @@
 """Runs the commands and queries of a class on a tree, without changing the tree."""
 
+import contextvars
 from collections.abc import Callable
-from contextlib import suppress
+from decimal import setcontext
 from functools import partial
 from sys import getrefcount
 from typing import Any, Final, cast
 
 from msgspec import Struct
 
+from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.errors import MisuseError
+from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._evaluation.blueprint import IN_COMMAND, Blueprint
+from paxos.state_machine._evaluation.class_attributes import ClassAttributes
 from paxos.state_machine._evaluation.execution import Context, Execution, NeedsViews, Plan
-from paxos.state_machine._evaluation.instances import READ_CONSTANTS
-from paxos.state_machine._evaluation.kept import FirstSeen, QuerySample, check_unchanged
+from paxos.state_machine._evaluation.instances import cannot_delete
+from paxos.state_machine._evaluation.kept import QuerySample, check_unchanged, collect
 from paxos.state_machine._evaluation.layout import Layout
 from paxos.state_machine._evaluation.limits import (
     MAX_CHANGE_BYTES,
     free_if_out_of_memory,
     too_many_changes,
 )
+from paxos.state_machine._evaluation.queries import Query
 from paxos.state_machine._evaluation.records import ORIGINS, check_unknown_fields
 from paxos.state_machine._evaluation.refusals import remove_views, suspects
 from paxos.state_machine._evaluation.schema import SCHEMA, SchemaError
@@ -28,7 +33,6 @@ from paxos.state_machine._evaluation.tasks import Function, Invocation, Task
 from paxos.state_machine._evaluation.writing import Changes
 from paxos.state_machine._tree.changes import SET
 from paxos.state_machine._tree.nodes import LEAF_BYTES, NIL, Path, Root
-from paxos.state_machine._typed.constants import check_constants
 from paxos.state_machine._typed.effects import Effect
 from paxos.state_machine._typed.running import RUNNING
 
@@ -39,6 +43,9 @@ PLAN_CALLS: Final = 100
 
 _USUAL: Final = Plan()
 _new: Final = cast("Callable[[type], Any]", object.__new__)
+_assign: Final = object.__setattr__
+_vars_of: Final = vars(StateMachine)["__dict__"].__get__
+"""Like `stored_vars`, but in C."""
 
 
 class Evaluation(Struct, frozen=True):
@@ -64,23 +71,6 @@ class Evaluation(Struct, frozen=True):
     is_undone: bool = True
 
 
-class _SearchedQuery:
-    """A query that also collects the objects that it has read."""
-
-    def __init__(self, query: Invocation) -> None:
-        self._query = query
-        self.method = query.method
-        self.traits = query.traits
-        self.seen: Seen = {}
-
-    def run(self, call: Execution, machine: Any) -> bytes:
-        result = self._query.run(call, machine)
-        call.reads = None  # a watch does not depend on what the search reads
-        self.seen = FirstSeen()
-        _collect(call, machine.__dict__, self.seen)
-        return result
-
-
 class Evaluator:
     """One thread's access to a user's class."""
 
@@ -91,6 +81,7 @@ class Evaluator:
         self._kept_by_commands = blueprint.kept_by_commands
         self._kept_by_queries = blueprint.kept_by_queries
         self._sample = QuerySample()
+        self._class_attributes: ClassAttributes | None = None
         self._plans: dict[object, tuple[Plan, int]] = {}
         """For each method that needs an unusual plan, that plan and its remaining calls."""
 
@@ -100,7 +91,7 @@ class Evaluator:
 
     def prepare(self, root: Root, context: Context) -> Evaluation:
         """Return only what this code adds to the state: its schema, and initial values."""
-        return self._evaluate(root, context, Function(lambda _: NIL))
+        return self.run_command(root, context, Function(lambda _: NIL))
 
     def new_cluster(self, root: Root, position: int, context: Context) -> Evaluation:
         """Run `on_new_cluster`."""
@@ -109,7 +100,7 @@ class Evaluator:
             machine.on_new_cluster(position)
             return NIL
 
-        return self._evaluate(root, context, Function(run))
+        return self.run_command(root, context, Function(run))
 
     def command(self, root: Root, payload: bytes, context: Context) -> Evaluation:
         """Run a command. This raises nothing, not even a `BaseException`."""
@@ -117,7 +108,7 @@ class Evaluator:
             task = Invocation(self._blueprint.cls, "command", payload, context.active_version)
         except BaseException as error:  # noqa: BLE001 - the caller sorts them out
             return Evaluation(error=error)
-        return self._evaluate(root, context, task)
+        return self.run_command(root, context, task)
 
     def query(
         self, root: Root, payload: bytes, context: Context, reads: set[Path] | None = None
@@ -126,29 +117,45 @@ class Evaluator:
         task = Invocation(self._blueprint.cls, "query", payload, context.active_version)
         if reads is not None:
             reads.add((SCHEMA,))
-        layout = self._layout_for(root)
-        if self._sample.is_due(task.method):
-            return self._searched_query(layout, root, context, _SearchedQuery(task), reads)
+        return self.run_query(root, task, context, reads)
+
+    def run_query(
+        self, root: Root, task: Invocation, context: Context, reads: set[Path] | None = None
+    ) -> bytes:
+        """Like `query`, for a decoded call."""
+        query = Query(task)
         if context.rows is None:
-            result: bytes = self._run(layout, root, context, task, None, reads)
+            return self._new_context().run(self._run_query, root, query, context, reads)
+        run = self._new_context().run
+        return context.rows.read(partial(run, self._run_query, root, query, context, reads))
+
+    def _run_query(
+        self, root: Root, query: Query, context: Context, reads: set[Path] | None
+    ) -> bytes:
+        layout = self._layout_for(root)
+        if self._kept_by_queries.is_thorough or self._sample.is_due(query.method):
+            result = self._run_and_search(layout, root, context, query, reads)
         else:
-            result = context.rows.read(partial(self._run, layout, root, context, task, None, reads))
+            result = self._run(layout, root, context, query, None, reads)
+        if query.grown:
+            self._run(layout, root, context, query, None, None)
         return result
 
-    def _searched_query(
-        self,
-        layout: Layout,
-        root: Root,
-        context: Context,
-        task: _SearchedQuery,
-        reads: set[Path] | None,
+    def _run_and_search(
+        self, layout: Layout, root: Root, context: Context, query: Query, reads: set[Path] | None
     ) -> bytes:
         """Run a query, and let later commands compare the objects that it keeps, as in a cache."""
-        run = partial(self._run, layout, root, context, task, None, reads)
-        result: bytes = run() if context.rows is None else context.rows.read(run)
-        objects = len(task.seen)
-        has_kept = self._kept_by_queries.add(task.seen)
-        self._sample.record(task.method, objects, has_kept=has_kept)
+        kept = self._kept_by_queries
+        query.search(kept.max_objects)
+        try:
+            result: bytes = self._run(layout, root, context, query, None, reads)
+        except Exception:
+            kept.add_later(query.seen)
+            raise
+        finally:
+            query.max_seen = 0
+        objects = len(query.seen)
+        self._sample.record(query.method, objects, has_kept=kept.add(query.seen))
         return result
 
     def read(self, root: Root, function: Callable[[Any], Any], context: Context) -> Any:
@@ -164,20 +171,45 @@ class Evaluator:
             self._plans = {}
         return layout
 
-    def _evaluate(self, root: Root, context: Context, task: Task) -> Evaluation:
-        seen: Seen = {}
+    def _new_context(self) -> contextvars.Context:
+        """No call may see a context variable of its thread, or of an earlier call."""
+        context = contextvars.Context()
+        context.run(setcontext, self._blueprint.decimal_context.copy())
+        return context
+
+    def run_command(self, root: Root, context: Context, task: Task) -> Evaluation:
+        """Like `command`, for a decoded call."""
         try:
-            layout = self._layout_for(root)
-            if layout.needs_origins or self._blueprint.others:
-                with ORIGINS.set({}), IN_COMMAND.set(True):
-                    evaluation: Evaluation = self._run(layout, root, context, task, seen, None)
-            else:
-                evaluation = self._run(layout, root, context, task, seen, None)
-            if seen:
-                self._kept_by_commands.add(seen)
+            return self._new_context().run(self._run_command, root, context, task)
         except BaseException as error:  # noqa: BLE001 - the caller sorts them out
             return Evaluation(error=error)
+
+    def _run_command(self, root: Root, context: Context, task: Task) -> Evaluation:
+        layout = self._layout_for(root)
+        if layout.needs_origins:
+            ORIGINS.set({})
+        if self._blueprint.others:
+            IN_COMMAND.set(True)
+        class_attributes = self._class_attributes or self._watch_classes(layout)
+        class_attributes.before_command()
+        seen: Seen = {}
+        try:
+            evaluation: Evaluation = self._run(layout, root, context, task, seen, None)
+        finally:
+            refusal = class_attributes.undo()
+        if seen:
+            self._kept_by_commands.add(seen)
+        if refusal is not None:
+            raise refusal
+        if len(evaluation.result) > MAX_VALUE_BYTES:
+            raise _too_large(evaluation.result)
         return evaluation
+
+    def _watch_classes(self, layout: Layout) -> ClassAttributes:
+        blueprint = self._blueprint
+        records = [*layout.record_classes, *blueprint.records_in_calls]
+        self._class_attributes = ClassAttributes([blueprint.cls, blueprint.running_class, *records])
+        return self._class_attributes
 
     def _run(
         self,
@@ -200,9 +232,9 @@ class Evaluator:
         while True:
             call = Execution(root, layout, context, plan, cache, reads)
             machine = _new(self._blueprint.running_class)
-            state: dict[str, Any] = machine.__dict__
-            state[RUNNING] = call
-            state["active_version"] = context.active_version
+            call.state = _vars_of(machine)
+            _assign(machine, RUNNING, call)
+            _assign(machine, "active_version", context.active_version)
             result = None
             try:
                 if seen is None:
@@ -210,19 +242,14 @@ class Evaluator:
                 else:
                     result = self._commit(task, call, machine, additions, seen)
             except (Exception, NeedsViews) as error:
-                if free_if_out_of_memory(error):
-                    raise
-                call.refused = call.refused or suspects(error, call)
-                if seen is not None:
-                    self._keep_discarded(call, state)
-                if not call.refused and not call.needs_views:
-                    remove_views(error, call)
+                if self._is_final(error, call):
                     raise
             finally:
                 call.close()
-                state.clear()
+                call.state.clear()
                 if getrefcount(machine) > _UNUSED:
-                    object.__setattr__(machine, "__class__", self._blueprint.ended_class)
+                    _assign(machine, RUNNING, None)
+                    _assign(machine, "__class__", self._blueprint.ended_class)
             if not call.refused and not call.needs_views:
                 break
             plan = call.next_plan()
@@ -230,10 +257,22 @@ class Evaluator:
             self._plans[task.method] = plan, PLAN_CALLS
         return result
 
-    def _keep_discarded(self, call: Execution, state: dict[str, Any]) -> None:
+    def _is_final(self, error: BaseException, call: Execution) -> bool:
+        """Handle the error of a run. Return whether other containers would not prevent it."""
+        if free_if_out_of_memory(error):
+            return True
+        call.refused = call.refused or suspects(error, call)
+        if call.is_command:
+            self._keep_discarded(call)
+        if call.refused or call.needs_views:
+            return False
+        remove_views(error, call)
+        return True
+
+    def _keep_discarded(self, call: Execution) -> None:
         """The user's code can also keep the objects of a run that has failed."""
         seen: Seen = {}
-        _collect(call, state, seen)
+        collect(call, seen)
         self._kept_by_commands.add_later(seen)
 
     def _plan_for(self, method: object) -> Plan:
@@ -262,7 +301,7 @@ class Evaluator:
                 raise
             remove_views(raised, call)
             error = raised
-        touched = self._inspect(call, machine.__dict__, seen)
+        touched = self._inspect(call, seen)
         if origins:
             check_unknown_fields(origins, seen)
         if before:
@@ -279,19 +318,21 @@ class Evaluator:
         adds_data = task.traits.adds_data
         return Evaluation(data, result, error, effects, changes.growth, adds_data, is_undone=False)
 
-    def _inspect(self, call: Execution, state: dict[str, Any], seen: Seen) -> list[tuple[Any, Any]]:
+    def _inspect(self, call: Execution, seen: Seen) -> list[tuple[Any, Any]]:
         """Return the shape and path, and the value, of each attribute that a command has used."""
         touched: list[tuple[Any, Any]] = []
         blueprint = self._blueprint
-        for name, value in state.items():
-            if name in blueprint.transient:
-                continue
+        if call.has_shown_vars:
+            deleted = blueprint.initial.keys() - call.state.keys()
+            if deleted:
+                raise cannot_delete(min(deleted))
+        for name, value in call.state.items():
             attribute = call.layout.attributes.get(name)
             if attribute is not None:
                 attribute[0].inspect(value, seen)
                 touched.append((attribute, value))
-            elif name == READ_CONSTANTS:
-                check_constants(value)
+            elif name in blueprint.cached_properties:
+                continue
             elif name not in blueprint.others or blueprint.others[name] is not value:
                 raise MisuseError(
                     f"{blueprint.cls.__name__}.{name} is not state, so its new value would be "
@@ -300,11 +341,11 @@ class Evaluator:
         return touched
 
 
-def _collect(call: Execution, state: dict[str, Any], seen: Seen) -> None:
-    """Find the mutable objects of a run whose changes are dropped."""
-    for name in state.keys() & call.layout.attributes.keys():
-        with suppress(Exception):  # the value may be invalid, or a `FirstSeen` may be full
-            call.layout.attributes[name][0].inspect(state[name], seen)
+def _too_large(result: bytes) -> MisuseError:
+    return MisuseError(
+        f"the result has {len(result)} bytes, but the limit is {MAX_VALUE_BYTES}, so the command "
+        "was undone: return less, and read the rest in pages with a query"
+    )
 
 
 def _references_of_a_local() -> int:

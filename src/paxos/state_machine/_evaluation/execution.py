@@ -90,11 +90,15 @@ class Execution:
         "_plan",
         "effect_bytes",
         "effects",
+        "has_shown_vars",
+        "is_query",
         "layout",
         "needs_views",
+        "opened",
         "reads",
         "refused",
         "root",
+        "state",
         "undo",
         "views",
     )
@@ -116,6 +120,13 @@ class Execution:
         self.effect_bytes = 0
         """Includes those that were refused, so that catching that error does not hide it."""
 
+        self.state: dict[str, Any]
+        """What the instance holds: the attributes that the call has read or assigned."""
+
+        self.opened: dict[str, tuple[Any, int | None]] | None = None
+        """If a task asks for it, the value that each attribute had, and the length of that."""
+
+        self.is_query = self.has_shown_vars = False
         self.undo: Undo | None = None
         self.views: Any = []
         self.refused: set[Shape] = set()
@@ -228,6 +239,11 @@ class Execution:
         self, method: Any, machine: Any, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Any:
         """Call a command or query from another. If it has `atomic=True`, undo it by itself."""
+        if self.is_query and method.kind == "command":
+            raise MisuseError(
+                f"a query cannot call the command {method.name}, whose changes would be lost: "
+                "mark the query with @command"
+            )
         if not traits_of(method).is_atomic:
             return method.function(machine, *args, **kwargs)
         if self.undo is None:
@@ -240,7 +256,7 @@ class Execution:
         rows = self._context.rows
         in_database = rows.savepoint() if rows is not None and self.is_command else nullcontext()
         try:
-            with in_database, self.undo.savepoint((machine.__dict__, *args, *kwargs.values())):
+            with in_database, self.undo.savepoint((self.state, *args, *kwargs.values())):
                 return method.function(machine, *args, **kwargs)
         except Exception:
             del self.effects[effects:]
@@ -269,6 +285,11 @@ class Execution:
             return without_views(value)
         contents = value.copy()
         return contents if len(self.views) == 1 else without_views(contents)
+
+
+def refuse_effect(effect: Effect) -> None:
+    """The `check_effect` of a query."""
+    raise MisuseError(f"only a command that was sent to the cluster can change {effect.attribute}")
 
 
 def _stays_whole(shape: RecordShape, node: Node) -> bool:

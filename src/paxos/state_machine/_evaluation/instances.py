@@ -1,18 +1,22 @@
 """Subclasses of a user's class whose attributes are read from a tree."""
 
-from collections.abc import Iterable
+from collections import deque
+from collections.abc import Callable, Iterable
 from copy import deepcopy
+from functools import cached_property
+from inspect import getattr_static
 from types import MemberDescriptorType
 from typing import Any, Final, NoReturn
 
 from paxos.errors import MisuseError
+from paxos.state_machine._evaluation.descriptions import cached_properties
+from paxos.state_machine._evaluation.shapes import View
 from paxos.state_machine._evaluation.without_views import without_views
-from paxos.state_machine._typed.constants import Constant, Saved, constants_of
 from paxos.state_machine._typed.effects import effect_attributes
 from paxos.state_machine._typed.running import RUNNING
 
-READ_CONSTANTS: Final = "(constants)"
-"""The key in a running instance's `vars` for the contents of each that its command has read."""
+_SLOTS: Final = (RUNNING, "active_version")
+"""What the library gives to the instance of a call. `vars` must not show it."""
 
 
 class _Unannounced:
@@ -24,12 +28,27 @@ class _Unannounced:
         pass
 
 
-def subclass_of(cls: Any, names: Iterable[str], members: dict[str, Any]) -> type:
-    """Return a subclass that passes for the class itself. `names` are those of its state."""
-    state = list(names)
+def disguised_subclass(cls: Any, members: dict[str, Any]) -> type:
+    """Return a subclass that passes for the class itself."""
 
     def make(_cls: type, /, *args: Any, **kwargs: Any) -> Any:
         return cls(*args, **kwargs)
+
+    namespace = {
+        "__slots__": (),
+        "__module__": cls.__module__,
+        "__qualname__": cls.__qualname__,
+        "__doc__": cls.__doc__,
+        "__new__": make,
+        **{attribute.name: attribute for attribute in effect_attributes(cls)},
+    }
+    subclass: type = type(cls)(cls.__name__, (_Unannounced, cls), namespace | members)
+    return subclass
+
+
+def subclass_of(cls: Any, names: Iterable[str], members: dict[str, Any]) -> type:
+    """Return such a subclass for an instance that owns no state. `names` are those of the state."""
+    state = list(names)
 
     def copy(machine: Any, memo: dict[int, Any]) -> Any:
         """Return a plain instance with the same state."""
@@ -39,18 +58,8 @@ def subclass_of(cls: Any, names: Iterable[str], members: dict[str, Any]) -> type
             setattr(plain, name, deepcopy(without_views(getattr(machine, name)), memo))
         return plain
 
-    namespace = {
-        "__slots__": (),
-        "__module__": cls.__module__,
-        "__qualname__": cls.__qualname__,
-        "__doc__": cls.__doc__,
-        "__new__": make,
-        "__deepcopy__": copy,
-        "__del__": object.__init__,  # does nothing, and faster than a function
-        **{attribute.name: attribute for attribute in effect_attributes(cls)},
-    }
-    subclass: type = type(cls)(cls.__name__, (_Unannounced, cls), namespace | members)
-    return subclass
+    do_nothing = object.__init__  # faster than a function
+    return disguised_subclass(cls, {"__deepcopy__": copy, "__del__": do_nothing} | members)
 
 
 class _Attribute:
@@ -63,26 +72,30 @@ class _Attribute:
     def __get__(self, machine: Any, owner: type) -> Any:
         if machine is None:
             return deepcopy(self._initial)
-        state = machine.__dict__
-        call = state[RUNNING]
+        call = machine.__paxos_running__
         shape, path = call.layout.attributes[self._name]
-        value = state[self._name] = call.open(shape, call.root[path[0]], path)
-        return value
+        value = call.open(shape, call.root[path[0]], path)
+        first = call.state.setdefault(self._name, value)  # another thread may have been faster
+        if call.opened is not None and first is value:
+            call.opened[self._name] = value, len(value) if _is_resizable(value) else None
+        return first
 
 
-class _WatchedConstant:
-    """Saves the contents of a class attribute when a command first reads it."""
+def _is_resizable(value: object) -> bool:
+    return issubclass(type(value), (dict, list, set, deque, bytearray, View))
 
-    def __init__(self, constant: Constant) -> None:
-        self._constant = constant
+
+class _CachedProperty:
+    """Like `cached_property`, whose use of `vars` would open every attribute."""
+
+    def __init__(self, name: str, function: Callable[[Any], Any]) -> None:
+        self._name = name
+        self._function = function
 
     def __get__(self, machine: Any, owner: type) -> Any:
-        constant = self._constant
-        if machine is not None and machine.__dict__[RUNNING].is_command:
-            saved: Saved = machine.__dict__.setdefault(READ_CONSTANTS, {})
-            if constant not in saved:
-                saved[constant] = constant.save()
-        return getattr(constant.cls, constant.name)
+        if machine is None:
+            return self
+        return machine.__paxos_running__.state.setdefault(self._name, self._function(machine))
 
 
 class _EmptySlot:
@@ -100,16 +113,36 @@ def running_class(cls: type, initial: dict[str, Any], others: dict[str, Any]) ->
 
     def delete(machine: Any, name: str) -> None:
         if name in initial:
-            raise MisuseError(f"{name} cannot be deleted: set it to an empty value instead")
+            raise cannot_delete(name)
         object.__delattr__(machine, name)
 
-    members: dict[str, Any] = {it.name: _WatchedConstant(it) for it in constants_of(cls)}
+    def show_all(machine: Any) -> dict[str, Any]:
+        call = machine.__paxos_running__
+        if not call.has_shown_vars:
+            for name in [*initial, *others]:
+                call.state.setdefault(name, getattr(machine, name))
+            call.has_shown_vars = True
+        state: dict[str, Any] = call.state
+        return state
+
+    members: dict[str, Any] = {"__slots__": _SLOTS, "__delattr__": delete}
+    if initial or others:
+        members["__dict__"] = property(show_all)
+    for name in cached_properties(cls):
+        member = getattr_static(cls, name)
+        if isinstance(member, cached_property):
+            members[name] = _CachedProperty(name, member.func)
     for base in cls.__mro__:
         slots = [name for name, it in vars(base).items() if isinstance(it, MemberDescriptorType)]
         members |= {name: _EmptySlot(name) for name in slots}
     members |= {name: staticmethod(value) for name, value in others.items()}
     members |= {name: _Attribute(name, value) for name, value in initial.items()}
-    return subclass_of(cls, initial, members | {"__delattr__": delete})
+    return subclass_of(cls, initial, members)
+
+
+def cannot_delete(name: str) -> MisuseError:
+    """Return the error for deleting an attribute that is state."""
+    return MisuseError(f"{name} cannot be deleted: set it to an empty value instead")
 
 
 def ended_class(cls: type) -> type:
@@ -121,6 +154,9 @@ def ended_class(cls: type) -> type:
         )
 
     def get(machine: Any, name: str) -> Any:
-        return object.__getattribute__(machine, name) if name.startswith("__") else refuse()
+        if name.startswith("__") and name != RUNNING:
+            return object.__getattribute__(machine, name)
+        return refuse()
 
-    return subclass_of(cls, (), {"__getattribute__": get, "__setattr__": refuse})
+    members = {"__slots__": _SLOTS, "__getattribute__": get, "__setattr__": refuse}
+    return subclass_of(cls, (), members)

@@ -6,11 +6,12 @@ In plain Python, that would change the state. Here, the object is only a copy.
 from collections import deque
 from contextlib import suppress
 from itertools import islice
-from sys import getrefcount
+from sys import getrefcount, maxsize
 from typing import Any, Final
 
 from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.descriptions import cached_properties
+from paxos.state_machine._evaluation.execution import Execution
 from paxos.state_machine._evaluation.records import RecordShape
 from paxos.state_machine._evaluation.shapes import Seen, Shape, View
 from paxos.state_machine._typed.contents import Contents
@@ -43,8 +44,11 @@ _UNUSED: Final = _references_of_an_item()
 class Kept:
     """The objects of finished calls that something still refers to. Any thread may use it."""
 
-    def __init__(self) -> None:
-        self.objects = deque[tuple[Any, Shape]](maxlen=MAX_OBJECTS)
+    def __init__(self, *, is_thorough: bool) -> None:
+        """If `is_thorough`, neither the number of objects nor their size has a limit."""
+        self.is_thorough = is_thorough
+        self.max_objects = maxsize if is_thorough else MAX_OBJECTS
+        self.objects = deque[tuple[Any, Shape]](maxlen=self.max_objects)
 
     def add(self, seen: Seen) -> bool:
         """Take the objects of a finished call, and return whether it has kept any.
@@ -62,18 +66,22 @@ class Kept:
     def add_later(self, seen: Seen) -> None:
         """Take the objects of a run that still refers to them. They displace no others."""
         entries = (entry for entry in seen.values() if not isinstance(entry[0], View))
-        self.objects.extend(islice(entries, MAX_OBJECTS - len(self.objects)))
+        self.objects.extend(islice(entries, self.max_objects - len(self.objects)))
 
     def before_command(self) -> Before:
         """Forget the objects that are no longer used, and save the others."""
         self.add(self._take_all())
         objects = self.objects.copy()  # another thread may append
-        return [(Contents(value), shape) for value, shape in objects if _is_small(value)]
+        return [
+            (Contents(value), shape)
+            for value, shape in objects
+            if self.is_thorough or _is_small(value)
+        ]
 
     def _take_all(self) -> Seen:
         entries: Seen = {}
         with suppress(IndexError):  # unlike `clear`, this loses no concurrent append
-            for _ in range(MAX_OBJECTS):
+            for _ in range(len(self.objects)):
                 entry = self.objects.popleft()
                 entries[id(entry[0])] = entry
         return entries
@@ -103,11 +111,27 @@ class QuerySample:
 class FirstSeen(dict[int, tuple[Any, Shape]]):
     """Ends a search with `OverflowError` once it has as many objects as a command compares."""
 
+    def __init__(self, max_objects: int) -> None:
+        super().__init__()
+        self._max_objects = max_objects
+
     def __setitem__(self, key: int, entry: tuple[Any, Shape]) -> None:
-        if len(self) >= MAX_OBJECTS:
+        if len(self) >= self._max_objects:
             raise OverflowError
         if entry[1].is_mutable:  # the cache of scans keeps the others
             super().__setitem__(key, entry)
+
+
+def collect(call: Execution, seen: Seen) -> None:
+    """Find the mutable objects of a run whose changes are dropped."""
+    for name in call.state.keys() & call.layout.attributes.keys():
+        with suppress(Exception):  # the value may be invalid, or a `FirstSeen` may be full
+            call.layout.attributes[name][0].inspect(call.state[name], seen)
+
+
+def is_any_shared(seen: Seen) -> bool:
+    """Whether anything refers to one of these objects, besides the object that contains it."""
+    return any(getrefcount(entry[0]) > _UNUSED + 1 for entry in seen.values())
 
 
 def check_unchanged(before: Before, seen: Seen) -> None:

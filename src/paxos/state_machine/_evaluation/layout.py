@@ -40,7 +40,9 @@ class Layout:
 
         self.renames = builder.has_renames
         shapes = [part for shape, _ in self.attributes.values() for part in shape.reachable()]
-        self.needs_origins = any(isinstance(it, RecordShape) and it.keeps_origin for it in shapes)
+        records = [shape for shape in shapes if isinstance(shape, RecordShape)]
+        self.record_classes = [record.description.cls for record in records]
+        self.needs_origins = any(record.keeps_origin for record in records)
         self.has_ordered_dicts = any(shape.kind is OrderedDict for shape in shapes)
         self._initial = initial
         self._complete_length = 1 + len(schema.stored.records[""])

@@ -49,7 +49,7 @@ class _Wanted(Enum):
 class MapView(BaseView):
     """The keys of a stored map, without `_gone`, followed by `_added`. These keys are encoded."""
 
-    __slots__ = ("_added", "_ends", "_gone", "_spellings")
+    __slots__ = ("_added", "_defaults", "_ends", "_gone", "_spellings")
 
     _EMPTY: ClassVar[Any] = {}
 
@@ -61,6 +61,9 @@ class MapView(BaseView):
         self._live = {}
         self._lock = RLock()
         self._moves = 0
+        self._defaults = 0
+        """How many keys `setdefault` has added, which a query may do."""
+
         self._scans = set()
         self._gone: dict[bytes, None] = {}
         self._added: OrderedDict[bytes, bool] = OrderedDict()
@@ -340,6 +343,7 @@ class DictView(MapView, kind=dict):
             value = self.get(key, _MISSING)
             if value is _MISSING:
                 self._put(key, default)
+                self._defaults += 1
                 return default
             return value
 

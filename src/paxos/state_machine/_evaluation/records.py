@@ -10,6 +10,7 @@ from msgspec import NODEFAULT, UNSET, Raw, ValidationError, msgpack
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.descriptions import Declared, RecordClass, cached_properties
+from paxos.state_machine._evaluation.overwritten import assigned_attributes, check_not_overwritten
 from paxos.state_machine._evaluation.shapes import Anything, Seen, Shape, encode
 from paxos.state_machine._tree.nodes import (
     NIL,
@@ -21,7 +22,6 @@ from paxos.state_machine._tree.nodes import (
     map_of,
 )
 from paxos.state_machine._typed.cached import cached_property
-from paxos.state_machine._typed.overwritten import assigned_attributes, check_not_overwritten
 from paxos.state_machine._values.models import without_parameters
 
 type Step = bytes | int

@@ -7,7 +7,7 @@ from typing import Any, Final, NoReturn
 from weakref import finalize
 
 from paxos.errors import MisuseError
-from paxos.state_machine._evaluation.blueprint import IN_COMMAND, Blueprint
+from paxos.state_machine._evaluation.blueprint import IN_COMMAND, Blueprint, kept_from_init
 from paxos.state_machine._evaluation.evaluator import Evaluator
 from paxos.state_machine._evaluation.execution import Context, Execution, Plan
 from paxos.state_machine._evaluation.instances import subclass_of
@@ -28,7 +28,7 @@ def become_view(own: Any, blueprint: Blueprint, tree: Tree, context: Callable[[]
     for name in blueprint.hints:
         state.pop(name, None)
     if Changes.KEY in state:
-        state[Changes.KEY].accept({})
+        state[Changes.KEY].stop_tracking()
     was_view = RUNNING in state
     state[RUNNING] = _Standing(blueprint, tree, context)
     if not was_view:
@@ -107,10 +107,7 @@ class _Standing:
 
     def _check_outside_command(self) -> None:
         if IN_COMMAND.get():
-            raise MisuseError(
-                f"this {self._blueprint.cls.__name__} was kept from `__init__`, and is not the one "
-                "that the command runs on: pass the command's `self` to the helper"
-            )
+            raise kept_from_init(self._blueprint.cls)
 
 
 def _refuse_change() -> NoReturn:

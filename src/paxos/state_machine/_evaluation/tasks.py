@@ -48,7 +48,7 @@ class Invocation:
         arguments = self._arguments
         self._arguments = None
         if arguments is None:
-            _, arguments = decode_call(*self._request)
+            arguments = self._decode_arguments()
         result = self.method.function(machine, **arguments)
         if type(result) in SCALARS:
             return self.traits.parameters.encode_result(result)
@@ -57,6 +57,10 @@ class Invocation:
         if not call.views:
             return encode_result(self.method, result)
         return self._encode_with_views(result, call)
+
+    def _decode_arguments(self) -> dict[str, Any]:
+        _, arguments = decode_call(*self._request)
+        return arguments
 
     def _encode_with_views(self, result: Any, call: Execution) -> bytes:
         """Search a result for views only if it needs that, because most have none."""

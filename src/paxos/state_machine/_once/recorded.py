@@ -9,7 +9,6 @@ from msgspec import Struct, msgpack
 
 from paxos.codec._decision import UNREADABLE, MalformedError
 from paxos.codec._decoders import msgpack_decoder
-from paxos.errors import MisuseError
 from paxos.messages import Number
 from paxos.state_machine._calls.composite import Composite, own_machine
 from paxos.state_machine._calls.sessions import RecordPart, StepID
@@ -22,6 +21,7 @@ from paxos.state_machine._disk.scripted import lacks_migration
 from paxos.state_machine._errors import MachineError, UnknownCommandError
 from paxos.state_machine._evaluation.blueprint import Blueprint
 from paxos.state_machine._evaluation.evaluator import Context, Evaluator
+from paxos.state_machine._evaluation.execution import refuse_effect
 from paxos.state_machine._evaluation.schema import SCHEMA
 from paxos.state_machine._evaluation.standing_view import become_view
 from paxos.state_machine._fenced_calls import is_for_objects
@@ -29,7 +29,7 @@ from paxos.state_machine._once.host import RecordHost
 from paxos.state_machine._once.records import NO_STEP
 from paxos.state_machine._tree.changes import DELETE, Change
 from paxos.state_machine._tree.tree import Tree
-from paxos.state_machine._typed.effects import EPOCH, Effect
+from paxos.state_machine._typed.effects import EPOCH
 
 FORMAT: Final = 1
 
@@ -127,7 +127,7 @@ class Recorded:
     def context(self) -> Context:
         """Return what a query may know, besides the state."""
         now = EPOCH + timedelta(milliseconds=self.host.unix_time())
-        return Context(self._own.active_version, now, _refuse_effect, self.rows)
+        return Context(self._own.active_version, now, refuse_effect, self.rows)
 
     def present_context(self) -> Context:
         """Like `context`, for a query on the replica's thread. A long statement may be missing."""
@@ -258,7 +258,3 @@ def recorded_of(machine: StateMachine) -> Recorded | None:
     """Return the state of the user's class, unless its commands run on every node."""
     recorded: Recorded | None = getattr(own_machine(machine), "__dict__", {}).get(BACKING)
     return recorded
-
-
-def _refuse_effect(effect: Effect) -> None:
-    raise MisuseError(f"only a command that was sent to the cluster can change {effect.attribute}")

@@ -112,7 +112,7 @@ class Effects:
 
 def effects_of(machine: object) -> Effects:
     """Return the effects of a typed machine."""
-    changes: Changes = vars(machine)[Changes.KEY]
+    changes: Changes = getattr(machine, Changes.KEY)
     if not isinstance(changes.effects, Effects):
         changes.effects = Effects(changes.journal)
     return changes.effects
@@ -168,7 +168,7 @@ class EffectHandle:
         self._machine = machine
         self._name = attribute.name
         self._since = attribute.since
-        self._running: Running | None = machine.__dict__.get(RUNNING)
+        self._running: Running | None = getattr(machine, RUNNING)
 
     @property
     def _effects(self) -> Effects:

@@ -3,8 +3,14 @@
 from datetime import datetime
 from typing import Any, Final, Protocol
 
-RUNNING: Final = "(running)"
-"""The key of a `Running` in the `vars` of a machine. Such a machine needs no undo log."""
+RUNNING: Final = "__paxos_running__"
+"""The attribute of a machine that is a `Running`, or None. Such a machine needs no undo log."""
+
+
+def stored_vars(machine: Any) -> dict[str, Any]:
+    """Return what an instance holds. Unlike `vars`, this reads no attribute from a tree."""
+    stored: dict[str, Any] = super(type(machine), machine).__dict__
+    return stored
 
 
 class Running(Protocol):

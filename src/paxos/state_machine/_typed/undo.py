@@ -56,12 +56,6 @@ SMALL_DICT: Final = 1000
 class Journal:
     """A record of what the running command has read and changed."""
 
-    runs_once = False
-    """Whether a direct call is running that follows the rules of a command on the leader."""
-
-    undoes_rejected = False
-    """Whether a `CommandError` undoes the running command."""
-
     def __init__(self) -> None:
         self.is_open = False
         """Whether a command or query is running with undo."""
@@ -222,8 +216,6 @@ class Journal:
     def close(self) -> None:
         """Reset the journal after a command."""
         self.is_open = False
-        self.runs_once = False
-        self.undoes_rejected = False
         self.version = NEWEST
         self.undo = []
         self.records = []
@@ -250,6 +242,7 @@ class Changes:
         "_shapes",
         "_unlogged_attributes",
         "always_undoes",
+        "direct_calls",
         "effects",
         "initial_kinds",
         "journal",
@@ -264,6 +257,9 @@ class Changes:
         self.journal = Journal()
         self.effects: object = None
         """What the machine's `Timers` and `Outbox` have recorded: see `effects_of`."""
+
+        self.direct_calls: Any = None
+        """What runs the calls of a plain instance: see `direct_calls_of`."""
 
         self.others = frozenset[str]()
         """The attributes that are not state, and that no command may assign."""
@@ -306,6 +302,14 @@ class Changes:
         """Undo what a block that raises has done to the machine's storage, if it has one."""
         return nullcontext()
 
+    def change_storage(self, version: int, command: Callable[[], R]) -> R:
+        """Run a command in a transaction of the machine's storage, if it has one."""
+        return command()
+
+    def read_storage(self, version: int, query: Callable[[], R]) -> R:
+        """Likewise for a query."""
+        return query()
+
     def has_changed_storage(self) -> bool:
         """Whether the running command has changed the machine's storage, if it has one."""
         return False
@@ -319,7 +323,7 @@ class Changes:
         """Run a command, and undo its changes if it fails. Commands may call each other.
 
         `run(*args)` is the command. Afterward, its changes are *settled*: each new value is checked
-        and copied. A `CommandError` counts as a failure only with `Journal.undoes_rejected`.
+        and copied. A `CommandError` does not count as a failure.
         """
         journal = self.journal
         if journal.is_open:  # a nested call is part of the outer transaction
@@ -332,9 +336,8 @@ class Changes:
             try:
                 answer = run(*args)
             except CommandError:
-                if not journal.undoes_rejected:
-                    self.settle(state)
-                    is_settled = True
+                self.settle(state)
+                is_settled = True
                 raise
             self.settle(state)
             return answer
@@ -498,11 +501,11 @@ class Changes:
         if not may_assign:
             self.others |= names
 
-    def reshape(self, state: State, shape: Shape, value: object) -> None:
-        """Replace a container attribute by one of another shape, between two commands."""
-        self._shapes = {**self._shapes, shape.name: shape}
-        state[shape.name] = value
-        self._settled[shape.name] = value
+    def stop_tracking(self) -> None:
+        """Forget all values. If a command runs here again, it checks and copies them anew."""
+        self.journal.unsettled.clear()
+        self.journal.close()
+        self.accept({})
 
     def accept(self, state: State) -> None:
         """Accept the state without checks, as when it comes from a snapshot."""
