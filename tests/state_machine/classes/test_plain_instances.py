@@ -310,7 +310,7 @@ def test_one_object_in_two_places_fails_the_command(code):
     machine.waiting.append(Item())
     machine.models[0] = Model()
     before = shown(machine)
-    with pytest.raises(MisuseError, match="is stored in (both|two places)"):
+    with pytest.raises(MisuseError, match=r"is stored in (both|two places)"):
         call(machine.run, lambda state: exec(code, globals(), {"s": state}))  # noqa: S102 - our own text
     assert shown(machine) == before
 

@@ -20,6 +20,7 @@ import pytest
 from msgspec import UNSET, Struct, UnsetType
 from pydantic import BaseModel
 
+from paxos.errors import MisuseError
 from paxos.state_machine import CommandError, TypedStateMachine, command, query
 from paxos.state_machine._evaluation.schema import SCHEMA
 from paxos.state_machine._tree.nodes import size_of
@@ -488,7 +489,7 @@ class World(TypedStateMachine):
         """It changes the state, too, which must have no effect."""
         try:
             return repr(exact(self.step(random.Random(seed))))
-        except (KeyError, IndexError, ValueError, MisuseError) as error:
+        except (KeyError, IndexError, ValueError) as error:
             return type(error).__name__
 
 
@@ -557,7 +558,9 @@ def test_a_watch_misses_no_change(leaf_bytes):
             reads = set()
             try:
                 answer = leader.ask(World.peek.call(watch), reads)
-            except MisuseError as error:  # it has assigned an attribute, or changed a length
+            except MisuseError as error:
+                if "changes would be lost" not in str(error):
+                    raise
                 answer = str(error)
             if watch in stale or watch not in answers:
                 answers[watch] = answer

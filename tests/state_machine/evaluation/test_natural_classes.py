@@ -316,9 +316,5 @@ class Desk(TypedStateMachine):
         return len(self.tickets)
 
 
-def test_a_plain_instance_refuses_a_field_whose_version_is_not_active():
-    desk = Desk()
-    with pytest.raises(MisuseError, match="activated version 2"):
-        desk.escalate()
-    desk.active_version = 2
-    assert desk.escalate() == 1
+def test_a_field_whose_version_is_not_active_is_stored(start):
+    assert start(Desk).escalate() == 1

@@ -331,11 +331,11 @@ def test_a_kept_record_that_changes_between_commands_fails_none(leaf_bytes):
 
 
 @with_each_size
-def test_queries_and_failed_commands_change_nothing(leaf_bytes):
+def test_reads_and_failed_commands_change_nothing(leaf_bytes):
     leader = started(leaf_bytes)
     before = list(leader.tree.snapshot()), leader.state()
     for code in AS_IN_PYTHON:
-        leader.evaluator.read(leader.tree.root, partial(M.ask.function, code=code), CONTEXT)
+        leader.read(functools.partial(M.ask.function, code=code))
         with pytest.raises(ZeroDivisionError):
             leader.call(M.run.call(code + "\n1 / 0"))
     assert (list(leader.tree.snapshot()), leader.state()) == before

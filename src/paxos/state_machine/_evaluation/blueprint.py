@@ -96,8 +96,8 @@ def others_of(own: Any) -> dict[str, Any]:
 def kept_from_init(cls: type) -> MisuseError:
     """Return the error for a command that uses another instance of its machine."""
     return MisuseError(
-        f"this {cls.__name__} was kept from `__init__`, and is not the one that the command runs "
-        "on: pass the command's `self` to the helper"
+        f"this {cls.__name__} was kept from `__init__` or a test, and is not the one that the "
+        "command runs on: pass the command's `self` to the helper"
     )
 
 

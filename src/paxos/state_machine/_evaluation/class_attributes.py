@@ -10,7 +10,6 @@ from contextlib import suppress
 from copy import copy
 from enum import Enum
 from gc import get_referents
-from io import IOBase
 from operator import length_hint
 from types import MethodWrapperType, SimpleNamespace
 from typing import Any, Final
@@ -220,7 +219,8 @@ def _package_of(cls: type) -> str:
 
 
 def _is_iterator(value: object) -> bool:
-    return issubclass(type(value), Iterator) and not issubclass(type(value), IOBase)
+    kind = type(value)
+    return issubclass(kind, Iterator) and not hasattr(kind, "fileno")  # a file holds no state
 
 
 def _position_of(iterator: Any) -> list[Any]:

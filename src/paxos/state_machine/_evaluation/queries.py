@@ -44,7 +44,8 @@ class Query:
         for name in self.grown:
             value = getattr(machine, name)
             if not isinstance(value, View):
-                call.state[name] = _counting_defaults(type(value))(value)
+                kind: Any = type(value)
+                call.state[name] = _counting_defaults(kind)(value)
                 opened[name] = call.state[name], len(value)
         try:
             result = self._invocation.run(call, machine)
@@ -78,7 +79,7 @@ class Query:
 
     def _refusal(self, action: str) -> MisuseError:
         return MisuseError(
-            f"the query {self.method.name} {action}, but a query's changes are lost: mark it with "
+            f"the query {self.method.name} {action}, but its changes would be lost: mark it with "
             "@command, or change a copy"
         )
 
