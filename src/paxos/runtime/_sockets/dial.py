@@ -13,9 +13,10 @@ import ssl
 import sys
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from time import monotonic
 from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
 from weakref import WeakSet
@@ -53,6 +54,9 @@ MAX_UNREAD_BYTES = 8 << 20
 
 LINUX_TCP_OPTIONS: dict[str, int] = {"TCP_NOTSENT_LOWAT": 25} if sys.platform == "linux" else {}
 """Options that Python lacks if it was built with old headers, as on conda-forge."""
+
+SMALL_SEGMENT_BYTES = 536
+"""The TCP segment that fits into the packets of every path (RFC 9293, section 3.7.1)."""
 
 READ_BYTES = 64 << 10
 """The most bytes per read. asyncio allocates 256 KiB for each, which glibc maps, shrinks and unmaps
@@ -142,22 +146,28 @@ async def connect(
     timing: Timing = DEFAULT_TIMING,
     *,
     answers_since: float | None = None,
+    small_packets: bool = False,
 ) -> tuple[asyncio.Transport, P]:
     """Connect a protocol. Raises `OSError`, also after `CONNECT_TIMEOUT`, stretched for `timing`.
 
     While a cluster moves to TLS, a node that does not speak it yet is reached without.
     Only clients have a `rotation`. `network` replaces TCP. For `answers_since`, see `look_up`.
+    `small_packets` get through a path with a wrong MTU, which even a TLS handshake may not.
     """
     timeout = stretched(CONNECT_TIMEOUT, timing)
     if network is not None:
         network.check(has_tls=tls is not None)
         return await network.connect(make, address, fail_fast=rotation is not None, timeout=timeout)
+    new_socket = _new_socket_for_small_packets if small_packets else _new_socket
+    dial = partial(
+        _connected_socket, address, rotation or AddressRotation(), answers_since, new_socket
+    )
     try:
-        return await _connect(make, address, tls, timeout, rotation, answers_since)
+        return await _connect(make, address, tls, timeout, dial)
     except ssl.SSLError as error:
         if tls is None or not allows_plaintext(tls) or error.reason not in NOT_TLS:
             raise
-    return await _connect(make, address, None, timeout, rotation, answers_since)  # without TLS
+    return await _connect(make, address, None, timeout, dial)  # without TLS
 
 
 async def _connect(
@@ -165,13 +175,12 @@ async def _connect(
     address: Address,
     tls: ssl.SSLContext | None,
     timeout: float,
-    rotation: AddressRotation | None = None,
-    answers_since: float | None = None,
+    dial: Callable[[], Awaitable[socket.socket]],
 ) -> tuple[asyncio.Transport, P]:
     loop = asyncio.get_running_loop()
     name = host_in_certificate(address.host) if tls else None
     async with asyncio.timeout(timeout):
-        sock = await _connected_socket(address, rotation or AddressRotation(), answers_since)
+        sock = await dial()
         protocol = make()
         handover = _Handover(protocol)
         try:
@@ -299,8 +308,18 @@ def _new_socket(info: tuple[int, int, int, str, object]) -> socket.socket:
     return sock
 
 
+def _new_socket_for_small_packets(info: tuple[int, int, int, str, object]) -> socket.socket:
+    """Create a socket whose SYN also tells the other side to send small packets."""
+    sock = _new_socket(info)
+    set_tcp_options(sock, TCP_MAXSEG=SMALL_SEGMENT_BYTES)
+    return sock
+
+
 async def _connected_socket(
-    address: Address, rotation: AddressRotation, answers_since: float | None
+    address: Address,
+    rotation: AddressRotation,
+    answers_since: float | None,
+    new_socket: Callable[[tuple[int, int, int, str, object]], socket.socket],
 ) -> socket.socket:
     if_slow = asyncio.get_running_loop().call_later(SLOW_LOOKUP, rotation.look_up_all)
     try:
@@ -310,7 +329,7 @@ async def _connected_socket(
     candidates = rotation.ordered(address, resolved)
     try:
         sock = await start_connection(
-            candidates, happy_eyeballs_delay=NEXT_ADDRESS_DELAY, socket_factory=_new_socket
+            candidates, happy_eyeballs_delay=NEXT_ADDRESS_DELAY, socket_factory=new_socket
         )
     except RuntimeError as error:  # uvloop raises it for some addresses
         raise OSError(str(error)) from error
