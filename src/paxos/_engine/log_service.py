@@ -21,6 +21,7 @@ from paxos._engine.calls.requests import PendingRequests, read_numbers
 from paxos._engine.calls.waiting import WaitingClients
 from paxos._engine.capacity.quota import Denial, Quota
 from paxos._engine.capacity.snapshot_schedule import SnapshotSchedule
+from paxos._engine.cluster.candidacy import Candidacy
 from paxos._engine.cluster.identity import FirstEntry, bootstrap_version
 from paxos._engine.cluster.membership import MemberChanges, why_not_activate
 from paxos._engine.cluster.rollback_detection import PeerDisks, StaleDataError
@@ -186,6 +187,7 @@ class Controls(NamedTuple):
     schedule: SnapshotSchedule
     may_activate: Callable[[int], bool]
     crossing: Crossing
+    candidacy: Candidacy
 
 
 class LogService(Generic[M]):
@@ -302,6 +304,7 @@ class LogService(Generic[M]):
         self._host = HostHealth(machine, self._leader_transfer, self._out)
         self._election_timeout = timing.window
         self.stats = Stats(self._election_timeout)
+        self._candidacy = Candidacy(machine, self.stats.reports)
         self._thrifty = thrifty or Thrifty(machine.node.log, delay=0.0)
         self._disks = disks or PeerDisks()
         self._refused: dict[str, float] = {}
@@ -372,6 +375,7 @@ class LogService(Generic[M]):
             self._schedule,
             self._may_activate,
             self._crossing,
+            self._candidacy,
         )
 
     # Properties for the driver.
@@ -713,6 +717,8 @@ class LogService(Generic[M]):
             return True
         if isinstance(message, TakeOver):
             return self._host.is_sick(self._now)
+        if self._candidacy.must_wait(self._leaderless_since, self._now):
+            return True
         return self._host.has_resigned(self._now) or self._is_blocked_by_read()
 
     def _has_hung_read(self) -> bool:

@@ -299,6 +299,7 @@ class LogServer(Embedding[M_co]):
         controls.requests.run_query = queries.run
         controls.requests.class_queries.supervisor = queries
         controls.catch_up.seeds_new_nodes = True
+        controls.candidacy.yields_if_behind = True
         return service
 
     def _start_checks(self, found: Recovered) -> None:
