@@ -137,6 +137,20 @@ async def test_a_thread_that_cannot_start_leaves_no_store_open(
 
 
 @in_real_time
+async def test_a_failing_close_hides_no_interrupt(monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(_: threading.Thread) -> None:
+        raise KeyboardInterrupt
+
+    def close() -> None:
+        raise OSError
+
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            DiskThread(close, DIRECTORY)
+
+
+@in_real_time
 async def test_closing_an_idle_disk_closes_its_store() -> None:
     store = SlowStore()
     await thread_for(store).close(TIMEOUT)

@@ -127,7 +127,8 @@ class DiskThread:
         try:
             _start_thread(self._run)
         except BaseException:  # nobody else would release the store's lock
-            close()
+            with suppress(Exception):  # it must not hide the first error, which may be a Ctrl-C
+                close()
             raise
 
     def perform(self, work: Callable[[], object], done: WhenDone) -> None:
