@@ -22,7 +22,7 @@ from paxos.codec._decoders import msgpack_decoder
 from paxos.messages import Name, Number
 from paxos.quorum import Quorums
 from paxos.state_machine._calls.composite import OBJECTS, OWN
-from paxos.state_machine._inspection.checksums import Checksums
+from paxos.state_machine._inspection.checksums import COMMAND_COUNT, Checksums
 
 DIGEST_BYTES: Final = 8
 MAX_HISTORY: Final = 1 << 16
@@ -429,7 +429,7 @@ class Comparison:
         resolved: list[str] = []
         for part, span in verdict.parts.items():
             is_acknowledged = part == RESULTS and span.last < self.acknowledged_below - 1
-            is_gone = part != RESULTS and part not in all_parts
+            is_gone = part not in (RESULTS, COMMAND_COUNT, *all_parts)
             parts = all_parts if is_gone else [part]
             if is_acknowledged or self._is_shared(parts, span.last, own_id, quorums):
                 resolved.append(part)

@@ -52,9 +52,12 @@ Checksums: TypeAlias = dict[Key, int]
 DATABASE: Final = "the database"
 """The name of the `Key` of all rows in a storage."""
 
+COMMAND_COUNT: Final = "the number of commands"
+"""The name of the `Key` that a sample has in place of the rows. It is no part of `part_names`."""
+
 _OBJECTS_KEY: Final = Key(OBJECTS, schema=0)
 _STORAGE_KEYS: Final = {
-    PARTIAL_HEAD: Key("the number of commands", schema=0),
+    PARTIAL_HEAD: Key(COMMAND_COUNT, schema=0),
     b"": Key(DATABASE, schema=0),
 }
 """The parts of a `DiskStateMachine`. Their format does not depend on the version of its code."""
