@@ -174,6 +174,7 @@ class BootstrapServer:
             room=lambda: self._max_connections,  # `_connected` closes those beyond the limit
             on_error=lambda error: self._refusals.log("a connection", reason_of(error)),
             on_refusal=partial(self._refusals.log, "a connection"),
+            is_private=not self._cluster.insecure,
             timing=self._cluster.timing,
         )
         # A node that waits for nobody only checks its address. If it accepted connections for a

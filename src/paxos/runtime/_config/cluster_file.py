@@ -180,7 +180,7 @@ class Cluster:
     """The file with the cluster's secret. Without it and `tls`, `$PAXOS_SECRET` is used, if set."""
 
     insecure: bool = False
-    """Whether a node that other hosts can reach may run without a secret or TLS."""
+    """Whether a node without a secret or TLS admits other hosts, and other users of its host."""
 
     max_command_seconds: float = DEFAULT_COMMAND_SECONDS
     """How long a command may run on the leader, before its call fails."""

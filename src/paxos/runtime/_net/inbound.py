@@ -76,6 +76,7 @@ class Connections:
             on_error=self._cannot_accept,
             on_refusal=lambda reason: self._refusals.log("a connection", reason),
             allows_plaintext=cluster.allows_plaintext,
+            is_private=not cluster.insecure,
             timing=cluster.timing,
         )
         self._open: dict[Connection, None] = {}

@@ -8,6 +8,7 @@ The pace is a count, not a time, because most of the work happens in later itera
 """
 
 import asyncio
+import logging
 import os
 import select
 import socket
@@ -18,7 +19,7 @@ from contextlib import suppress
 from paxos._engine.pacing.timeouts import DEFAULT_TIMING, stretched
 from paxos._wire.protocol import RefusalKind, Refused
 from paxos.runtime._config.secret import MISSING_SECRET, SecretContext
-from paxos.runtime._sockets import listen
+from paxos.runtime._sockets import listen, local_users
 from paxos.runtime._sockets.dial import set_tcp_options
 from paxos.runtime._sockets.protocol import HANDSHAKE_BYTES, encode
 from paxos.timing import Timing
@@ -35,6 +36,8 @@ TLS_HANDSHAKE = b"\x16"
 RETRY_DELAY = 0.1
 """Seconds without accepting after an error, such as a lack of file descriptors."""
 
+log = logging.getLogger("paxos.runtime")
+
 
 class AcceptLoop:
     """Accepts connections while there is room, and gives each one a protocol."""
@@ -48,12 +51,17 @@ class AcceptLoop:
         *,
         on_refusal: Callable[[str], None],
         allows_plaintext: bool = False,
+        is_private: bool = False,
         timing: Timing = DEFAULT_TIMING,
     ) -> None:
-        """`room` returns how many more protocols may be connected. Call `resume` when it grows."""
+        """`room` returns how many more protocols may be connected. Call `resume` when it grows.
+
+        If it `is_private`, only this process's user and root get a protocol without TLS.
+        """
         self._make_protocol = make_protocol
         self._tls = tls
         self._allows_plaintext = allows_plaintext
+        self._checks_users = is_private and tls is None
         self._timing = timing
         self._room = room
         self._on_error = on_error
@@ -90,6 +98,8 @@ class AcceptLoop:
                 self._listeners.append(listener)
                 listener.setblocking(False)
                 listener.listen(BACKLOG)
+            if self._checks_users:
+                self._checks_users = _can_check_users(self._listeners[0])
         except OSError:
             self._close_listeners()
             raise
@@ -159,6 +169,8 @@ class AcceptLoop:
             sock.setblocking(False)
             set_tcp_options(sock, TCP_NODELAY=1)
             async with asyncio.timeout(stretched(listen.HANDSHAKE_TIMEOUT, self._timing)):
+                if self._checks_users and not await self._admit_user(sock):
+                    return
                 tls = self._tls
                 if tls is not None:
                     await self._wait_for_tls_turn(sock)
@@ -167,7 +179,7 @@ class AcceptLoop:
                     elif _has_hung_up(sock):
                         return
                     elif isinstance(tls, SecretContext) and _starts_with_frame(sock):
-                        self._ask_for_secret(sock)
+                        self._ask_for_secret(sock, MISSING_SECRET)
                         return
                 # From here on, the transport closes the socket.
                 self._handed_over.add(sock)
@@ -178,22 +190,37 @@ class AcceptLoop:
             self._plaintext.add(sock)
             await self._loop.connect_accepted_socket(self._make_protocol, sock)
 
-    def _ask_for_secret(self, sock: socket.socket) -> None:
-        """Tell the other side what it lacks. TLS would only close the connection."""
-        self._on_refusal(MISSING_SECRET)
+    async def _admit_user(self, sock: socket.socket) -> bool:
+        """Return whether the user at the other end may connect. If not, tell them why."""
+        try:
+            reason = local_users.why_refused(sock)
+        except OSError as error:
+            self._on_error(error)
+            return False
+        if reason and not _has_hung_up(sock):  # a probe of the port deserves no warning
+            await self._wait_for_data(sock)
+            self._ask_for_secret(sock, reason)
+        return not reason
+
+    def _ask_for_secret(self, sock: socket.socket, reason: str) -> None:
+        """Tell the other side what it lacks, so that it does not retry."""
+        self._on_refusal(reason)
         sock.recv(HANDSHAKE_BYTES)  # unread data would reset the connection, and lose the reply
-        sock.send(encode(Refused(MISSING_SECRET, RefusalKind.NO_SECRET)))
+        sock.send(encode(Refused(reason, RefusalKind.NO_SECRET)))
 
     async def _wait_for_tls_turn(self, sock: socket.socket) -> None:
         """Wait for the client's first message, which is expensive to answer, and then in line."""
+        await self._wait_for_data(sock)
+        async with self._tls_turns:
+            await asyncio.sleep(0)
+
+    async def _wait_for_data(self, sock: socket.socket) -> None:
         is_readable = asyncio.Event()
         self._loop.add_reader(sock.fileno(), is_readable.set)
         try:
             await is_readable.wait()
         finally:
             self._loop.remove_reader(sock.fileno())
-        async with self._tls_turns:
-            await asyncio.sleep(0)
 
     def _forget(self, task: asyncio.Task[None]) -> None:
         sock = self._opening.pop(task)
@@ -203,6 +230,20 @@ class AcceptLoop:
         else:
             sock.close()
         self.resume()
+
+
+def _can_check_users(listener: socket.socket) -> bool:
+    """Return whether the kernel tells who connects, and warn if not. Raises `OSError`."""
+    problem = local_users.why_unidentifiable(listener)
+    if problem:
+        log.warning(
+            "every user of this host can read and write through port %d, because the node cannot "
+            "identify users (%s). %s",
+            listener.getsockname()[1],
+            problem,
+            local_users.REMEDY,
+        )
+    return not problem
 
 
 def _starts_with_tls(sock: socket.socket) -> bool:
