@@ -33,7 +33,7 @@ from paxos._engine.pacing.timeouts import stretched
 from paxos._engine.peers.affiliation import is_chosen_id
 from paxos._engine.peers.cluster_guard import SURVEY_TIMEOUT, without_foreign
 from paxos._engine.reports.advice import NEEDS_QUORUM, TWO_MEMBERS
-from paxos.durable.disk import Directory, real_disk
+from paxos.durable.disk import Directory, PosixDisk, real_disk
 from paxos.durable.segments import SECRET_BYTES
 from paxos.durable.store import STATE_FILE, UNFINISHED_FILE
 from paxos.errors import MisuseError, PaxosError
@@ -46,6 +46,7 @@ from paxos.runtime._config.address import Address
 from paxos.runtime._config.cluster_file import Cluster, is_exposed
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.create import create_store, require_cluster
+from paxos.runtime._data_dir.inspect import inspect_log
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._peers.queries import QUERY_TIMEOUT
 from paxos.runtime._process.git_ignore import hide_directory_from_git
@@ -137,7 +138,8 @@ def init_cluster(cluster: Cluster, node_id: str, data_dir: Path | str) -> durabl
     """Let a new cluster start, as `paxos init` does. Call this once, for one of its nodes.
 
     A cluster that other hosts can reach waits for this, because nodes with empty data directories
-    cannot tell a first start from missing volumes. It still starts only with all initial members.
+    cannot tell a first start from missing volumes. On loopback, it is needed only beside the data
+    of a cluster with the same members and addresses. A cluster starts only with all its members.
 
     Returns:
         The identity of the directory, or None if that already holds a log.
@@ -249,10 +251,7 @@ def _why_no_bootstrap(cluster: Cluster, node_id: str, data_dir: Path) -> str:
 
 
 def _earlier_directories(node_id: str, data_dir: Path, disk: durable.Disk | None) -> list[Path]:
-    """Return the node's default data directories beside this one, under any cluster name.
-
-    This goes by file names, because reading a store could keep its node from starting.
-    """
+    """Return the node's default data directories beside this one, under any cluster name."""
     parent = data_dir.absolute().parent
     try:
         names = sorted(_names(parent, disk) - {data_dir.name})
@@ -266,6 +265,62 @@ def _earlier_directories(node_id: str, data_dir: Path, disk: durable.Disk | None
                 if is_restored or STATE_FILE in _names(parent / name, disk):
                     found.append(parent / name)
     return found
+
+
+class _UnlockedDisk(PosixDisk):
+    """For reading the directory of another node, which a lock could keep from starting."""
+
+    def lock(self, directory: int, *, shared: bool) -> bool:
+        """Lock nothing."""
+        del directory, shared
+        return True
+
+
+def _refuse_rename(cluster: Cluster, node_id: str, data_dir: Path) -> None:
+    """Raise `MisuseError` if a new cluster would replace one that only has another name."""
+    if not _has_no_log(data_dir, None):
+        return
+    record = inspect_bootstrap(data_dir)
+    if record is not None and (record.is_initialized or not _is_free(record)):
+        return
+    for directory in _earlier_directories(node_id, data_dir, None):
+        old_name = _other_name_of(cluster, directory)
+        if old_name and not _is_initialized_beside(cluster, data_dir):
+            raise MisuseError(
+                f"{node_id} has no data in {data_dir}, but {directory} holds cluster "
+                f'"{old_name}", with the same members and addresses. If you have renamed it, '
+                "change the name back: only a backup and a restore rename a cluster. To start an "
+                f"empty one, run: paxos init --node {node_id} {data_dir}"
+            )
+
+
+def _other_name_of(cluster: Cluster, directory: Path) -> str:
+    """Return the name of a log that differs from this cluster only in that, or an empty string."""
+    try:
+        found = inspect_log(directory, disk=_UnlockedDisk())
+    except durable.StorageError:  # it may be another user's
+        return ""
+    if found is None or found.report.owner is None:
+        return ""
+    # The anchor has earlier members, and is readable even if the log is damaged.
+    histories = [part.configurations for part in (found.anchor, found.state) if part is not None]
+    addresses = {node_id: str(address) for node_id, address in cluster.addresses.items()}
+    for history in histories:
+        if addresses == {member.node_id: member.address for member in history.newest.members}:
+            name = found.report.owner.cluster
+            return "" if name == cluster.name else name
+    return ""
+
+
+def _is_initialized_beside(cluster: Cluster, data_dir: Path) -> bool:
+    """Return whether `paxos init` has marked a member's default directory beside this one."""
+    for node_id in cluster.addresses:
+        directory = data_dir.parent / data_dir_of(cluster, node_id).name
+        with suppress(durable.StorageError):
+            record = inspect_bootstrap(directory, _UnlockedDisk())
+            if record is not None and record.is_initialized:
+                return True
+    return False
 
 
 def _hint_at_rename(node_id: str, data_dir: Path, disk: durable.Disk | None) -> str:
@@ -409,7 +464,7 @@ async def bootstrap_log(
     An initial member waits for the others, and a joining node gets an empty log. `make` is used
     only to restore a backup. `disk` and `worker` are as in `serve_log`. `on_waiting` is called if
     there are others to wait for. Raises `MisuseError` if the cluster was already bootstrapped
-    without this directory.
+    without this directory, or under another name.
     """
     tls = tls or cluster.load_tls(cluster.require(node_id))
     if node_id in cluster.joining:
@@ -422,15 +477,16 @@ async def bootstrap_log(
             await worker.run_blocking(partial(_require_node, node_id, data_dir, disk))
             await worker.run_blocking(partial(_require_log_or_empty, data_dir, disk))
         return
+    needs_init = is_exposed(cluster)
+    if not needs_init and cluster.network is None and disk is None:  # on loopback
+        await worker.run_blocking(partial(_refuse_rename, cluster, node_id, data_dir))
     open_record = partial(_open, cluster, node_id, data_dir, disk)
     store = await worker.run_blocking(open_record, discard=_close)
     if store is None:  # the log already exists
         return
     with store:
         record = decode_record(store.state)
-        bootstrapper = Bootstrapper(
-            record, cluster.initial_configuration, needs_init=is_exposed(cluster)
-        )
+        bootstrapper = Bootstrapper(record, cluster.initial_configuration, needs_init=needs_init)
         if record.state and not record.initial_members:  # a record without its members
             await _save(store, worker, bootstrapper.record)
         if bootstrapper.others or bootstrapper.awaits_init:

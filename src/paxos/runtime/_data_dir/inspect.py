@@ -119,20 +119,22 @@ class _KeptRecords(Records):
         return self.batches[index][start : start + length]
 
 
-def inspect_log(data_dir: Path, *, last_entries: int = 0) -> LogInspection | None:
+def inspect_log(
+    data_dir: Path, *, last_entries: int = 0, disk: durable.Disk | None = None
+) -> LogInspection | None:
     """Inspect a log node's data directory. Return None if it does not hold a log.
 
     If the node is running (`report.locked`), the directory may change during the inspection. Raises
     `StorageError` if the disk fails.
     """
-    encoded_manifest = durable.inspect(data_dir).state
+    encoded_manifest = durable.inspect(data_dir, disk=disk).state
     if encoded_manifest is None or not is_of_a_log(encoded_manifest):
         return None
     replayed = _KeptRecords(data_dir, last_entries)
     anchor = None
     state = None
     problem = None
-    report = write_ahead_log.inspect(data_dir, replay=replayed.replay)
+    report = write_ahead_log.inspect(data_dir, replay=replayed.replay, disk=disk)
     if report.answer not in {durable.Answer.SOUND, durable.Answer.FRESH}:
         problem = report.what  # a description of what is wrong
     try:
