@@ -21,6 +21,8 @@ from support.ledger import Ledger
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 
 OWNER, STRANGER = 4242, 4243
+as_a_stranger = pytest.mark.usefixtures("another_users_nodes")
+
 REFUSAL = r"only its own Unix user \(4242\) and root, but not user .*secret.*insecure = true"
 
 
@@ -91,31 +93,33 @@ async def add(log):
         return await client.call(Ledger.add.call("tea"), timeout=10)
 
 
+@as_a_stranger
 @on_real_sockets
-async def test_a_client_and_the_operator_learn_why(log_of_one, another_users_nodes, caplog):
+async def test_a_client_and_the_operator_learn_why(log_of_one, caplog):
     with pytest.raises(RefusedError, match=REFUSAL):
         await add(log_of_one)
     assert "A refuses a connection: without a secret" in caplog.text
 
 
+@as_a_stranger
 @on_real_sockets
-async def test_a_peer_is_refused(log_of_three, another_users_nodes, caplog):
+async def test_a_peer_is_refused(log_of_three, caplog):
     async with log_of_three.serve("A") as first, log_of_three.serve("B"):
         await until(lambda: "A refuses" in caplog.text and "B refuses" in caplog.text)
         assert not first.leader
 
 
+@as_a_stranger
 @on_real_sockets
-async def test_a_single_decision_is_protected_too(alone, another_users_nodes):
+async def test_a_single_decision_is_protected_too(alone):
     async with alone.serve("A"):
         with pytest.raises(PaxosError, match=REFUSAL):
             await decide(alone.cluster, "A", b"tea")
 
 
+@as_a_stranger
 @on_real_sockets
-async def test_a_bootstrapping_node_is_protected_too(
-    log_of_three, another_users_nodes, tmp_path, caplog
-):
+async def test_a_bootstrapping_node_is_protected_too(log_of_three, tmp_path, caplog):
     cluster = log_of_three.cluster
     serving = serve_log(cluster, tmp_path / "new", Ledger, node_id="A")
     starting = asyncio.create_task(serving.__aenter__())
@@ -127,13 +131,15 @@ async def test_a_bootstrapping_node_is_protected_too(
     await asyncio.wait([starting])
 
 
+@as_a_stranger
 @on_real_sockets
-async def test_an_insecure_node_admits_anyone(log_of_one, another_users_nodes):
+async def test_an_insecure_node_admits_anyone(log_of_one):
     assert await add(log_of_one.with_cluster(insecure=True)) == 1
 
 
+@as_a_stranger
 @on_real_sockets
-async def test_the_secret_admits_anyone(log_of_one, another_users_nodes, monkeypatch):
+async def test_the_secret_admits_anyone(log_of_one, monkeypatch):
     monkeypatch.setenv("PAXOS_SECRET", "0123" * 8)
     assert await add(log_of_one) == 1
 
@@ -147,9 +153,10 @@ async def test_a_probe_of_the_port_is_not_logged(log_of_one, caplog):
     assert "refuses" not in caplog.text
 
 
+@as_a_stranger
 @on_real_sockets
 async def test_a_node_that_cannot_ask_the_kernel_says_so_and_serves(
-    log_of_one, another_users_nodes, monkeypatch, caplog
+    log_of_one, monkeypatch, caplog
 ):
     monkeypatch.setattr(socket, "AF_NETLINK", 255)  # fails as a sandbox makes it fail
     assert await add(log_of_one) == 1
