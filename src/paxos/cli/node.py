@@ -37,6 +37,7 @@ from paxos.runtime._capacity.free_memory import free_addresses
 from paxos.runtime._capacity.process_memory import ROOT
 from paxos.runtime._data_dir.create import inspect_store
 from paxos.runtime._data_dir.inspect import LAST_ENTRIES, LogInspection, inspect_log
+from paxos.runtime._data_dir.links import without_links
 from paxos.runtime._driver.disk_thread import InlineDisk
 from paxos.runtime._message_network.settings import on_network
 from paxos.runtime._process.event_loop import new_event_loop
@@ -87,6 +88,7 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
     own_class: str | None = getattr(options, "own", None)
     if own_class is not None and not cluster.is_log:
         raise MisuseError(f'a state machine needs a log: add mode = "log" to {options.cluster}')
+    data_dir = without_links(data_dir)
     _share_memory_under_ulimit()
     machine = None if own_class is None else load_for_node(own_class)
     try:

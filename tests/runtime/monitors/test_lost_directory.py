@@ -8,7 +8,8 @@ from dataclasses import replace
 import pytest
 
 from paxos import FaultError
-from paxos.runtime import RefusedError, create_backup, read_backup, status
+from paxos.durable import StorageError
+from paxos.runtime import RefusedError, create_backup, read_backup, serve_log, status
 from paxos.runtime._monitors.file_watch import CHECK_INTERVAL
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import leader_of
@@ -120,3 +121,25 @@ async def test_a_node_of_a_single_decision_votes_only_with_its_directory(alone, 
             await status(alone.cluster, "A")
         moved.rename(alone.data_dir("A"))
         assert (await deciding).value == b"tea"
+
+
+@pytest.mark.parametrize("path", ["link", "../A", "shared/A"])
+@in_event_loop
+async def test_a_node_outlives_the_release_that_led_to_its_data(log_of_one, path, monkeypatch):
+    release = log_of_one.root / "release"
+    release.mkdir()
+    (release / "link").symlink_to("../A")
+    (release / "shared").symlink_to("..")
+    monkeypatch.chdir(release)
+    async with serve_log(log_of_one.cluster, path, Ledger), log_of_one.client() as client:
+        shutil.rmtree(release)
+        await asyncio.sleep(2 * CHECK_INTERVAL)
+        assert await client.call(Ledger.add.call("tea"), timeout=10) == 1
+
+
+@in_event_loop
+async def test_a_link_to_a_missing_directory_starts_no_empty_node(log_of_one, tmp_path):
+    (tmp_path / "link").symlink_to("missing")
+    with pytest.raises(StorageError):
+        await serve_log(log_of_one.cluster, tmp_path / "link", Ledger, node_id="A").__aenter__()
+    assert not (tmp_path / "missing").exists()

@@ -41,6 +41,7 @@ from paxos.node import DurableState
 from paxos.runtime._config.cluster_file import Cluster, require_credentials
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.create import open_store
+from paxos.runtime._data_dir.links import without_links
 from paxos.runtime._driver.disk_thread import DiskThread, off_the_loop
 from paxos.runtime._driver.loop import AsyncioWorld, running
 from paxos.runtime._net.connection import Connection
@@ -90,7 +91,7 @@ async def serve(
         SyncHungError: The disk still hangs when the block exits.
     """
     require_credentials(cluster, tls)
-    data_dir = Path(data_dir)
+    data_dir = without_links(Path(data_dir))
     store = await off_the_loop(lambda: open_store(data_dir, cluster), discard=durable.Store.close)
     disk = DiskThread(store.close, data_dir)
 

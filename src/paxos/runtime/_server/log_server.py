@@ -57,6 +57,7 @@ from paxos.runtime._client.inquiries import ask_applied_below
 from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._config.cluster_file import Cluster, is_exposed, require_credentials
 from paxos.runtime._config.tls import TLS
+from paxos.runtime._data_dir.links import without_links
 from paxos.runtime._data_dir.revocations import Revocations
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
@@ -159,7 +160,7 @@ async def serve_log(
     cluster.require_log()
     cluster = on_network(cluster, network, tls)
     require_credentials(cluster, tls)
-    data_dir = Path(data_dir)
+    data_dir = without_links(Path(data_dir))
     may_bootstrap = node_id is not None
     startup = Startup(cluster, data_dir, tls, disk, worker)
     if node_id is None:  # resume an unfinished bootstrap, if the directory has one
