@@ -47,6 +47,7 @@ from paxos.runtime._config.cluster_file import (
     require_credentials,
 )
 from paxos.runtime._config.cluster_url import find_cluster
+from paxos.runtime._data_dir.links import without_links
 from paxos.runtime._driver.cleanup import run_to_completion
 from paxos.runtime._errors import UnreachableError
 from paxos.runtime._message_network.network import MessageNetwork
@@ -644,7 +645,7 @@ async def _sharing_node(
     )
     from paxos.runtime._server.shared_node import SharedNode  # noqa: PLC0415 - as above
 
-    directory = directory.absolute()  # noqa: ASYNC240 - no I/O. A takeover may follow a `chdir`
+    directory = without_links(directory)  # a takeover may follow a `chdir`, or a deploy
     combined = with_objects(machine)
     node_check = NodeCheck(node, directory, machine())
     serve = partial(runtime.serve_log, settings, directory, combined, node_id=node)
