@@ -113,11 +113,11 @@ class DatabaseCall(ABC):
     def close_cursors(self, keep: Iterable[ref[CallCursor]] = ()) -> None:
         """End the unfinished statements."""
         for reference in self.cursors.difference(keep):
-            self.cursors.discard(reference)
             if (cursor := reference()) is not None:
                 cursor.rest = None
                 with suppress(sqlite3.ProgrammingError):  # the connection is closed
                     _PLAIN.close(cursor)
+            self.cursors.discard(reference)  # last, because an exception can come at any line
 
     def cursor(self) -> sqlite3.Cursor:
         """Return a new cursor."""
@@ -266,8 +266,8 @@ class CallCursor(sqlite3.Cursor):
 
     def _close(self) -> None:
         self.rest = None
-        self._call.cursors.discard(ref(self))
         super().close()
+        self._call.cursors.discard(ref(self))
 
 
 def _checked(sql: object) -> str:

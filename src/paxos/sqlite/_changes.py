@@ -14,6 +14,9 @@ from paxos.state_machine._errors import MachineError
 
 FORMAT: Final = 1
 
+STATEMENT_BYTES: Final = 12
+"""The stored size of a `Statement` without its rows is at least this."""
+
 type Row = tuple[Any, ...] | dict[str, Any]
 """The parameters of one run of a statement: nulls, numbers, text and blobs."""
 
@@ -78,6 +81,14 @@ _KINDS: Final = {head: kind for kind, head in _HEADS.items()}
 def encode(kind: Kind, changes: Changes) -> bytes:
     """Return the stored form."""
     return _HEADS[kind] + _encode(changes)
+
+
+def size_of_row(row: Row) -> int:
+    """Return the stored size of a row, or 0 if SQLite cannot take its values."""
+    try:
+        return len(_encode(row))
+    except OverflowError, UnicodeEncodeError:
+        return 0
 
 
 def decode(data: bytes) -> tuple[Kind, Changes]:

@@ -77,7 +77,8 @@ _MISSING_NAME: Final = re.compile(
     r"no such (table|column)|has no column named|columns but \d+ values"
 )
 
-_STOPPED: Final = {sqlite3.SQLITE_AUTH, sqlite3.SQLITE_INTERRUPT}
+_STOPPED: Final = {sqlite3.SQLITE_AUTH, sqlite3.SQLITE_INTERRUPT, sqlite3.SQLITE_NOMEM}
+"""If these end a statement of the library during a call, the call is to blame."""
 
 _WRITES: Final = {sqlite3.SQLITE_DELETE, sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE}
 

@@ -17,6 +17,7 @@ from paxos.sqlite._parameters import plain
 MAX_BLOB: Final = 1_000_000_000
 """SQLite's default limit, in bytes."""
 
+_KEY_BYTES: Final = 10
 _INTEGERS: Final = range(-(1 << 63), 1 << 63)
 
 
@@ -66,9 +67,14 @@ class LiveInputs(Inputs):
         now: datetime,
         seed: int,
         number: int,
+        count: Callable[[int], object],
         for_reads: Inputs | None = None,
     ) -> None:
-        """`number` distinguishes the statements that share a `seed`."""
+        """`number` distinguishes the statements that share a `seed`.
+
+        `count` gets the size of each result that the log will store, and may raise.
+        """
+        self._count = count
         self._statement = statement
         self._now = now
         self._origin = (seed, number)
@@ -94,8 +100,16 @@ class LiveInputs(Inputs):
             statement.results = {}
         results = statement.results.setdefault(_key(name, arguments), [])
         results.append(False)
-        results[-1] = _storable(call())
-        return results[-1]
+        result = _storable(call())
+        data = msgpack.encode(result)  # because 1 == 1.0
+        if len(results) == 1:
+            self._count(_KEY_BYTES + len(data))
+        elif data == msgpack.encode(results[-2]):
+            result = results[-2]  # takes no memory, and `finish` may drop it
+        else:
+            self._count(len(data))
+        results[-1] = result
+        return result
 
     def finish(self) -> None:
         """Drop the results that only repeat the last one."""
@@ -150,7 +164,7 @@ class RecordedInputs(Inputs):
 
 def _key(name: str, arguments: Sequence[object]) -> bytes:
     """Identify a call by its arguments, because another query plan may reorder the calls."""
-    return blake2b(msgpack.encode([name, *arguments]), digest_size=10).digest()
+    return blake2b(msgpack.encode([name, *arguments]), digest_size=_KEY_BYTES).digest()
 
 
 def _storable(result: object) -> object:

@@ -5,12 +5,21 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
+from itertools import batched
 from operator import length_hint
 from typing import Any, Final
 
 from paxos.errors import MisuseError
 from paxos.sqlite._call import CallCursor, DatabaseCall
-from paxos.sqlite._changes import Changes, Kind, Row, Statement, encode
+from paxos.sqlite._changes import (
+    STATEMENT_BYTES,
+    Changes,
+    Kind,
+    Row,
+    Statement,
+    encode,
+    size_of_row,
+)
 from paxos.sqlite._children import check_parents
 from paxos.sqlite._connection_state import (
     can_probe_keys,
@@ -44,12 +53,15 @@ from paxos.sqlite._sql import (
     reads_history,
     special_verb,
 )
-from paxos.state_machine._evaluation.limits import MAX_CHANGE_BYTES
+from paxos.state_machine._evaluation.limits import MAX_CHANGE_BYTES, too_many_changes
 
 _SAVEPOINT_VERBS: Final = frozenset({"release", "rollback", "savepoint"})
 
 _BINDING_ERRORS: Final = (sqlite3.ProgrammingError, OverflowError, UnicodeEncodeError)
 """`sqlite3` raises these before it runs a statement."""
+
+_BATCH_ROWS: Final = 128
+"""How many rows of an `executemany` are adapted, and so perhaps copied, before they are counted."""
 
 _TORN: Final = "an exception has interrupted a write, so the command is undone"
 
@@ -87,6 +99,9 @@ class Recording(DatabaseCall):
         self._kind = Kind.COMMAND
         self._texts: dict[str, int] = {}
         self._statements: list[Statement] = []
+        self._size = 0
+        """A lower bound of their stored size."""
+
         self._has_written = False
         self._write: _Write | None = None
         self._is_torn = False
@@ -96,7 +111,7 @@ class Recording(DatabaseCall):
         self._error: BaseException | None = None
         self._violation: sqlite3.IntegrityError | None = None
         self._orm_refusal = ""
-        self._read_inputs = ReadInputs(Statement(0, []), self._now, seed, -1)
+        self._read_inputs = ReadInputs(Statement(0, []), self._now, seed, -1, self._count)
 
     # What the owner of the transaction calls.
 
@@ -206,12 +221,23 @@ class Recording(DatabaseCall):
             row = f"{version}, x'{checksum_of(script).hex()}'"
             insert = f"insert into _paxos_migrations values ({row})"  # noqa: S608 - only digits
             self._run_own(insert)
-        size = len(encode(self._kind, self._changes()))
-        if size > MAX_CHANGE_BYTES:
-            raise MisuseError(
-                f"its SQL and the results of 'localtime' and 'utc' take {size / (1 << 20):.1f} "
-                f"MiB, but the limit is {MAX_CHANGE_BYTES >> 20} MiB: write those rows in commands"
-            )
+        if len(encode(self._kind, self._changes())) > MAX_CHANGE_BYTES:
+            raise self._too_large()
+
+    def _count(self, size: int) -> None:
+        """Refuse the run as soon as its record is too large, before that uses up the memory."""
+        self._size += size
+        if self._size > MAX_CHANGE_BYTES:
+            self.guard.refusal = self._too_large()
+            raise self.guard.refusal
+
+    def _too_large(self) -> MisuseError:
+        if self.role is COMMAND:
+            return too_many_changes()
+        return MisuseError(
+            "its SQL and the results of 'localtime' and 'utc' are too large: the limit is "
+            f"{MAX_CHANGE_BYTES >> 20} MiB. Write those rows in commands"
+        )
 
     def _run_own(self, sql: str) -> None:
         """Run and record a statement of the library."""
@@ -313,6 +339,7 @@ class Recording(DatabaseCall):
         if verb and verb not in {"release", "savepoint"}:
             self._read_ahead()  # or SQLite would abort those statements, or refuse this one
         text = guard.rewritten(sql, verb)
+        self._count(STATEMENT_BYTES + (0 if text[1:] in self._texts else len(text) - 1))
         statement = Statement(0, [])
         if guard.functions.mentions:
             statement.functions = self._functions_in(sql, verb)
@@ -321,7 +348,9 @@ class Recording(DatabaseCall):
         if self._last_rowid is None:
             self._last_rowid, _ = guard.use(history_of)
         number = len(self._statements)
-        inputs = LiveInputs(statement, self._now, self._seed, number, self._read_inputs)
+        inputs = LiveInputs(
+            statement, self._now, self._seed, number, self._count, self._read_inputs
+        )
         write = _Write(text, verb, statement, inputs)
         write.total = guard.connection.total_changes
         self._write = write
@@ -364,6 +393,8 @@ class Recording(DatabaseCall):
         guard = self.guard
         remaining = iter(rows)
         guard.raise_hidden()
+        for row in rows:
+            self._count(size_of_row(row))
         self._is_torn = True
         guard.functions.inputs = write.inputs
         try:
@@ -484,10 +515,13 @@ def _batches(sql: str, rows: Iterable[Any]) -> Iterator[list[Row]]:
         for parameters in remaining:
             yield [bound(sql, parameters)]
         return
-    batch: list[Row] = []
-    try:
-        batch.extend(map(partial(bound, sql), rows))
-    except Exception:
+    if not rows:
+        yield []
+    for part in batched(rows, _BATCH_ROWS, strict=False):
+        batch: list[Row] = []
+        try:
+            batch.extend(map(partial(bound, sql), part))
+        except Exception:
+            yield batch
+            raise
         yield batch
-        raise
-    yield batch
