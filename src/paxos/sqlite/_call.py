@@ -16,7 +16,7 @@ from paxos.errors import MisuseError
 from paxos.sqlite._changes import Row
 from paxos.sqlite._functions import Routine
 from paxos.sqlite._guard import Guard
-from paxos.sqlite._owned_connection import Role
+from paxos.sqlite._owned_connection import Role, call_if_free
 from paxos.sqlite._parameters import adapts_plain_types, bound, shielded
 from paxos.sqlite._rules import ATOMIC_SAVEPOINT
 from paxos.sqlite._sql import all_names_in, statements_in
@@ -87,11 +87,7 @@ class DatabaseCall(ABC):
             if self._depth and not was_over:
                 with suppress(sqlite3.ProgrammingError):  # the connection is closed
                     self.guard.connection.interrupt()
-        if self.guard.lock.acquire(blocking=False):  # or else the guard's next user settles it
-            try:
-                self.settle()
-            finally:
-                self.guard.lock.release()
+        call_if_free(self.guard.lock, self.settle)  # or else the guard's next user settles it
 
     def must_stop(self) -> bool:
         """Whether SQLite must interrupt the running statement."""

@@ -43,6 +43,21 @@ READER: Final = Role.READER
 REPLAY: Final = Role.REPLAY
 
 
+def call_if_free(lock: _thread.RLock, function: Callable[[], object], timeout: float = 0) -> None:
+    """Call a function with a lock, unless another thread keeps that for too long.
+
+    An abandoned thread can get an exception just as `acquire` returns, so that is inside `try`.
+    """
+    try:
+        if lock.acquire(timeout=timeout):
+            function()
+    finally:
+        try:  # noqa: SIM105 - the exception could also come inside `suppress`
+            lock.release()
+        except RuntimeError:  # another thread has it
+            pass
+
+
 class OwnedConnection:
     """Runs the library's statements, and closes the connection."""
 
@@ -118,12 +133,7 @@ class OwnedConnection:
                 "snapshot"
             )
         self._interrupt_user()
-        if not self.lock.acquire(timeout=CLOSE_SECONDS):
-            return  # one of the application's functions hangs in a statement
-        try:
-            self._close()
-        finally:
-            self.lock.release()
+        call_if_free(self.lock, self._close, CLOSE_SECONDS)  # an SQL function may hang
 
     def _interrupt_user(self) -> None:
         """Make the holder of the lock give it up."""

@@ -18,7 +18,7 @@ from paxos.sqlite._dbapi.scope import Scope
 from paxos.sqlite._failures import local_error, timeout_error
 from paxos.sqlite._files import connect
 from paxos.sqlite._guard import Guard
-from paxos.sqlite._owned_connection import READER
+from paxos.sqlite._owned_connection import READER, call_if_free
 from paxos.sqlite._sql import may_count_table
 from paxos.sqlite._timer import NativeTimer
 from paxos.state_machine._errors import MachineError
@@ -80,7 +80,8 @@ class _Query(DatabaseCall):
 
     def _interrupt(self) -> None:
         self._time_out()
-        self.guard.connection.interrupt()
+        with suppress(sqlite3.ProgrammingError):  # the query was abandoned, and left its timer on
+            self.guard.connection.interrupt()
 
     def execute(self, cursor: CallCursor, sql: str, row: Row) -> None:
         guard = self.guard
@@ -181,10 +182,5 @@ class Reader:
         self._is_closed = True
         if (query := self._query) is not None:
             query.revoke()
-        guard = self._guard
-        if guard.lock.acquire(blocking=False):
-            try:
-                with suppress(sqlite3.Error):
-                    guard.close()
-            finally:
-                guard.lock.release()
+        with suppress(sqlite3.Error):
+            call_if_free(self._guard.lock, self._guard.close)

@@ -62,10 +62,17 @@ class Readers:
         finally:
             self._thread.shared = None
             for reader in shared:
-                if reader.end_transaction() and not self._is_closed:
-                    self._idle.append(reader)
-                else:
-                    self._discard(reader)
+                self._end_transaction(reader)
+
+    def _end_transaction(self, reader: Reader) -> None:
+        is_usable = False
+        try:
+            is_usable = reader.end_transaction() and not self._is_closed
+        finally:  # an open transaction would let the WAL grow forever
+            if is_usable:
+                self._idle.append(reader)
+            else:
+                self._discard(reader)
 
     def _discard(self, reader: Reader) -> None:
         self._all.discard(reader)

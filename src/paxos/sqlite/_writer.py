@@ -186,9 +186,9 @@ class Writer(Rows):
         """Call a function that needs the connection, even between the statements of a command."""
         with self._lock:
             lock = self.storage.guard.lock
-            if self._failure is not None or not lock.acquire(blocking=False):
-                self._wait_for(lock)
             try:
+                if not lock.acquire(blocking=False) or self._failure is not None:
+                    self._wait_for(lock)
                 return function(*arguments)
             except MachineError as error:
                 self._failure = self._failure or error
@@ -199,7 +199,10 @@ class Writer(Rows):
                 self.transaction.is_torn = True
                 raise
             finally:
-                lock.release()
+                try:  # noqa: SIM105 - see `call_if_free`
+                    lock.release()
+                except RuntimeError:
+                    pass
 
     def _wait_for(self, lock: _thread.RLock) -> None:
         """Acquire the lock. Only a function of the application can ignore an interrupt."""
