@@ -2,14 +2,12 @@
 
 # ruff: noqa: S608 - the tests build their own SQL
 
-import ctypes
 import itertools
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from functools import partial
-from random import Random
-from threading import Event, get_ident
+from threading import Event
 from unittest.mock import Mock
 
 import pytest
@@ -20,7 +18,6 @@ from paxos.sqlite._current import current
 from paxos.sqlite._scripts import ScriptError
 from paxos.state_machine import CommandError
 from sqlite.recorder import Pair
-from support.seeds import SEED
 
 TIMEOUT = 30
 
@@ -123,35 +120,6 @@ def test_revoking_interrupts_a_statement_and_no_later_one(pair, pool, verb, has_
     undo(pair.leader)
     pair.do(lambda db: recording.revoke() or db.execute("insert into t select * from t"))
     assert pair.do(count) == 6
-
-
-def test_a_thread_that_gets_an_exception_at_any_line_gives_the_connection_back(pair, pool):
-    class Abandoned(BaseException):
-        pass
-
-    def command(db):
-        threads.append(get_ident())
-        while not was_sent.is_set():  # a callback from SQLite swallows the exception
-            with suppress(MisuseError):
-                db.executemany("insert into t values (?)", iter([[4], [5]]))
-                db.executescript("savepoint a; create table u(x); rollback to a; select * from t")
-            started.set()
-
-    rng = Random(SEED)
-    for _ in range(25):
-        threads = []
-        started, was_sent = Event(), Event()
-        recording, future = start_recording(pair.leader, pool, command)
-        started.wait(TIMEOUT)
-        sum(range(rng.randrange(20_000)))
-        recording.revoke()
-        ctypes.pythonapi.PyThreadState_SetAsyncExc(
-            ctypes.c_ulong(threads[0]), ctypes.py_object(Abandoned)
-        )
-        was_sent.set()
-        future.exception(TIMEOUT)
-        undo(pair.leader)
-        assert pair.do(count) == 3, f"seed {SEED}"
 
 
 def test_the_users_code_runs_without_the_lock(pair, pool):

@@ -20,6 +20,7 @@ from paxos.sqlite._owned_connection import Role, call_if_free
 from paxos.sqlite._parameters import adapts_plain_types, bound, shielded
 from paxos.sqlite._rules import ATOMIC_SAVEPOINT
 from paxos.sqlite._sql import all_names_in, statements_in
+from paxos.state_machine._evaluation.limits import free_frames
 
 type RowFactory = Callable[[sqlite3.Cursor, Any], object] | None
 
@@ -52,6 +53,9 @@ class DatabaseCall(ABC):
         self.is_revoked = False
         self._is_over = False
         self._depth = 0
+        self._last_error: BaseException | None = None
+        """What has ended a revoked call. Its frames may hold open cursors of the library."""
+
         self._interrupt_lock = _thread.RLock()
         """Keeps `revoke` from interrupting a statement of the next call."""
 
@@ -68,6 +72,10 @@ class DatabaseCall(ABC):
                     self._depth = depth + 1
                     if not self._is_over:
                         return function(*arguments)
+                except BaseException as error:
+                    if self.is_revoked:
+                        self._last_error = error
+                    raise
                 finally:
                     self._depth = depth
                     if self._is_over:
@@ -104,6 +112,9 @@ class DatabaseCall(ABC):
             return
         with self._interrupt_lock:  # an interrupt lasts for as long as any cursor is open
             self.close_cursors()
+            if self._last_error is not None:
+                free_frames(self._last_error)
+                self._last_error = None
         self.guard.end_call()
 
     def close_cursors(self, keep: Iterable[ref[CallCursor]] = ()) -> None:

@@ -67,8 +67,8 @@ class LiveInputs(Inputs):
         now: datetime,
         seed: int,
         number: int,
-        count: Callable[[int], object],
         for_reads: Inputs | None = None,
+        count: Callable[[int], object] = lambda _: None,
     ) -> None:
         """`number` distinguishes the statements that share a `seed`.
 

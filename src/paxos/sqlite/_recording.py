@@ -111,7 +111,7 @@ class Recording(DatabaseCall):
         self._error: BaseException | None = None
         self._violation: sqlite3.IntegrityError | None = None
         self._orm_refusal = ""
-        self._read_inputs = ReadInputs(Statement(0, []), self._now, seed, -1, self._count)
+        self._read_inputs = ReadInputs(Statement(0, []), self._now, seed, -1)
 
     # What the owner of the transaction calls.
 
@@ -266,9 +266,12 @@ class Recording(DatabaseCall):
                 guard.check_written()
             if guard.written and self._has_orphans():
                 self._violation = deferred_violation(guard.written, guard.schema)
-        except Exception as error:  # noqa: BLE001 - `check` raises it
-            self._error = error
+        except Exception as error:
+            if self.is_revoked:
+                raise
+            self._error = error  # `check` raises it
         finally:
+            self._write = None  # that of a failed command, which is in a reference cycle
             self._end()
 
     def _has_orphans(self) -> bool:
@@ -349,7 +352,7 @@ class Recording(DatabaseCall):
             self._last_rowid, _ = guard.use(history_of)
         number = len(self._statements)
         inputs = LiveInputs(
-            statement, self._now, self._seed, number, self._count, self._read_inputs
+            statement, self._now, self._seed, number, self._read_inputs, self._count
         )
         write = _Write(text, verb, statement, inputs)
         write.total = guard.connection.total_changes

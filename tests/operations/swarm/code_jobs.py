@@ -59,7 +59,7 @@ class CodeJobs:
 
 
 class _Thread:
-    def __init__(self, jobs, _name, _pacing, done):
+    def __init__(self, jobs, _name, _pacing, done, _low_on_memory):
         self._jobs = jobs
         self._done = done
         self._end = None

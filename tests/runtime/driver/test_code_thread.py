@@ -40,7 +40,9 @@ class Runner:
 
     def __init__(self, wait=0.0):
         self.done = asyncio.Queue()
-        self.thread = CodeThread("code", Pacing(wait), lambda *end: self.done.put_nowait(end))
+        self.thread = CodeThread(
+            "code", Pacing(wait), lambda *end: self.done.put_nowait(end), lambda _: None
+        )
 
     def __enter__(self):
         return self

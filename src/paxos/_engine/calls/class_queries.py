@@ -46,6 +46,15 @@ _AWAITS_TABLES: Final = (
     "in one, correct that script, and restart the nodes"
 )
 
+_TIMED_OUT: Final = (
+    "the query has run for more than {:g} s: do less work in one query, for example by reading in "
+    "pages, or raise max_query_seconds under [limits] in the cluster.toml of all nodes"
+)
+
+_OUT_OF_MEMORY: Final = (
+    "the query has used up the memory of its node: look for an endless loop, or read in pages"
+)
+
 _RERUNS: Final = object()
 """The client of the reruns of watched queries, which together get one share of the thread."""
 
@@ -211,7 +220,7 @@ class ClassQueries:
         if self._job is not None and self._job.is_waiting:
             self._started_at = now
         if self._job is not None and now >= self._started_at + limit:
-            self._abandon_job(self._job, now)
+            self._abandon_job(self._job, _TIMED_OUT.format(limit), now)
         if self._job is None and not self.yields:
             self._start_job(now)
         has_backlog = bool(self._arrived or self._queue.cost)
@@ -314,20 +323,20 @@ class ClassQueries:
         if job is self._job:  # otherwise, it was abandoned
             self._finish(job, job.results, now)
 
-    def _abandon_job(self, job: RunQueries, now: float) -> None:
-        """Refuse the query that has run out of time. Its thread may still be running."""
+    def on_low_memory(self, job: RunQueries, now: float) -> None:
+        """Refuse the running query, before it takes the memory that the node needs."""
+        if job is self._job:
+            self._abandon_job(job, _OUT_OF_MEMORY, now)
+
+    def _abandon_job(self, job: RunQueries, reason: str, now: float) -> None:
+        """Refuse the running query. Its thread may go on for a while."""
         index = job.running
         if index is None:  # the job is about to end
             return
         job.abandon()
         self._out.jobs.append(Abandon(job))
         self._evaluator = None
-        error = MachineError(
-            f"the query has run for more than {self.supervisor.limit:g} s: do less work in one "
-            "query, for example by reading in pages, or raise max_query_seconds under [limits] in "
-            "the cluster.toml of all nodes"
-        )
-        self._finish(job, [*job.results[:index], error], now)
+        self._finish(job, [*job.results[:index], MachineError(reason)], now)
 
     def _finish(self, job: RunQueries, results: list[Outcome | MachineError], now: float) -> None:
         job.state.release()

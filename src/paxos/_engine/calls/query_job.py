@@ -10,6 +10,7 @@ from paxos._wire.rpc import AskAppliedBelow
 from paxos.state_machine._calls.sessions import Outcome, Verdict, answered
 from paxos.state_machine._errors import MachineError, words
 from paxos.state_machine._evaluation.evaluator import Context, Evaluator
+from paxos.state_machine._evaluation.limits import release_memory
 from paxos.state_machine._replica.executor import QUERY_LIMITS
 from paxos.state_machine._tree.nodes import Path
 from paxos.state_machine._tree.tree import Shared
@@ -88,6 +89,7 @@ class RunQueries(CodeJob):
                 result = self._run(query)
                 size += len(result.answer)
             except BaseException as error:  # noqa: BLE001 - even `sys.exit` fails only this call
+                release_memory(error)
                 result = MachineError(f"a query failed: {words(error)}")
                 result.__cause__ = error
             self.running = None

@@ -13,11 +13,7 @@ from paxos.state_machine._calls.sessions import Verdict
 from paxos.state_machine._disk.rows import Rows
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._evaluation.evaluator import Context, Evaluation, Evaluator
-from paxos.state_machine._evaluation.limits import (
-    free_frames,
-    free_if_out_of_memory,
-    size_of_effect,
-)
+from paxos.state_machine._evaluation.limits import release_memory, size_of_effect
 from paxos.state_machine._once.host import Surroundings
 from paxos.state_machine._once.records import (
     PART_BYTES,
@@ -160,7 +156,9 @@ class Evaluate(CodeJob):
         error = evaluation.error
         growth = evaluation.growth
         if error is not None:
-            _release_memory(error)
+            release_memory(error)
+            if type(error) is MemoryError and not error.args:
+                error.args = (OUT_OF_MEMORY,)
             if not _may_record(task, error):
                 return Run(None, error)
         effects: tuple[StoredEffect, ...] = ()
@@ -205,11 +203,3 @@ def failed_run(task: Task, error: BaseException) -> Run:
 def _may_record(task: Task, error: BaseException) -> bool:
     """Whether a failure is final. Otherwise, other code or another node must run the task."""
     return not isinstance(error, MachineError) and isinstance(task.cause, (ClientCall, DueTimer))
-
-
-def _release_memory(error: BaseException) -> None:
-    """A traceback would keep all that an endless command has built, until a garbage collection."""
-    if not free_if_out_of_memory(error) and not isinstance(error, Exception):
-        free_frames(error)
-    if type(error) is MemoryError and not error.args:
-        error.args = (OUT_OF_MEMORY,)

@@ -12,6 +12,7 @@ from paxos.state_machine._disk.rows import RowsFork, Written
 from paxos.state_machine._evaluation.evaluator import Context, Evaluation, Evaluator
 from paxos.state_machine._evaluation.limits import (
     MAX_CHANGE_BYTES,
+    release_memory,
     size_of_effect,
     too_many_changes,
 )
@@ -87,6 +88,8 @@ class EvaluateOnRows(Evaluate):
         if not evaluations:
             return Evaluation(error=written.error)
         (evaluation,) = evaluations
+        if written.error is not None and evaluation.error is not None:
+            release_memory(evaluation.error)
         if written.error is not None or evaluation.is_undone:
             return Evaluation(error=written.error or evaluation.error)
         effect_bytes = sum(map(size_of_effect, evaluation.effects))

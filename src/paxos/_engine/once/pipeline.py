@@ -222,6 +222,10 @@ class Pipeline:
         self._quota.headroom.admitted += max(job.growth, 0)
         self._runner.end_job(job, now)
 
+    def on_low_memory(self, job: Evaluate, now: float) -> None:
+        """Fail the running command, before it takes the memory that the node needs."""
+        self._runner.on_low_memory(job, now)
+
     def _on_part(self, part: RecordPart, outcomes: StepOutcomes) -> None:
         if outcomes:  # the part itself was counted when it was chosen
             self._outlets.stats.commands += len(outcomes) - 1

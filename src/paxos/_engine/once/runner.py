@@ -6,7 +6,7 @@ from typing import Final, Protocol
 from paxos._engine.events import Abandon, Outputs
 from paxos._engine.once.bug_log import BugLog
 from paxos._engine.once.chain import Chain, Proposed
-from paxos._engine.once.evaluate import Evaluate, Run, Task, failed_run
+from paxos._engine.once.evaluate import OUT_OF_MEMORY, Evaluate, Run, Task, failed_run
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
 from paxos.messages import NO_PROPOSAL, ProposalID
@@ -92,16 +92,25 @@ class Runner:
         if job is None or index is None:
             self.due = now + OVERTIME
             return
-        self._out.jobs.append(Abandon(job))
-        task = job.tasks[index]
+        name = name_of_task(job.tasks[index])
         error = MisuseError(
-            f"{name_of_task(task)} has run for more than {self._time_limit:g} s, and was undone: "
+            f"{name} has run for more than {self._time_limit:g} s, and was undone: "
             "do less work in one command, or raise max_command_seconds under [limits] in "
             "cluster.toml"
         )
+        self._abandon(job, index, error, now)
+
+    def on_low_memory(self, job: Evaluate, now: float) -> None:
+        """Fail the running command. A migration goes on, as it does without a time limit."""
+        index = job.running
+        if job is self.job and index is not None and self.due != NEVER:
+            self._abandon(job, index, MemoryError(OUT_OF_MEMORY), now)
+
+    def _abandon(self, job: Evaluate, index: int, error: Exception, now: float) -> None:
+        self._out.jobs.append(Abandon(job))
         if self.chain is not None and self._is_job_wanted:
             self.chain.close()
-        self._record(job, [*job.runs[:index], failed_run(task, error)], now)
+        self._record(job, [*job.runs[:index], failed_run(job.tasks[index], error)], now)
 
     def _record(self, job: Evaluate, runs: list[Run], now: float) -> None:
         self.job = None

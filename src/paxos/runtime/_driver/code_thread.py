@@ -10,16 +10,20 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from time import perf_counter
 from typing import Final, NamedTuple, TypeAlias
 
 from paxos._engine.events import Abandon, CodeJob
 from paxos._forks import call_in_children
+from paxos.runtime._capacity.allocator import release_free_memory
 from paxos.runtime._driver.abandoning import Abandoned, abandon_thread, forget_thread
 from paxos.runtime._driver.debuggers import is_in_debugger
+from paxos.runtime._driver.memory_watch import MemoryWatch
 from paxos.runtime._process.native_threads import is_patched, stop_hub, unpatched
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._evaluation.handled_errors import LISTENER
+from paxos.state_machine._evaluation.limits import release_memory
 
 MAX_ABANDONED: Final = 100
 """A node stops if this many abandoned threads are still stuck, each in a call into C."""
@@ -38,6 +42,7 @@ DEBUGGER_INTERVAL: Final = 0.05
 """Seconds between two looks for a debugger, while an event loop has `patience`."""
 
 WhenDone: TypeAlias = Callable[[CodeJob, BaseException | None], object]
+WhenLow: TypeAlias = Callable[[CodeJob], object]
 
 
 class Pacing(NamedTuple):
@@ -105,6 +110,7 @@ class _Worker:
         self._turn = turn
         self._turn_ends = 0.0
         self._is_closed = False
+        self._was_interrupted = False
         self._job: CodeJob | None = None
         self._ident: int | None = None
         """The ID of the thread, while it may be interrupted."""
@@ -127,6 +133,8 @@ class _Worker:
                 self._serve()
         finally:
             forget_thread()
+            if self._was_interrupted:  # so that a `MemoryWatch` sees the next job grow
+                release_free_memory()
             if self._thread is None:
                 stop_hub()
             self.is_alive = False
@@ -155,6 +163,7 @@ class _Worker:
             if job is not None:
                 job.perform(self._must_stop)
         except BaseException as error:  # noqa: BLE001 - the event loop handles it
+            release_memory(error)
             self.error = error
 
     def _must_stop(self) -> bool:
@@ -202,6 +211,7 @@ class _Worker:
         """Raise `Abandoned` in the job, if it is still running."""
         with self._handoff:
             if self._ident is not None and self.is_alive:
+                self._was_interrupted = True
                 abandon_thread(self._ident)
 
     def join(self) -> None:
@@ -214,16 +224,21 @@ class _Worker:
 class CodeThread:
     """Runs jobs one after the other. It belongs to one event loop, and starts on first use."""
 
-    def __init__(self, name: str, pacing: Pacing, done: WhenDone) -> None:
-        """`done` gets each job that is not abandoned, with the error that it has raised."""
+    def __init__(self, name: str, pacing: Pacing, done: WhenDone, low_on_memory: WhenLow) -> None:
+        """`done` gets each job that is not abandoned, with the error that it has raised.
+
+        `low_on_memory` gets a running job that is about to use up the memory.
+        """
         self._name = name
         self._pacing = pacing
         self._done = done
+        self._low_on_memory = low_on_memory
         self._loop = asyncio.get_running_loop()
         self._worker: _Worker | None = None
         self._slow_job: CodeJob | None = None
         """The job for which the event loop has stopped waiting."""
 
+        self._memory_watch: MemoryWatch | None = None
         self._abandoned: list[_Worker] = []
         self._next_interrupt: asyncio.TimerHandle | None = None
 
@@ -241,12 +256,19 @@ class CodeThread:
             self._done(job, worker.error)
         else:
             self._slow_job = job
+            self._memory_watch = MemoryWatch(partial(self._low_on_memory, job))
             _switch_interval.shorten()
+
+    def _forget_slow_job(self) -> None:
+        if self._memory_watch is not None:
+            self._memory_watch.stop()
+        self._memory_watch = None
+        self._slow_job = None
+        _switch_interval.restore()
 
     def _end_slow_job(self, worker: _Worker, job: CodeJob) -> None:
         if job is self._slow_job:
-            self._slow_job = None
-            _switch_interval.restore()
+            self._forget_slow_job()
             self._done(job, worker.error)
 
     def abandon(self, job: CodeJob) -> None:
@@ -278,8 +300,7 @@ class CodeThread:
         self._worker = None
         worker.close()
         if self._slow_job is not None:
-            self._slow_job = None
-            _switch_interval.restore()
+            self._forget_slow_job()
         self._abandoned.append(worker)
 
     def _interrupt(self) -> None:
@@ -299,9 +320,11 @@ class CodeThread:
 class CodeThreads:
     """The two threads of a node, so that commands and queries do not wait for each other."""
 
-    def __init__(self, commands: Pacing, queries: Pacing, done: WhenDone) -> None:
-        self._commands = CodeThread("paxos commands", commands, done)
-        self._queries = CodeThread("paxos queries", queries, done)
+    def __init__(
+        self, commands: Pacing, queries: Pacing, done: WhenDone, low_on_memory: WhenLow
+    ) -> None:
+        self._commands = CodeThread("paxos commands", commands, done, low_on_memory)
+        self._queries = CodeThread("paxos queries", queries, done, low_on_memory)
 
     def work(self, task: CodeJob | Abandon) -> None:
         """Start or abandon a job."""

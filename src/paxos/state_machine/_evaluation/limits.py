@@ -72,6 +72,18 @@ def free_if_out_of_memory(error: BaseException) -> bool:
     return True
 
 
+def release_memory(error: BaseException) -> None:
+    """Free what a call has built, if it has run out of memory, or was refused or abandoned.
+
+    Its traceback would keep that until a garbage collection. After any other error, the variables
+    stay, because error trackers show them.
+    """
+    if free_if_out_of_memory(error):
+        return
+    if isinstance(error, MisuseError) or not isinstance(error, Exception):
+        free_frames(error)
+
+
 def free_frames(error: BaseException) -> None:
     """Clear the variables of the functions that an error has ended. Its traceback stays."""
     cause: BaseException | None = error
