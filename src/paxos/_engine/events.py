@@ -167,7 +167,7 @@ class CodeJob:  # `isinstance` is slow with an `ABC`
 
 
 class Abandon(Immutable, gc=True):
-    """A task that ends a `CodeJob` which has run out of time. Neither needs a `JobDone`."""
+    """A task that ends a `CodeJob` which is out of time or memory. Neither needs a `JobDone`."""
 
     job: CodeJob
 
@@ -183,6 +183,12 @@ class JobDone(Immutable, gc=True):
     error: Exception | None = None
 
 
+class LowOnMemory(Immutable, gc=True):
+    """Input: a running job is about to use up the memory of its node."""
+
+    job: CodeJob
+
+
 HostInput: TypeAlias = HostFailed | ReportedUnreachable | Measured | FilesChanged | SnapshotWanted
 
 RareInput: TypeAlias = (
@@ -193,6 +199,7 @@ RareInput: TypeAlias = (
     | LinkEvent
     | RefusedByNode
     | JobDone
+    | LowOnMemory
     | Stop
     | StepDown
     | HostInput

@@ -35,6 +35,7 @@ from paxos._engine.events import (
     HostFailed,
     HostInput,
     JobDone,
+    LowOnMemory,
     LinkEvent,
     Measured,
     Note,
@@ -553,6 +554,8 @@ class LogService(Generic[M]):
         match input:
             case JobDone():
                 self._on_job_done(input)
+            case LowOnMemory(job):
+                self._on_low_memory(job)
             case PartReceived(sender, part):
                 self._on_part(sender, part)
             case ProbeAcknowledged() | PromiseInTransit():
@@ -581,6 +584,12 @@ class LogService(Generic[M]):
         self._catch_up.task_done(done, self.node.log.chosen_below, now)
         if self.leads and (unfit := self._catch_up.unfit_leaders(now)):
             self._leader_transfer.hand_over(now, unfit)
+
+    def _on_low_memory(self, job: CodeJob) -> None:
+        if isinstance(job, RunQueries):
+            self._requests.class_queries.on_low_memory(job, self._now)
+        elif isinstance(job, Evaluate) and self._pipeline is not None:
+            self._pipeline.on_low_memory(job, self._now)
 
     def _give_up_leading(self, input: Stop | StepDown) -> None:
         self._thrifty.flush()
