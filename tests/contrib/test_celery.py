@@ -289,7 +289,9 @@ def test_the_temporary_queue_of_a_dead_client_is_unbound_and_then_deleted(paxos_
     exchange = Exchange("control", "fanout")
 
     def declare(name):
-        Queue(name, exchange, auto_delete=True)(connect(name)).declare()
+        queue = Queue(name, exchange, auto_delete=True)(connect(name))
+        queue.declare()
+        queue.get()  # only a reader gets a copy
 
     def queue_sizes():
         objects = paxos_cluster.list_objects()

@@ -208,11 +208,29 @@ def test_a_broadcast_reaches_exactly_the_current_consumers_of_one_name(paxos_clu
     assert not any(info.size for info in paxos_cluster.list_objects())
 
 
+@pytest.mark.parametrize("lifetime", ["auto_delete", "exclusive"])
+def test_a_connection_that_only_declares_a_broadcast_gets_no_copy(paxos_cluster, connect, lifetime):
+    news = Queue("news", NEWS.exchange, **{lifetime: True})
+    news(connect("idle")).declare()
+    publish(connect("sender"), "unread", queue=news)
+    queues = [info for info in paxos_cluster.list_objects() if info.type == "queue[str]"]
+    assert not any(info.size for info in queues)
+
+
+def test_a_broadcast_reaches_a_poller_from_its_first_poll(connect):
+    sender, poller = connect("sender"), connect("poller")
+    NEWS(poller).declare()
+    publish(sender, "too early", queue=NEWS)
+    assert get_all(poller, NEWS) == []
+    publish(sender, "in time", queue=NEWS)
+    assert get_all(poller, NEWS) == ["in time"]
+
+
 def test_one_thread_removes_all_subscriptions_that_end_in_an_outage(paxos_cluster):
     client = paxos_cluster.connect("worker")
     connections = [connection_with(client) for _ in range(5)]
     for connection in connections:
-        NEWS(connection).declare()
+        consume(connection, NEWS)
     paxos_cluster.crash("A", "B", "C")
     before = set(threading.enumerate())
     for connection in connections:

@@ -138,12 +138,22 @@ class Channel(virtual.Channel):
         if not self._is_broadcast(exchange, queue):
             binding = self._binding(queue, exchange, routing_key)
             self.store.client.call(partial(self.lifetimes.bind, exchange, binding))
-        elif is_new:
-            subscribe = partial(self.lifetimes.subscribe, exchange, routing_key or "", queue)
-            self.store.client.call(subscribe)
+        else:
+            self.store.client.call(partial(self._bind_broadcast, exchange, routing_key, queue))
         self.state.binding_declare(queue, exchange, routing_key, arguments)
         if is_new and self.consumes(queue):
             self._replace_receiver()
+
+    def _bind_broadcast(self, exchange: str, routing_key: str | None, queue: str) -> None:
+        """As with Redis, only a reader gets a copy. A publisher may declare the queue too."""
+        self.lifetimes.note_broadcast(queue)
+        if queue in self.lifetimes.subscriptions or self._has_consumer(queue):
+            self.lifetimes.subscribe(exchange, routing_key or "", queue)
+
+    def _subscribe(self, queue: str) -> None:
+        for exchange, routing_key, _ in list(self.state.queue_bindings(queue)):
+            if self._is_broadcast(exchange, queue):
+                self.lifetimes.subscribe(exchange, routing_key or "", queue)
 
     def _binding(self, queue: str, exchange: str, routing_key: str | None) -> Binding:
         kind: Any = self.typeof(exchange)
@@ -259,10 +269,6 @@ class Channel(virtual.Channel):
         return self.Message(message, channel=self, accept=[message["content-type"]]).decode()
 
     def _put_fanout(self, exchange: str, message: Payload, routing_key: str, **_: Any) -> None:
-        if messages.is_task(message):  # its sender declares the queue too, but never reads it
-            for queue in list(self.lifetimes.subscriptions):
-                if not self._has_consumer(queue):
-                    self.lifetimes.unsubscribe(queue)
         if exchange.endswith(CONTROL):  # first, so that a worker that starts now misses nothing
             with suppress(ContentDisallowed, DecodeError):
                 command = self._body_of(message)
@@ -289,11 +295,10 @@ class Channel(virtual.Channel):
         self._replace_receiver()
 
     def _begin_consuming(self, queue: str) -> None:
+        self._subscribe(queue)
         known: list[tuple[str, Binding]] = []
         for exchange, routing_key, _ in list(self.state.queue_bindings(queue)):
-            if self._is_broadcast(exchange, queue):
-                self.lifetimes.subscribe(exchange, routing_key or "", queue)
-            else:
+            if not self._is_broadcast(exchange, queue):
                 known.append((exchange, self._binding(queue, exchange, routing_key)))
         self.lifetimes.begin_consuming(queue, known)
 
@@ -345,10 +350,12 @@ class Channel(virtual.Channel):
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> virtual.Message | None:
         """Return the next message of a queue, or None."""
+        check_queue_name(queue)
+        with self.store.client.observing():
+            self._subscribe(queue)
+            self.lifetimes.note_get(queue)
         names = self.sources(queue)
         sources = [self.store.queue(name) for name in names]
-        with self.store.client.observing():
-            self.lifetimes.note_get(queue)
         while True:
             job = self.store.receive_now(sources)
             if job is None:

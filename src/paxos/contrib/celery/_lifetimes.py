@@ -100,7 +100,7 @@ class Lifetimes:
 
     def exists(self, queue: str) -> bool:
         """Whether a queue was declared, bound or sent to, and has not ended."""
-        if queue in self._exclusive or queue in self.subscriptions:
+        if self._ends_with_connection(queue):
             return True
         declaration = self._records.get(queue)
         if declaration is not None and not declaration.auto_delete:
@@ -184,11 +184,15 @@ class Lifetimes:
             if route.binding.routing_key == routing_key and route.binding.queue in queues
         )
 
-    def subscribe(self, exchange: str, routing_key: str, queue: str) -> None:
-        """Get a copy of each broadcast, even if other connections use the same queue name."""
+    def note_broadcast(self, queue: str) -> None:
+        """Record that a queue exists only as the copies of its readers."""
         if not self._ends_with_connection(queue):
             self._records.pop(queue)  # when it was declared, it was not known to be a broadcast
         self._broadcasts.add(queue)
+
+    def subscribe(self, exchange: str, routing_key: str, queue: str) -> None:
+        """Get a copy of each broadcast, even if other connections use the same queue name."""
+        self.note_broadcast(queue)
         copy = self.subscriptions.setdefault(queue, new_copy(queue))
         self._bind_to_connection(exchange, Binding(routing_key, None, copy))
 
