@@ -32,6 +32,15 @@ async def test_a_gap_fails_the_status_until_it_is_confirmed(tmp_path, capsys, ca
         assert "No gap" in (await cluster.paxos("timers", "--confirm-gap"))[1]
 
 
+@with_threads
+async def test_a_gap_is_confirmed_even_before_the_leader_has_noticed_it(tmp_path, capsys):
+    async with running(tmp_path, capsys, "A") as cluster:
+        await set_tokens(cluster)
+        cluster.offsets["A"] += YEAR
+        code, text = await cluster.paxos("timers", "--confirm-gap")
+        assert (code, text.endswith("timers: 2")) == (0, True)
+
+
 @pytest.mark.parametrize(("age", "due"), [(0, 0), (3600, 1), (YEAR, 1)])
 @with_threads
 async def test_a_restore_says_what_is_due(tmp_path, capsys, monkeypatch, age, due):

@@ -20,7 +20,10 @@ from paxos.state_machine import Call
 from paxos.state_machine._errors import UnknownCommandError
 
 POLL_INTERVAL: Final = 0.1
-"""Seconds between two looks at the timers that were retried."""
+"""Seconds between two looks at what a command waits for."""
+
+MIN_TICK_TIMEOUT: Final = 5.0
+"""Seconds to wait for the leader's ticks, however short the timeout of a call is."""
 
 
 def timers(options: argparse.Namespace, out: Output) -> Answer:
@@ -75,7 +78,26 @@ async def _have_run(client: ObjectClient, timeout: float) -> bool:
     return True
 
 
+async def _has_ticked(client: ObjectClient) -> bool:
+    """Wait until the leader has compared the clocks with the log, which it does at each tick.
+
+    Only ticks make a lease expire, and they stop in an idle cluster unless there is one.
+    """
+    clock = asyncio.get_running_loop().time
+    lease = client.client.rng.getrandbits(62)
+    await client.change(Objects.open_lease.call(lease, 1))
+    deadline = clock() + max(client.timeout, MIN_TICK_TIMEOUT)
+    while await _ask(client, Objects.tokens.call(lease)) is not None:
+        if clock() >= deadline:
+            return False
+        await asyncio.sleep(POLL_INTERVAL)
+    return True
+
+
 async def _confirm_gap(client: ObjectClient, out: Output) -> Answer:
+    if not await _has_ticked(client):
+        error = "nothing was confirmed, because the leader has not read the clocks yet: try again"
+        return FAILED, {"error": error}
     gap = await client.change(Objects.confirm_gap.call())
     seconds = gap.milliseconds // 1000
     if gap.timers:
