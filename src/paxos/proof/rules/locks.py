@@ -7,6 +7,7 @@ The rules are described in the Markdown file of the same name.
 from typing import Any
 
 from paxos.heartbeat import NEVER
+from paxos.objects._client.fences import Fence, FencedWrite, Fencing, Scope
 from paxos.objects._leases.ephemeral_keys import Ephemeral, EphemeralKeys
 from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects._leases.pending_call import PendingCall
@@ -139,6 +140,38 @@ class ChecksOneFence(Objects):
 
     def check_fences(self, fences: Fences) -> None:
         super().check_fences(fences[:1])
+
+
+class WaitsToNoticeALoss(Fencing):
+    """Fences a write from outside any block only once it knows that a generator's lock is lost."""
+
+    def _held_open(self) -> list[Fence]:
+        return [fence for fence in super()._held_open() if fence.is_lost]
+
+
+class ReplacesAnyEndedBlock(Fencing):
+    """Frees the code that outlives a lost block as soon as it takes any lock."""
+
+    def _replaces(self, new: Fence, scope: Scope) -> bool:
+        return scope.is_left or super()._replaces(new, scope)
+
+
+class KeepsEveryLostGrant(Fencing):
+    """Fences code with a lost lock even after it has taken that lock again."""
+
+    def _replaces(self, new: Fence, scope: Scope) -> bool:
+        return False
+
+
+class _WriteThatBlamesReleases(FencedWrite):
+    def _record_rejection(self, fence: Fence) -> None:
+        fence.record_loss()
+
+
+class TakesReleasesForLosses(Fencing):
+    """Fails a write that the ordinary release of one of its locks has overtaken."""
+
+    write_class = _WriteThatBlamesReleases
 
 
 class KeepsEphemeralKeys(Objects):

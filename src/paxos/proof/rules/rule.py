@@ -32,6 +32,7 @@ OUTCOMES = {
     "a lock has too many holders": "locks-exclude",
     "two lock holders get the same fencing token": "tokens-rise",
     "an old holder's write succeeds": "old-tokens-fail",
+    "a write is refused although it has lost no lock": "fences-spare-others",
     "a lock is never released": "locks-come-free",
     "a lock is lost although the cluster answers": "locks-are-kept",
     "an overloaded cluster gets nothing done": "goodput-under-overload",

@@ -123,6 +123,12 @@ OF_SHARED_OBJECTS = (
         sometimes="A write fails because its client has lost the lock.",
     ),
     Invariant(
+        "fences-spare-others",
+        always="A write is fenced off only if a lock on which it depends is lost.",
+        source="paxos.objects._client.fences: the locks that fence a write by default",
+        sometimes="A write succeeds while its client has lost an unrelated lock.",
+    ),
+    Invariant(
         "items-are-kept",
         always=(
             "Each item is finished once or dead-lettered, and is never ready early or retried too "

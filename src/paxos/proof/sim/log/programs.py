@@ -121,8 +121,7 @@ class Program:
 
     def _start(self) -> None:
         """Start a process that holds no locks. Each process has its own `holder`."""
-        client_class = self._plan.cluster.breakage.part(LeaseClient)
-        self.holder = client_class(self._sharing.length, self._rng)
+        self.holder = self.part(LeaseClient)(self._sharing.length, self._rng)
         self.line = ClientTransport(self._calls, self._rng, self._profile, self._members)
         self._blocks: list[LockedBlock] = []
         self._last_fence: tuple[str, int] | None = None
@@ -174,6 +173,10 @@ class Program:
         block.retry = retry
         self._blocks.append(block)
         return block
+
+    def part[T](self, real: type[T]) -> type[T]:
+        """Return a class of the client, or the mutant that replaces it in this run."""
+        return self._plan.cluster.breakage.part(real)
 
     def outlast_lease(self) -> float:
         """Pause for just long enough to give up on the lease. Return when the process resumes."""

@@ -12,6 +12,7 @@ from paxos.log.entries import Commands
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import MARK
 from paxos.proof.sim.log._alarms import Alarms
+from paxos.proof.sim.log._default_fences import DefaultFences
 from paxos.proof.sim.log._downtime import Downtime
 from paxos.proof.sim.log._failing_jobs import FailingJobs
 from paxos.proof.sim.log.activity import Activity
@@ -59,6 +60,7 @@ EXTRA_ACTIVITIES: tuple[type[Activity], ...] = (
     Receivers,
     EphemeralCounts,
     OtherWrites,
+    DefaultFences,
 )
 """These run together, and in fewer runs, so that most runs keep a light load."""
 
