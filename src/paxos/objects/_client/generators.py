@@ -54,7 +54,7 @@ def _call_before_a_yield(code: CodeType, offset: int) -> range | None:
     end = listing.end_of_call(offset)
     handler = listing.handler_of(end)
     enters_block = handler != listing.handler_of(offset) and listing.exits_block(handler)
-    if enters_block and handler not in listing.handlers_around_yields():
+    if enters_block and handler not in set(listing.handlers_around_yields()):
         return None
     return range(offset, end)
 
