@@ -61,7 +61,9 @@ def test_a_prefix_keeps_applications_apart(paxos_cluster, option):
         connection_with(paxos_cluster, **{option: "production"}) as production,
     ):
         for queue in (TASKS, NEWS):
-            queue(production).declare()
+            for connection in (production, staging):
+                queue(connection).declare()
+                get_all(connection, queue)  # only a reader gets a broadcast
             publish(staging, "test", queue=queue)
             assert (get_all(production, queue), get_all(staging, queue)) == ([], ["test"])
 
