@@ -5,10 +5,11 @@ It would stay in the memory of one leader. A `ClassVar` says that this is meant.
 
 from annotationlib import Format, get_annotations
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from copy import copy
 from enum import Enum
+from functools import partial
 from gc import get_referents
 from operator import length_hint
 from types import MethodWrapperType, SimpleNamespace
@@ -87,6 +88,18 @@ class _SavedValue:
         return any(_position_of(iterator) != position for iterator, position in self.iterators)
 
 
+class _Check:
+    """Lets a comparison of lists run a function, so that classes without one pay nothing."""
+
+    __hash__ = None  # type: ignore[assignment]  # as for any class with `__eq__`
+
+    def __init__(self, differs: Callable[[], bool]) -> None:
+        self._differs = differs
+
+    def __eq__(self, other: object) -> bool:
+        return not self._differs()
+
+
 class ClassAttributes:
     """The attributes of some classes and their bases. It belongs to one thread.
 
@@ -108,24 +121,26 @@ class ClassAttributes:
         self._copies: list[Any] = []
         """Equal to `_live`, unless something has changed."""
 
-        self._slow: list[_SavedValue] = []
-        """The values in which `==` would miss a change."""
-
-        self._large_items = 0
         self._compared_items = 0
         self._save()
 
-    def before_command(self) -> None:
-        """Accept the changes that other code has made."""
-        if self._large_items:
-            self._count_large_items()
-        if self._may_have_changed():
-            self._save()
+    def are_unchanged(self) -> bool:
+        """Whether nothing needs `accept` or `undo`. This may also be false without a change."""
+        try:
+            return self._live == self._copies
+        except Exception:  # noqa: BLE001 - only a new object is compared, by its own `__eq__`
+            return False
+
+    def accept(self) -> None:
+        """Accept the changes that other code has made, between two commands."""
+        if self._compared_items > 2 * MAX_COMPARED_ITEMS:  # each command compares twice
+            large = [saved for saved in self._values if saved.size > FREE_ITEMS]
+            self._tables |= {(saved.cls, saved.name): saved.value for saved in large}
+            self._compared_items = 0
+        self._save()
 
     def undo(self) -> MisuseError | None:
         """Undo what a command has changed. If there is anything, return the error for that."""
-        if not self._may_have_changed():
-            return None
         changed = self._undo_assignments()
         for saved in self._values:
             if saved.has_changed():
@@ -142,14 +157,6 @@ class ClassAttributes:
             "lost: annotate it with its type, and change it through the instance. Only what may "
             "be lost, such as a cache, can be a ClassVar"
         )
-
-    def _may_have_changed(self) -> bool:
-        try:
-            if self._live != self._copies:
-                return True
-        except Exception:  # noqa: BLE001 - only a new object is compared, by its own `__eq__`
-            return True
-        return bool(self._slow) and any(map(_SavedValue.has_changed, self._slow))
 
     def _undo_assignments(self) -> list[tuple[type, str]]:
         changed: list[tuple[type, str]] = []
@@ -180,8 +187,19 @@ class ClassAttributes:
             if self._tables.get((cls, name)) is not value
         ]
         self._values = [saved for saved in values if saved.objects or saved.iterators]
-        self._slow = [saved for saved in self._values if not self._compare_in_c(saved)]
-        self._large_items = sum(saved.size for saved in self._values if saved.size > FREE_ITEMS)
+        for saved in self._values:
+            if saved.size > FREE_ITEMS:
+                self._add_check(partial(self._count_items, saved.size))
+            if not self._compare_in_c(saved):
+                self._add_check(saved.has_changed)
+
+    def _add_check(self, needs_attention: Callable[[], bool]) -> None:
+        self._live.append(_Check(needs_attention))
+        self._copies.append(None)
+
+    def _count_items(self, size: int) -> bool:
+        self._compared_items += size
+        return self._compared_items > 2 * MAX_COMPARED_ITEMS
 
     def _compare_in_c(self, saved: _SavedValue) -> bool:
         """Add a value to `_live` and `_copies`, or return False if it has more than containers."""
@@ -196,14 +214,6 @@ class ClassAttributes:
                 self._live.append(container)
                 self._copies.append(copy(container))
         return True
-
-    def _count_large_items(self) -> None:
-        self._compared_items += self._large_items
-        if self._compared_items > MAX_COMPARED_ITEMS:
-            large = [saved for saved in self._values if saved.size > FREE_ITEMS]
-            self._tables |= {(saved.cls, saved.name): saved.value for saved in large}
-            self._compared_items = 0
-            self._save()
 
 
 def _class_variables_of(cls: type) -> frozenset[str]:

@@ -1,7 +1,7 @@
 """Runs the commands and queries of a class on a tree, without changing the tree."""
 
-import contextvars
 from collections.abc import Callable
+from contextvars import Context as Variables
 from decimal import setcontext
 from functools import partial
 from sys import getrefcount
@@ -24,8 +24,8 @@ from paxos.state_machine._evaluation.limits import (
     free_if_out_of_memory,
     too_many_changes,
 )
-from paxos.state_machine._evaluation.queries import Query
-from paxos.state_machine._evaluation.records import ORIGINS, check_unknown_fields
+from paxos.state_machine._evaluation.queries import CountedQuery, Query, SearchedQuery
+from paxos.state_machine._evaluation.records import ORIGINS, Decoded, check_unknown_fields
 from paxos.state_machine._evaluation.refusals import remove_views, suspects
 from paxos.state_machine._evaluation.schema import SCHEMA, SchemaError
 from paxos.state_machine._evaluation.shapes import Seen, encode
@@ -80,18 +80,18 @@ class Evaluator:
         self._layout: Layout | None = None
         self._kept_by_commands = blueprint.kept_by_commands
         self._kept_by_queries = blueprint.kept_by_queries
-        self._sample = QuerySample()
+        self._sample = QuerySample(is_thorough=self._kept_by_queries.is_thorough)
         self._class_attributes: ClassAttributes | None = None
         self._plans: dict[object, tuple[Plan, int]] = {}
         """For each method that needs an unusual plan, that plan and its remaining calls."""
 
     def check(self, root: Root) -> None:
         """Raise `SchemaError` if this code conflicts with the stored schema."""
-        self._layout_for(root).additions(root, self._leaf_bytes)
+        self._blueprint.layout(root).additions(root, self._leaf_bytes)
 
     def prepare(self, root: Root, context: Context) -> Evaluation:
         """Return only what this code adds to the state: its schema, and initial values."""
-        return self.run_command(root, context, Function(lambda _: NIL))
+        return self._evaluate(root, context, Function(lambda _: NIL))
 
     def new_cluster(self, root: Root, position: int, context: Context) -> Evaluation:
         """Run `on_new_cluster`."""
@@ -100,120 +100,104 @@ class Evaluator:
             machine.on_new_cluster(position)
             return NIL
 
-        return self.run_command(root, context, Function(run))
+        return self._evaluate(root, context, Function(run))
+
+    def _evaluate(self, root: Root, context: Context, task: Function) -> Evaluation:
+        try:
+            return Variables().run(self.run_command, root, context, task)
+        except BaseException as error:  # noqa: BLE001 - the caller sorts them out
+            return Evaluation(error=error)
 
     def command(self, root: Root, payload: bytes, context: Context) -> Evaluation:
         """Run a command. This raises nothing, not even a `BaseException`."""
         try:
             task = Invocation(self._blueprint.cls, "command", payload, context.active_version)
+            return Variables().run(self.run_command, root, context, task)
         except BaseException as error:  # noqa: BLE001 - the caller sorts them out
             return Evaluation(error=error)
-        return self.run_command(root, context, task)
 
     def query(
         self, root: Root, payload: bytes, context: Context, reads: set[Path] | None = None
     ) -> bytes:
         """Run a query, and add the paths that it reads to `reads`. Raises what the query raises."""
-        task = Invocation(self._blueprint.cls, "query", payload, context.active_version)
+        task = Query(self._blueprint.cls, "query", payload, context.active_version)
         if reads is not None:
             reads.add((SCHEMA,))
-        return self.run_query(root, task, context, reads)
+        if context.rows is None:
+            return Variables().run(self.run_query, root, context, task, reads)
+        run = partial(Variables().run, self.run_query, root, context, task, reads)
+        return context.rows.read(run)
 
     def run_query(
-        self, root: Root, task: Invocation, context: Context, reads: set[Path] | None = None
+        self, root: Root, context: Context, query: Query, reads: set[Path] | None
     ) -> bytes:
-        """Like `query`, for a decoded call."""
-        query = Query(task)
-        if context.rows is None:
-            return self._new_context().run(self._run_query, root, query, context, reads)
-        run = self._new_context().run
-        return context.rows.read(partial(run, self._run_query, root, query, context, reads))
-
-    def _run_query(
-        self, root: Root, query: Query, context: Context, reads: set[Path] | None
-    ) -> bytes:
-        layout = self._layout_for(root)
-        if self._kept_by_queries.is_thorough or self._sample.is_due(query.method):
-            result = self._run_and_search(layout, root, context, query, reads)
+        """Run a decoded query. Call this with new, empty context variables."""
+        setcontext(self._blueprint.decimal_context.copy())
+        if self._sample.is_due(query.method):
+            result = self._run_and_search(root, context, query, reads)
         else:
-            result = self._run(layout, root, context, query, None, reads)
+            result = self._run(root, context, query, None, reads)
         if query.grown:
-            self._run(layout, root, context, query, None, None)
+            self._run(root, context, CountedQuery(query), None, None)
         return result
 
     def _run_and_search(
-        self, layout: Layout, root: Root, context: Context, query: Query, reads: set[Path] | None
+        self, root: Root, context: Context, query: Query, reads: set[Path] | None
     ) -> bytes:
         """Run a query, and let later commands compare the objects that it keeps, as in a cache."""
         kept = self._kept_by_queries
-        query.search(kept.max_objects)
+        task = SearchedQuery(query, kept.max_objects)
         try:
-            result: bytes = self._run(layout, root, context, query, None, reads)
+            result: bytes = self._run(root, context, task, None, reads)
         except Exception:
-            kept.add_later(query.seen)
+            kept.add_later(task.seen)
             raise
-        finally:
-            query.max_seen = 0
-        objects = len(query.seen)
-        self._sample.record(query.method, objects, has_kept=kept.add(query.seen))
+        objects = len(task.seen)
+        self._sample.record(query.method, objects, has_kept=kept.add(task.seen))
         return result
 
     def read(self, root: Root, function: Callable[[Any], Any], context: Context) -> Any:
         """Call a function with an instance. Its changes are dropped, and its result has no view."""
         task = Function(function)
-        run = partial(self._run, self._layout_for(root), root, context, task, None, None)
+        run = partial(self._run, root, context, task, None, None)
         return run() if context.rows is None else context.rows.read(run, is_limited=False)
 
-    def _layout_for(self, root: Root) -> Layout:
-        layout = self._layout
-        if layout is None or layout.stored != root.get(SCHEMA):
-            layout = self._layout = self._blueprint.layout(root)
-            self._plans = {}
-        return layout
-
-    def _new_context(self) -> contextvars.Context:
-        """No call may see a context variable of its thread, or of an earlier call."""
-        context = contextvars.Context()
-        context.run(setcontext, self._blueprint.decimal_context.copy())
-        return context
-
     def run_command(self, root: Root, context: Context, task: Task) -> Evaluation:
-        """Like `command`, for a decoded call."""
-        try:
-            return self._new_context().run(self._run_command, root, context, task)
-        except BaseException as error:  # noqa: BLE001 - the caller sorts them out
-            return Evaluation(error=error)
-
-    def _run_command(self, root: Root, context: Context, task: Task) -> Evaluation:
-        layout = self._layout_for(root)
-        if layout.needs_origins:
-            ORIGINS.set({})
+        """Run a decoded command, and raise what undoes it. Call this like `run_query`."""
+        setcontext(self._blueprint.decimal_context.copy())
         if self._blueprint.others:
             IN_COMMAND.set(True)
-        class_attributes = self._class_attributes or self._watch_classes(layout)
-        class_attributes.before_command()
+        class_attributes = self._class_attributes or self._watch_classes(root)
+        if not class_attributes.are_unchanged():
+            class_attributes.accept()
         seen: Seen = {}
         try:
-            evaluation: Evaluation = self._run(layout, root, context, task, seen, None)
-        finally:
-            refusal = class_attributes.undo()
+            evaluation: Evaluation = self._run(root, context, task, seen, None)
+        except BaseException:
+            if not class_attributes.are_unchanged():
+                class_attributes.undo()
+            raise
         if seen:
             self._kept_by_commands.add(seen)
-        if refusal is not None:
+        if not class_attributes.are_unchanged() and (refusal := class_attributes.undo()):
             raise refusal
         if len(evaluation.result) > MAX_VALUE_BYTES:
             raise _too_large(evaluation.result)
         return evaluation
 
-    def _watch_classes(self, layout: Layout) -> ClassAttributes:
+    def _watch_classes(self, root: Root) -> ClassAttributes:
         blueprint = self._blueprint
-        records = [*layout.record_classes, *blueprint.records_in_calls]
+        records = [*blueprint.layout(root).record_classes, *blueprint.records_in_calls]
         self._class_attributes = ClassAttributes([blueprint.cls, blueprint.running_class, *records])
         return self._class_attributes
 
+    def _new_layout(self, root: Root) -> Layout:
+        self._layout = self._blueprint.layout(root)
+        self._plans = {}
+        return self._layout
+
     def _run(
         self,
-        layout: Layout,
         root: Root,
         context: Context,
         task: Task,
@@ -224,17 +208,19 @@ class Evaluator:
 
         Only a command has `seen`. It gets an `Evaluation`, and any other task just its result.
         """
+        layout = self._layout
+        if layout is None or layout.stored != root.get(SCHEMA):
+            layout = self._new_layout(root)
         additions = layout.additions(root, self._leaf_bytes)
         if additions:
             root = root | additions
         cache = self._blueprint.cache if seen is None else None
-        first = plan = self._plan_for(task.method) if self._plans else _USUAL
+        plan = self._plan_for(task.method) if self._plans else _USUAL
         while True:
             call = Execution(root, layout, context, plan, cache, reads)
             machine = _new(self._blueprint.running_class)
             call.state = _vars_of(machine)
             _assign(machine, RUNNING, call)
-            _assign(machine, "active_version", context.active_version)
             result = None
             try:
                 if seen is None:
@@ -246,16 +232,19 @@ class Evaluator:
                     raise
             finally:
                 call.close()
-                call.state.clear()
                 if getrefcount(machine) > _UNUSED:
+                    call.state.clear()
                     _assign(machine, RUNNING, None)
                     _assign(machine, "__class__", self._blueprint.ended_class)
             if not call.refused and not call.needs_views:
-                break
-            plan = call.next_plan()
-        if plan is not first and task.method is not None:
+                return result
+            plan = self._next_plan(task, call)
+
+    def _next_plan(self, task: Task, call: Execution) -> Plan:
+        plan = call.next_plan()
+        if task.method is not None:
             self._plans[task.method] = plan, PLAN_CALLS
-        return result
+        return plan
 
     def _is_final(self, error: BaseException, call: Execution) -> bool:
         """Handle the error of a run. Return whether other containers would not prevent it."""
@@ -289,9 +278,7 @@ class Evaluator:
         before = self._kept_by_commands.before_command() if self._kept_by_commands.objects else None
         if self._kept_by_queries.objects:
             before = (before or []) + self._kept_by_queries.before_command()
-        origins = ORIGINS.get()
-        if origins:
-            origins.clear()
+        origins = _new_origins() if call.layout.needs_origins else None
         result = b""
         error = None
         try:
@@ -314,6 +301,8 @@ class Evaluator:
         data = encode(changes.found) if changes.found else b""
         if len(data) + call.effect_bytes > MAX_CHANGE_BYTES:
             raise too_many_changes()
+        if origins:
+            origins.clear()  # or its records would count as kept
         effects = tuple(call.effects)
         adds_data = task.traits.adds_data
         return Evaluation(data, result, error, effects, changes.growth, adds_data, is_undone=False)
@@ -339,6 +328,12 @@ class Evaluator:
                     f"lost: annotate it in the class, as in `{name}: int = 0`"
                 )
         return touched
+
+
+def _new_origins() -> dict[int, Decoded]:
+    origins: dict[int, Decoded] = {}
+    ORIGINS.set(origins)
+    return origins
 
 
 def _too_large(result: bytes) -> MisuseError:

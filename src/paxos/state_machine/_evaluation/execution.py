@@ -83,25 +83,20 @@ class NeedsViews(BaseException):
 class Execution:
     """Opens nodes as values, and keeps what the user's code has done besides changing them."""
 
-    __slots__ = (
-        "__weakref__",
-        "_cache",
-        "_context",
-        "_plan",
-        "effect_bytes",
-        "effects",
-        "has_shown_vars",
-        "is_query",
-        "layout",
-        "needs_views",
-        "opened",
-        "reads",
-        "refused",
-        "root",
-        "state",
-        "undo",
-        "views",
-    )
+    state: dict[str, Any]
+    """What the instance holds: the attributes that the call has read or assigned."""
+
+    # Few calls change these, so they are not set for each.
+
+    opened: dict[str, tuple[Any, int]] | None = None
+    """If a task asks for it, the value that each attribute had, and the length of that."""
+
+    effect_bytes = 0
+    """Includes those that were refused, so that catching that error does not hide it."""
+
+    has_shown_vars = False
+    needs_views = False
+    undo: Undo | None = None
 
     def __init__(
         self,
@@ -117,30 +112,28 @@ class Execution:
         self.layout = layout
         self.reads = reads
         self.effects: list[Effect] = []
-        self.effect_bytes = 0
-        """Includes those that were refused, so that catching that error does not hide it."""
-
-        self.state: dict[str, Any]
-        """What the instance holds: the attributes that the call has read or assigned."""
-
-        self.opened: dict[str, tuple[Any, int | None]] | None = None
-        """If a task asks for it, the value that each attribute had, and the length of that."""
-
-        self.is_query = self.has_shown_vars = False
-        self.undo: Undo | None = None
         self.views: Any = []
         self.refused: set[Shape] = set()
         """The shapes of the views that have fallen back."""
 
         self._context = context
         self._plan = plan
-        self.needs_views = False
         self._cache = cache
 
     @property
     def is_command(self) -> bool:
         """Whether the changes of this run are meant to last."""
         return self._cache is None
+
+    @property
+    def is_query(self) -> bool:
+        """Whether this is a query, as opposed to a command or to a function that reads."""
+        return self.opened is not None and not self.is_command
+
+    @property
+    def active_version(self) -> int:
+        """The version that the cluster has activated."""
+        return self._context.active_version
 
     @property
     def rows(self) -> Rows | None:
@@ -230,16 +223,15 @@ class Execution:
         view: BaseView
         for view in self.views:
             view._end()  # pyright: ignore[reportPrivateUsage] - hidden from users
-        self.views = ()
-        if LISTENER.calls.pop(self, None) and not LISTENER.nodes:
+        if self.views and LISTENER.calls.pop(self, None) and not LISTENER.nodes:
             LISTENER.stop_if_unused()
-        self.undo = None
+        self.views = ()
 
     def call_inner(
         self, method: Any, machine: Any, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Any:
         """Call a command or query from another. If it has `atomic=True`, undo it by itself."""
-        if self.is_query and method.kind == "command":
+        if method.kind == "command" and self.is_query:
             raise MisuseError(
                 f"a query cannot call the command {method.name}, whose changes would be lost: "
                 "mark the query with @command"

@@ -1,22 +1,21 @@
 """Subclasses of a user's class whose attributes are read from a tree."""
 
-from collections import deque
 from collections.abc import Callable, Iterable
 from copy import deepcopy
 from functools import cached_property
 from inspect import getattr_static
+from operator import attrgetter, length_hint
 from types import MemberDescriptorType
 from typing import Any, Final, NoReturn
 
 from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.descriptions import cached_properties
-from paxos.state_machine._evaluation.shapes import View
 from paxos.state_machine._evaluation.without_views import without_views
 from paxos.state_machine._typed.effects import effect_attributes
 from paxos.state_machine._typed.running import RUNNING
 
-_SLOTS: Final = (RUNNING, "active_version")
-"""What the library gives to the instance of a call. `vars` must not show it."""
+_SLOTS: Final = (RUNNING,)
+"""`vars` must show only the user's attributes."""
 
 
 class _Unannounced:
@@ -73,16 +72,14 @@ class _Attribute:
         if machine is None:
             return deepcopy(self._initial)
         call = machine.__paxos_running__
-        shape, path = call.layout.attributes[self._name]
+        name = self._name
+        shape, path = call.layout.attributes[name]
         value = call.open(shape, call.root[path[0]], path)
-        first = call.state.setdefault(self._name, value)  # another thread may have been faster
-        if call.opened is not None and first is value:
-            call.opened[self._name] = value, len(value) if _is_resizable(value) else None
-        return first
-
-
-def _is_resizable(value: object) -> bool:
-    return issubclass(type(value), (dict, list, set, deque, bytearray, View))
+        if call.state.setdefault(name, value) is not value:  # another thread was faster
+            return call.state[name]
+        if call.opened is not None:
+            call.opened[name] = value, length_hint(value)
+        return value
 
 
 class _CachedProperty:
@@ -126,6 +123,7 @@ def running_class(cls: type, initial: dict[str, Any], others: dict[str, Any]) ->
         return state
 
     members: dict[str, Any] = {"__slots__": _SLOTS, "__delattr__": delete}
+    members["active_version"] = property(attrgetter(f"{RUNNING}.active_version"))
     if initial or others:
         members["__dict__"] = property(show_all)
     for name in cached_properties(cls):

@@ -90,7 +90,8 @@ class Kept:
 class QuerySample:
     """Picks the queries to search for kept objects. Searching all would slow each of them."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_thorough: bool) -> None:
+        self._is_thorough = is_thorough
         self._debts: dict[object, int] = {}
         """For each method, the cost of its searches since it last kept anything, in calls."""
 
@@ -105,7 +106,8 @@ class QuerySample:
     def record(self, method: object, objects: int, *, has_kept: bool) -> None:
         """Record a search that has looked at this many objects."""
         cost = (1 + objects) * CALLS_PER_OBJECT
-        self._debts[method] = 0 if has_kept else self._debts.get(method, 0) + cost
+        stays_due = has_kept or self._is_thorough
+        self._debts[method] = 0 if stays_due else self._debts.get(method, 0) + cost
 
 
 class FirstSeen(dict[int, tuple[Any, Shape]]):

@@ -6,6 +6,7 @@ stays in the instance's `vars`. The next call first stores what the test has don
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+from contextvars import Context as Variables
 from decimal import getcontext
 from functools import partial
 from threading import RLock
@@ -28,6 +29,7 @@ from paxos.state_machine._evaluation.evaluator import Evaluation, Evaluator
 from paxos.state_machine._evaluation.execution import Context, Execution, refuse_effect
 from paxos.state_machine._evaluation.instances import cannot_delete, disguised_subclass
 from paxos.state_machine._evaluation.kept import Before, Kept, check_unchanged, is_any_shared
+from paxos.state_machine._evaluation.queries import Query
 from paxos.state_machine._evaluation.schema import SCHEMA
 from paxos.state_machine._evaluation.shapes import Seen
 from paxos.state_machine._evaluation.tasks import Invocation
@@ -43,22 +45,26 @@ from paxos.state_machine._typed.undo import Changes
 class _DirectCall(Invocation):
     """A call of this very method, whatever its version, and even if a subclass overrides it."""
 
-    __slots__ = ("_encoded", "assigned")
-
     def __init__(self, method: AnyMethod, arguments: bytes) -> None:
         self.method = method
         self.traits = traits_of(method)
         self._encoded = arguments
         self._arguments = None
-        self.assigned: set[str] = set()
-        """The attributes to which a command has given another object."""
 
     def _decode_arguments(self) -> dict[str, Any]:
         return asdict(parameters_of(self.method).decode(self._encoded))
 
+
+class _DirectQuery(_DirectCall, Query):
+    pass
+
+
+class _DirectCommand(_DirectCall):
+    assigned: set[str]
+    """The attributes to which it has given another object."""
+
     def run(self, call: Execution, machine: Any) -> bytes:
-        if call.opened is None:
-            call.opened = {}
+        call.opened = {}
         try:
             return super().run(call, machine)
         finally:
@@ -115,18 +121,17 @@ class PlainInstance:
             try:
                 self._store_edits(machine)
                 self._blueprint.decimal_context = getcontext()
-                call = _DirectCall(method, arguments)
                 if method.kind == "query":
-                    return self._query(machine, call)
-                return self._command(machine, call)
+                    return self._query(machine, _DirectQuery(method, arguments))
+                return self._command(machine, _DirectCommand(method, arguments))
             finally:
                 self._outdated_before = self._outdated_before or self._outdated.before_command()
 
-    def _query(self, machine: Any, call: _DirectCall) -> bytes:
+    def _query(self, machine: Any, call: _DirectQuery) -> bytes:
         changes: Changes = getattr(machine, Changes.KEY)
         context = _context_of(machine, refuse_effect)
-        query = partial(self._evaluator.run_query, self._tree.root, call, context)
-        result = changes.read_storage(machine.active_version, query)
+        query = partial(self._evaluator.run_query, self._tree.root, context, call, None)
+        result = changes.read_storage(machine.active_version, partial(Variables().run, query))
         if len(result) > MAX_VALUE_BYTES:  # a node checks this as it replies
             raise MisuseError(
                 f"the result has {len(result)} bytes, but the limit is {MAX_VALUE_BYTES}: return "
@@ -134,19 +139,19 @@ class PlainInstance:
             )
         return result
 
-    def _command(self, machine: Any, call: _DirectCall) -> bytes:
+    def _command(self, machine: Any, call: _DirectCommand) -> bytes:
         changes: Changes = getattr(machine, Changes.KEY)
         context = _context_of(machine, lambda _: None)
+        command = partial(self._evaluator.run_command, self._tree.root, context, call)
         evaluations: list[Evaluation] = []
+        """Empty if the command is undone."""
 
         def run() -> None:
             keeps_changes = call.traits.is_atomic is False
             with nullcontext() if keeps_changes else changes.storage_savepoint():
-                evaluation = self._evaluator.run_command(self._tree.root, context, call)
-                if not evaluation.is_undone:
-                    evaluations.append(evaluation)
-                if evaluation.error is not None:
-                    raise evaluation.error
+                evaluations.append(Variables().run(command))
+                if evaluations[0].error is not None:
+                    raise evaluations[0].error
 
         try:
             self._is_in_command = True
@@ -160,7 +165,7 @@ class PlainInstance:
         self._apply(machine, call, evaluations[0])
         return evaluations[0].result
 
-    def _apply(self, machine: Any, call: _DirectCall, evaluation: Evaluation) -> None:
+    def _apply(self, machine: Any, call: _DirectCommand, evaluation: Evaluation) -> None:
         effects_of(machine).recorded += evaluation.effects
         changed = {change[1][0] for change in self._tree.apply(evaluation.changes)}
         for name in list(self._lent):

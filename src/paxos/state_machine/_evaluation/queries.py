@@ -5,7 +5,8 @@ A query may still sort a list, edit a record, or fill in a default. Such changes
 
 from collections import defaultdict
 from functools import cache
-from typing import Any
+from operator import length_hint
+from typing import Any, Final
 
 from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.containers import Container, DictShape
@@ -14,54 +15,30 @@ from paxos.state_machine._evaluation.kept import FirstSeen, collect
 from paxos.state_machine._evaluation.shapes import Seen, View
 from paxos.state_machine._evaluation.tasks import Invocation
 
+_ASSIGNED: Final = (object(), 0)
 
-class Query:
-    """Runs an invocation, and checks what it has done to the attributes."""
 
-    __slots__ = ("_invocation", "grown", "max_seen", "method", "seen", "traits")
+class Query(Invocation):
+    """Also checks what the call has done to the attributes."""
 
-    def __init__(self, invocation: Invocation) -> None:
-        self._invocation = invocation
-        self.method = invocation.method
-        self.traits = invocation.traits
-        self.grown: dict[str, None] = {}
-        """The attributes with a real dict that has gained keys.
-
-        Only another run can tell whether `setdefault` has added them, so it counts those calls.
-        """
-
-        self.max_seen = 0
-
-    def search(self, max_objects: int) -> None:
-        """Make the next run collect in `seen` up to this many of the objects that it reads."""
-        self.max_seen = max_objects
-        self.seen: Seen = {}
+    grown: frozenset[str] = frozenset()
+    """The attributes with a real dict that has gained keys: see `CountedQuery`."""
 
     def run(self, call: Execution, machine: Any) -> bytes:
         """Return the encoded result. Raises `MisuseError` if the query has written."""
-        call.is_query = True
-        opened = call.opened = {}
-        for name in self.grown:
-            value = getattr(machine, name)
-            if not isinstance(value, View):
-                kind: Any = type(value)
-                call.state[name] = _counting_defaults(kind)(value)
-                opened[name] = call.state[name], len(value)
-        try:
-            result = self._invocation.run(call, machine)
-        finally:
-            if self.max_seen:
-                call.reads = None  # a watch does not depend on what the search reads
-                self.seen = FirstSeen(self.max_seen)
-                collect(call, self.seen)
+        opened = call.opened = call.opened or {}
+        result = Invocation.run(self, call, machine)
         for name, value in call.state.items():
-            if name in opened and opened[name][0] is value:
-                length = opened[name][1]
-                if length is not None and len(value) != length:
-                    self._check_growth(call, name, len(value) - length)
-            elif name in call.layout.attributes:
-                raise self._refusal(f"assigns {name}")
+            original, length = opened.get(name, _ASSIGNED)
+            if value is not original:
+                self._check_assignment(call, name)
+            elif length_hint(value) != length:
+                self._check_growth(call, name, length_hint(value) - length)
         return result
+
+    def _check_assignment(self, call: Execution, name: str) -> None:
+        if name in call.layout.attributes:
+            raise self._refusal(f"assigns {name}")
 
     def _check_growth(self, call: Execution, name: str, growth: int) -> None:
         value = call.state[name]
@@ -73,7 +50,7 @@ class Query:
             if shape.kind is defaultdict or growth == defaults:
                 return
             if defaults is None:
-                self.grown[name] = None
+                self.grown |= {name}
                 return
         raise self._refusal(f"changes the length of {name}")
 
@@ -82,6 +59,45 @@ class Query:
             f"the query {self.method.name} {action}, but its changes would be lost: mark it with "
             "@command, or change a copy"
         )
+
+
+class CountedQuery:
+    """Runs a query again, to tell whether `setdefault` has added the new keys of its real dicts."""
+
+    def __init__(self, query: Query) -> None:
+        self._query = query
+        self.method = query.method
+        self.traits = query.traits
+
+    def run(self, call: Execution, machine: Any) -> bytes:
+        """Raise `MisuseError` if something else has added one."""
+        call.opened = {}
+        for name in self._query.grown:
+            value: Any = getattr(machine, name)
+            if not isinstance(value, View):
+                counting = call.state[name] = _counting_defaults(value.__class__)(value)
+                call.opened[name] = counting, len(value)
+        return self._query.run(call, machine)
+
+
+class SearchedQuery:
+    """A query that also collects the objects that it has read, in `seen`."""
+
+    def __init__(self, query: Query, max_objects: int) -> None:
+        self._query = query
+        self._max_objects = max_objects
+        self.method = query.method
+        self.traits = query.traits
+        self.seen: Seen = {}
+
+    def run(self, call: Execution, machine: Any) -> bytes:
+        """Run the query, and search even if it fails."""
+        try:
+            return self._query.run(call, machine)
+        finally:
+            call.reads = None  # a watch does not depend on what the search reads
+            self.seen = FirstSeen(self._max_objects)
+            collect(call, self.seen)
 
 
 @cache

@@ -35,8 +35,6 @@ class Task(Protocol):
 class Invocation:
     """An encoded call of a command or query. Its result is encoded, too."""
 
-    __slots__ = ("_arguments", "_request", "method", "traits")
-
     def __init__(self, cls: type, kind: str, payload: bytes, active_version: int) -> None:
         self._request = cls, kind, payload, active_version
         self._arguments: dict[str, Any] | None
