@@ -50,7 +50,8 @@ class Orders(SQLiteStateMachine):
 
     @command
     def sell(self) -> int:
-        self.db.execute("insert into orders values ('tea')")
+        self.db.create_function("pause", 0, pause)
+        self.db.execute("insert into orders values (pause())")
         pause()
         return self.db.execute("select count(*) from orders").fetchone()[0]
 

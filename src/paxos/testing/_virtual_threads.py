@@ -41,7 +41,7 @@ class VirtualDiskThread(DiskThread):
     @staticmethod
     def pacing_of_code(time_limit: float) -> Pacing:
         """Block until the user's code has ended, so that it takes no virtual time."""
-        return Pacing(turn=time_limit / 10, patience=time_limit)
+        return Pacing(turn=time_limit / 10, extra_wait=time_limit)
 
     def _wake(self) -> None:
         """Do nothing, because there is no thread."""

@@ -39,7 +39,7 @@ SHORT_SWITCH_INTERVAL: Final = 0.0002
 Python's default is 25 times as long."""
 
 DEBUGGER_INTERVAL: Final = 0.05
-"""Seconds between two looks for a debugger, while an event loop has `patience`."""
+"""Seconds between two looks for a debugger, during an `extra_wait`."""
 
 WhenDone: TypeAlias = Callable[[CodeJob, BaseException | None], object]
 WhenLow: TypeAlias = Callable[[CodeJob], object]
@@ -54,7 +54,7 @@ class Pacing(NamedTuple):
     turn: float = 0.02
     """When a job should end early, so that its first results do not wait for the rest."""
 
-    patience: float = 0.0
+    extra_wait: float = 0.0
     """How much longer the event loop blocks. The time at a breakpoint does not count."""
 
 
@@ -185,14 +185,14 @@ class _Worker:
 
     def wait(self, pacing: Pacing, wake: Callable[[], object]) -> bool:
         """Return whether the job has ended in time. If not, this thread calls `wake` later."""
-        if self._ended.acquire(timeout=pacing.wait) or self._wait_patiently(pacing.patience):
+        if self._ended.acquire(timeout=pacing.wait) or self._wait_longer(pacing.extra_wait):
             return True
         with self._handoff:
             has_ended = self._ended.acquire(blocking=False)
             self._wake = None if has_ended else wake
         return has_ended
 
-    def _wait_patiently(self, seconds: float) -> bool:
+    def _wait_longer(self, seconds: float) -> bool:
         """Count the waits instead of reading a clock, as a debugger may stop this thread too."""
         while seconds > 0:
             if self._ended.acquire(timeout=min(seconds, DEBUGGER_INTERVAL)):

@@ -1,26 +1,18 @@
 """Keeps one call from using up the memory of its node."""
 
-from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Set as AbstractSet
-from gc import get_referents
-from itertools import compress
 from types import FrameType
-from typing import Any, Final
+from typing import Final
 
+from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.errors import MisuseError
 from paxos.state_machine._typed.effects import CancelTimer, Effect, PutJob, SetTimer
+from paxos.state_machine._typed.sizes import is_far_larger
 
 MAX_CHANGE_BYTES: Final = 32 << 20
 """The size limit for the changes, SQL, timers and jobs of one command."""
 
 EFFECT_BYTES: Final = 64
 """What each timer or job counts besides its data, because even an empty one takes memory."""
-
-CONTAINERS: Final = frozenset[type](
-    {Counter, OrderedDict, defaultdict, deque, dict, frozenset, list, set, tuple}
-)
-
-_SIZED: Final = CONTAINERS | {bytearray, bytes, str}
 
 
 def too_many_changes() -> MisuseError:
@@ -42,20 +34,13 @@ def size_of_effect(effect: Effect) -> int:
             return EFFECT_BYTES + len(effect.key)
 
 
-def holds_more_than(limit: int, value: object, kinds: AbstractSet[type]) -> bool:
-    """Whether a value has more items, characters and bytes than this, in objects of these kinds.
-
-    An object counts once for each reference, as in an encoding. The loops over items run in C.
-    """
-    size = 0
-    level: list[Any] = [value]
-    while level:
-        types = list(map(type, level))
-        size += sum(map(len, compress(level, map(_SIZED.__contains__, types))))
-        if size > limit:
-            return True
-        level = get_referents(*compress(level, map(kinds.__contains__, types)))
-    return False
+def check_result(result: object) -> None:
+    """Raise `MisuseError` if a result is so large that encoding it is dangerous."""
+    if is_far_larger(result, MAX_VALUE_BYTES):
+        raise MisuseError(
+            f"the result is far larger than the limit of {MAX_VALUE_BYTES} bytes: return less, and "
+            "read the rest in pages with a query"
+        )
 
 
 def free_if_out_of_memory(error: BaseException) -> bool:

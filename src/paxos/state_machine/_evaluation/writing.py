@@ -1,6 +1,7 @@
 """Finds what a command has changed, by encoding the values that it has touched."""
 
 from functools import lru_cache
+from operator import length_hint
 from typing import Any, Final
 
 from msgspec import UNSET
@@ -8,23 +9,19 @@ from msgspec import UNSET
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.codecs import INVALID
 from paxos.state_machine._evaluation.containers import SetShape
-from paxos.state_machine._evaluation.limits import (
-    CONTAINERS,
-    MAX_CHANGE_BYTES,
-    holds_more_than,
-    too_many_changes,
-)
+from paxos.state_machine._evaluation.limits import MAX_CHANGE_BYTES, too_many_changes
 from paxos.state_machine._evaluation.records import ORIGINS, RecordShape, entries_in
 from paxos.state_machine._evaluation.shapes import Anything, Shape, encode
 from paxos.state_machine._evaluation.views import BaseView
 from paxos.state_machine._tree.changes import DELETE, SET, SPLICE, Change, differences
 from paxos.state_machine._tree.nodes import Node, Path, join, size_of, split
+from paxos.state_machine._typed.sizes import CONTAINERS, STRINGS, is_far_larger
 
 _MAX_SHRINKAGE: Final = 2
 """Decoding and encoding never makes a value this many times smaller."""
 
-_MAX_OVERESTIMATE: Final = 2
-"""A record can hold more than is stored of it, such as defaults and cached properties."""
+_HUGE: Final = MAX_CHANGE_BYTES
+"""A longer string is measured before it is encoded."""
 
 
 class Changes:
@@ -50,11 +47,12 @@ class Changes:
             if self._update_record(shape, old, value, path):
                 return
         data = encoded(shape, value, old)
-        if data is old:
-            return
         size = len(data)
         if old is None:
-            self.growth += size + _key_size(path)
+            key = path[-1]
+            self.growth += size + len(key) if type(key) is bytes else size
+        elif data is old:
+            return
         else:
             self.growth += size - (len(old) if type(old) is bytes else size_of(old))
         if size > self.leaf_bytes:
@@ -98,7 +96,8 @@ class Changes:
 
     def delete(self, old: Node, path: Path) -> None:
         """Delete a key."""
-        self.growth -= size_of(old) + _key_size(path)
+        key = path[-1]
+        self.growth -= size_of(old) + (len(key) if type(key) is bytes else 0)
         self.found.append((DELETE, path))
 
     def reorder(self, branch: Node, path: Path) -> None:
@@ -126,11 +125,11 @@ def encoded(shape: Shape, value: Any, old: Any = None) -> Any:
     Raises `MisuseError` if the value does not fit, or is far too large.
     """
     try:
-        if type(value) is shape.verbatim and shape.is_canonical:
+        if type(value) is shape.verbatim and shape.is_canonical and length_hint(value) < _HUGE:
             data = shape.encode(value)
             return old if data == old else data
-        if kinds := _kinds_to_measure(shape):
-            _check_growth(value, old, kinds)
+        if _may_be_huge(shape):
+            _check_growth(value, old)
         data = shape.encode(value)
         if data == old or (old is not None and not shape.is_canonical and _means(shape, old, data)):
             return old
@@ -143,26 +142,19 @@ def encoded(shape: Shape, value: Any, old: Any = None) -> Any:
 
 
 @lru_cache(maxsize=1024)
-def _kinds_to_measure(shape: Shape) -> frozenset[type]:
-    """Return the classes with parts in a value of this shape, unless it can have only a few."""
-    shapes = shape.reachable()
-    if not any(each.kind in CONTAINERS or isinstance(each, Anything) for each in shapes):
-        return frozenset()
-    return CONTAINERS.union(each.kind for each in shapes if each.parts)
+def _may_be_huge(shape: Shape) -> bool:
+    """Whether it is worth measuring a value of this shape, unlike a number or a flat record."""
+    if shape.kind in STRINGS:
+        return True
+    return any(each.kind in CONTAINERS or isinstance(each, Anything) for each in shape.reachable())
 
 
-def _check_growth(value: Any, old: Node | None, kinds: frozenset[type]) -> None:
-    """Refuse a value before it is encoded: `[text] * n` is small, but has a copy for each item."""
-    if not holds_more_than(_MAX_OVERESTIMATE * MAX_CHANGE_BYTES, value, kinds):
+def _check_growth(value: Any, old: Node | None) -> None:
+    """A value that replaces a large one may differ from it in only a few places."""
+    if not is_far_larger(value, MAX_CHANGE_BYTES):
         return
-    allowed = MAX_CHANGE_BYTES + (0 if old is None else size_of(old))
-    if holds_more_than(_MAX_OVERESTIMATE * allowed, value, kinds):
+    if old is None or is_far_larger(value, MAX_CHANGE_BYTES + size_of(old)):
         raise too_many_changes()
-
-
-def _key_size(path: Path) -> int:
-    key = path[-1]
-    return len(key) if type(key) is bytes else 0
 
 
 def _has_same_fields(shape: RecordShape, old: Node, record: Any) -> bool:
