@@ -12,8 +12,15 @@ from paxos.state_machine._classes.methods import Call
 from paxos.state_machine._classes.plain_instances import runs_once
 from paxos.state_machine._errors import CommandError, shown
 from paxos.state_machine._typed.durations import milliseconds
-from paxos.state_machine._typed.effects import CancelTimer, EffectHandle, PutJob, SetTimer
+from paxos.state_machine._typed.effects import (
+    MAX_BYTES,
+    CancelTimer,
+    EffectHandle,
+    PutJob,
+    SetTimer,
+)
 from paxos.state_machine._typed.shapes import Shape
+from paxos.state_machine._typed.sizes import is_far_larger
 from paxos.state_machine._typed.undo import NEWEST
 
 T = TypeVar("T")
@@ -160,6 +167,11 @@ class Outbox(EffectHandle, Generic[T]):
             journal = self._effects.journal
             checked = self._jobs.check(job, journal)
             encoded = self._jobs.codec.encode(checked, journal.version)
+        elif is_far_larger(job, MAX_BYTES):
+            raise MisuseError(
+                f"this job of {self._name} is far larger than the limit of {MAX_BYTES} bytes: keep "
+                "the data in the state, and pass its key"
+            )
         else:
             encoded = self._encode(self._running.plain(job))
         self._check_size("job", len(encoded))

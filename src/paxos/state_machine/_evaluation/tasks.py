@@ -1,6 +1,7 @@
 """What an evaluator can run on an instance of the user's class."""
 
 from collections.abc import Callable
+from operator import length_hint
 from typing import Any, Final, Protocol
 
 from paxos.errors import MisuseError
@@ -9,6 +10,7 @@ from paxos.state_machine._classes.codecs import in_order
 from paxos.state_machine._classes.methods import traits_of
 from paxos.state_machine._classes.traits import Traits
 from paxos.state_machine._evaluation.execution import Execution
+from paxos.state_machine._evaluation.limits import MAX_CHANGE_BYTES, check_result
 from paxos.state_machine._evaluation.shapes import View
 from paxos.state_machine._evaluation.without_views import without_views
 from paxos.state_machine._typed.contents import SCALARS
@@ -48,8 +50,9 @@ class Invocation:
         if arguments is None:
             arguments = self._decode_arguments()
         result = self.method.function(machine, **arguments)
-        if type(result) in SCALARS:
+        if result is None or (type(result) in SCALARS and length_hint(result) < MAX_CHANGE_BYTES):
             return self.traits.parameters.encode_result(result)
+        check_result(result)
         if call.layout.has_ordered_dicts:
             return encode_result(self.method, in_order(call.plain(result)))
         if not call.views:
