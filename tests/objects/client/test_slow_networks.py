@@ -3,7 +3,8 @@
 import asyncio
 import logging
 from collections import Counter, defaultdict
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from itertools import cycle, pairwise
 
 import pytest
 
@@ -212,6 +213,81 @@ def test_overload_preserves_goodput_and_locks_and_reports_unapplied_writes(
     run(scenario)
     assert outcomes.pop("late in the run") >= 0.8 * 10 * capacity
     assert [*outcomes] == ["OverloadedError"]
+
+
+@asynccontextmanager
+async def overloaded(cluster):
+    """Offer twice as many of the largest values as 1 Mbit/s carries, and a few small ones.
+
+    Yields the list of the times at which a write has succeeded.
+    """
+    served_at = []
+
+    async def write(client, value):
+        with suppress(FaultError):
+            await client.dict[int, bytes]("files").set(len(value), value)
+            served_at.append(cluster.now)
+
+    async def offer(clients, value, interval):
+        async with asyncio.TaskGroup() as writes:
+            for client in cycle(clients):
+                writes.create_task(write(client, value))
+                await asyncio.sleep(interval)
+
+    async with AsyncExitStack() as stack:
+        names = [f"writer {number}" for number in range(9)]
+        quiet, *busy = [await stack.enter_async_context(cluster.connect(name)) for name in names]
+        tasks = await stack.enter_async_context(asyncio.TaskGroup())
+        stack.callback(tasks.create_task(offer(busy, LARGEST, 1.05)).cancel)
+        stack.callback(tasks.create_task(offer([quiet], b"", 0.5)).cancel)
+        yield served_at
+
+
+async def longest_stall_after(change, cluster, served_at):
+    """Replace the leader, and return the longest time without a successful write."""
+    leader = await cluster.leader()
+    served_at[:] = [cluster.now]
+    if change == "transfer":
+        await cluster.program(leader).client.transfer_leadership(min({*"ABC"} - {leader}))
+    else:
+        await getattr(cluster, change)(leader)
+    await asyncio.sleep(20)
+    assert await cluster.leader() != leader
+    return max(later - earlier for earlier, later in pairwise([*served_at, cluster.now]))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("change", ["transfer", "stop", "crash"])
+@pytest.mark.parametrize("after", [10.0, 10.7, 11.4])
+def test_writes_resume_soon_after_a_change_of_the_leader_under_overload(links, change, after):
+    """At worst, one value travels in a promise and in an Accept, and a new one goes first."""
+
+    async def scenario(cluster, _):
+        async with overloaded(cluster) as served_at:
+            await asyncio.sleep(after)
+            stall = await longest_stall_after(change, cluster, served_at)
+        assert stall < 3 * len(LARGEST) / MBIT + 1  # a second for the election
+
+    links.rate = MBIT
+    run(scenario)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("change", ["stop", "crash"])
+@pytest.mark.parametrize("lagging", [min, max])
+def test_writes_go_on_while_a_member_that_the_new_leader_needs_catches_up(links, change, lagging):
+    async def scenario(cluster, _):
+        async with overloaded(cluster) as served_at:
+            await asyncio.sleep(3)
+            follower = lagging({*"ABC"} - {await cluster.leader()})
+            await cluster.crash(follower)
+            await asyncio.sleep(14)
+            await cluster.start(follower)
+            await asyncio.sleep(1.5)
+            assert await longest_stall_after(change, cluster, served_at) < 10
+
+    links.rate = MBIT
+    run(scenario)
 
 
 @pytest.mark.long
