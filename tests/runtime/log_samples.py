@@ -62,6 +62,7 @@ CALLS: dict[str, rpc.LogCall] = {
     "compare": rpc.AskToCompare(6),
     "identify": rpc.Identify(0, "00000000000000ab"),
     "ask for metrics": rpc.AskForMetrics(5),
+    "recall": rpc.Recall(5, 7),
     "echo": rpc.Echo(5, b"padding"),
     "ask for findings": rpc.AskForFindings(5),
     "ask for trust": rpc.AskForTrust(5, 1000),
@@ -78,6 +79,10 @@ REPLIES: dict[str, rpc.LogReply | Refused] = {
     "applied below": rpc.AppliedBelow(2, 30),
     "identified": rpc.Identified(0, NodeInfo("00000000000000ab", "1.0", "Ledger")),
     "metrics": rpc.MetricsReport(5, METRICS),
+    "recalled": rpc.Recalled(5, rpc.Position(9, b"current!"), b"earlier!"),
+    "answered at": rpc.AnsweredAt(
+        5, Outcome(None, 3, Verdict.ANSWERED), rpc.Position(9, b"current!")
+    ),
     "echoed": rpc.Echoed(5, b"padding"),
     "findings": rpc.FindingsReport(5, b"findings"),
     "trust": rpc.TrustReport(5, TrustStatus(revoked=("web-00000000",))),

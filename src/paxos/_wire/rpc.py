@@ -6,7 +6,7 @@ request, and the reply repeats the number.
 
 from collections.abc import Iterator
 from math import inf
-from typing import TYPE_CHECKING, Annotated, Final, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, TypeAlias
 
 from msgspec import Meta
 
@@ -36,6 +36,13 @@ MemberFields: TypeAlias = tuple[Name, Incarnation, Address]
 def numbers_from(start: int) -> Iterator[int]:
     """Count from `start`. Unlike `itertools.count`, the iterator can be copied."""
     return iter(range(start, 1 << 63))
+
+
+class Position(NamedTuple):
+    """How far a node has applied the log, and the digest of those entries and their results."""
+
+    applied_below: Number
+    digest: Annotated[bytes, Meta(max_length=DIGEST_BYTES)]
 
 
 class Submit(Wire, tag="submit", frozen=True):
@@ -145,6 +152,12 @@ class Identify(Inquiry, tag="identify", frozen=True):
     """The ID that the client expects, if any. Another cluster's node closes the connection."""
 
 
+class Recall(Inquiry, tag="recall", frozen=True):
+    """Request: report the digest at this earlier position, and from now on send `AnsweredAt`."""
+
+    applied_below: Number
+
+
 class AskForMetrics(Inquiry, tag="metrics", frozen=True):
     """Request: report the node's counters, load and health."""
 
@@ -187,6 +200,21 @@ class Answered(Wire, tag="answered", frozen=True):
 
     number: int
     outcome: _AnyOutcome
+
+
+class AnsweredAt(Answered, tag="answered at", frozen=True):
+    """Reply: like `Answered`. Of the results that a node sends together, the first has this."""
+
+    position: Position
+
+
+class Recalled(Wire, tag="recalled", frozen=True):
+    """Reply to `Recall`, with the node's current position."""
+
+    number: int
+    position: Position
+    digest: bytes
+    """That of the earlier position, or empty if the node cannot tell."""
 
 
 class Unchanged(Wire, tag="unchanged", frozen=True):
@@ -347,6 +375,7 @@ LogCall: TypeAlias = (
     | AskToCompare
     | AskLogStatus
     | Identify
+    | Recall
     | AskForMetrics
     | Echo
     | AskForFindings
@@ -355,6 +384,8 @@ LogCall: TypeAlias = (
 )
 LogReply: TypeAlias = (
     Answered
+    | AnsweredAt
+    | Recalled
     | Unchanged
     | AppliedBelow
     | Done

@@ -32,7 +32,7 @@ class ClusterFullError(RefusedError):
 
 
 class ClusterMismatchError(RefusedError):
-    """The cluster was replaced by another one with the same name. The request had no effect.
+    """The cluster was replaced, or has lost what this client has seen. The request had no effect.
 
     Every later call of this client fails in the same way. A new client uses the new cluster.
     """

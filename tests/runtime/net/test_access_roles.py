@@ -67,6 +67,7 @@ REQUESTS: list[tuple[rpc.LogCall, set[str], type]] = [
     (rpc.AskAppliedBelow(1), READERS, rpc.AppliedBelow),
     (rpc.Identify(1), READERS, rpc.Identified),
     (rpc.AskForMetrics(1), READERS, rpc.MetricsReport),
+    (rpc.Recall(1, 0), READERS, rpc.Recalled),
     (rpc.Echo(1, b""), READERS, rpc.Echoed),
     (rpc.AskForFindings(1), READERS, rpc.FindingsReport),
     (rpc.AskForTrust(1, 0), READERS, rpc.TrustReport),

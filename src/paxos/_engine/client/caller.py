@@ -5,7 +5,7 @@ caller decides where to connect and what to send, and talks to one node at a tim
 a sequence number in a session, so it is applied only once even if it is retried.
 
 `dialer` decides which node to use, `operations` how much is sent at a time, and `liveness` when a
-node has failed.
+node has failed. `memory` decides whether a node has all that this client has seen.
 """
 
 from __future__ import annotations
@@ -19,11 +19,13 @@ from msgspec.structs import replace
 from paxos._engine.calls.poll_timeouts import PollTimeoutOffers
 from paxos._engine.client.dialer import Dialer
 from paxos._engine.client.liveness import Liveness
+from paxos._engine.client.memory import Memory, RollbackError
 from paxos._engine.client.operations import Lane, PendingOperation, Priority, Problem, SessionSlot
 from paxos._engine.cluster.identity import ClusterPin
 from paxos._wire.reports import NodeInfo
 from paxos._wire.rpc import (
     Answered,
+    AnsweredAt,
     Ask,
     AskAppliedBelow,
     AskForMembers,
@@ -34,12 +36,15 @@ from paxos._wire.rpc import (
     Declined,
     Denied,
     Identified,
+    Inquiry,
     LogCall,
     LogReply,
     LogStatus,
     NotLeader,
     Overloaded,
     Poll,
+    Recall,
+    Recalled,
     Submit,
     Unchanged,
     Unclear,
@@ -47,6 +52,7 @@ from paxos._wire.rpc import (
 )
 from paxos.heartbeat import NEVER
 from paxos.messages import MAX_NUMBER
+from paxos.state_machine._calls.levels import LEVEL_2
 from paxos.state_machine._calls.sessions import (
     DEFAULT_LIMITS,
     ClientRequest,
@@ -162,20 +168,29 @@ class Caller:
         self._renewals = Lane(is_limited=False)
         self._releases = Lane()
         self._others = Lane(is_limited=False)
-        """Long polls, which a node delays on purpose, and administrative reads."""
+        """Long polls, which a node delays on purpose, and the remaining requests."""
 
-        self._admin_changes = Lane(is_limited=False)
+        self._control = Lane(is_limited=False)
+        """Administrative changes, inquiries, and the questions of `_memory`."""
 
         self._lanes: tuple[Lane, ...] = (
             self._renewals,
             self._releases,
             self._others,
-            self._admin_changes,
+            self._control,
             self._commands,
             self._slow_commands,
             self._queries,
             self._stale_queries,
         )
+        self._open_lanes = self._lanes
+        """The lanes that may send. Most wait until a new node has answered `_question`."""
+
+        self._memory = Memory()
+        self._question: PendingOperation | None = None
+        self._gets_positions = False
+        """Whether this connection has a `Recall`, after which the node reports its positions."""
+
         self._in_flight: dict[int, tuple[PendingOperation, Lane]] = {}
         """The requests on the current connection that have no reply yet, by number."""
 
@@ -264,6 +279,8 @@ class Caller:
         self._refresh_members_at = NEVER if self._pinned else -NEVER
         if self._cluster is not None:
             self._cluster.connected()
+            self._gets_positions = False
+            self._ask(self._memory.first_question(self._cluster.node))
 
     def _set_round_trip(self, round_trip: float) -> None:
         """Report the round trip to the node, so that a distant one does not look dead."""
@@ -307,6 +324,7 @@ class Caller:
             return  # this connection was already abandoned for another node
         was_connected = self._dialer.is_connected
         self._dialer.closed(reason)
+        self._drop_question()
         for lane in self._lanes:
             lane.interrupted()
         self._retry_in_flight(is_unclear=True)
@@ -325,11 +343,13 @@ class Caller:
         """Handle a reply from the node."""
         if not reply.number:
             self._heard_background(reply, now)
-        elif type(reply) is Answered and reply.outcome.verdict is _ANSWERED:
+        elif isinstance(reply, Answered) and reply.outcome.verdict is _ANSWERED:
             self._heard_results([reply], now)
         else:
             request = self._in_flight.pop(reply.number, None)
             self.receiving(now)
+            if isinstance(reply, AnsweredAt):
+                self._memory.saw(reply.position)
             if request is not None:
                 self._heard_other(*request, reply, now)
 
@@ -337,6 +357,8 @@ class Caller:
         """Handle ordinary results. Those that arrive together are one sign of a working node."""
         served: dict[Lane, PendingOperation] = {}
         for reply in replies:
+            if type(reply) is AnsweredAt:
+                self._memory.saw(reply.position)
             request = self._in_flight.pop(reply.number, None)
             if request is None:
                 continue
@@ -367,6 +389,9 @@ class Caller:
         elif isinstance(reply, Overloaded):
             lane.overloaded(operation)
             self._is_served = True
+        elif operation is self._question:  # it needs no leader, so it shows no progress
+            lane.remove_in_flight(operation)
+            self._question_answered(reply)
         else:
             lane.answered(operation, now)
             self._is_served = True
@@ -437,8 +462,9 @@ class Caller:
             call = operation.call
             if isinstance(call, Ask):
                 return self._stale_queries if call.stale else self._queries
-            if isinstance(call, (AskForMembers, AskToActivate, AskToAcknowledge)):
-                return self._admin_changes
+            is_change = isinstance(call, (AskForMembers, AskToActivate, AskToAcknowledge))
+            if is_change or isinstance(call, Inquiry) or operation is self._question:
+                return self._control
             return self._queries if isinstance(call, AskAppliedBelow) else self._others
         if operation.priority is _NORMAL:
             return self._commands
@@ -518,7 +544,7 @@ class Caller:
             or self._slow_commands.in_flight
             or self._renewals.in_flight
             or self._releases.in_flight
-            or self._admin_changes.in_flight
+            or self._control.in_flight
         ):
             return min(self._refresh_members_at, self._liveness.probe_at)
         return self._refresh_members_at
@@ -533,13 +559,13 @@ class Caller:
             return calls
         if self._main.session is None or self._slow.session is None or self._slow.given_up_below:
             self._update_sessions(now)
-        for lane in self._lanes:
+        for lane in self._open_lanes:
             if lane.retries and not self._send_retries(lane, calls, now):
                 continue
             if lane.unsent:
                 self._send_unsent(lane, calls, now)
         # Releases wait for earlier commands, one of which may have just expired in the loop above.
-        if self._ended and self._releases.unsent:
+        if self._ended and self._releases.unsent and self._open_lanes is self._lanes:
             self._send_unsent(self._releases, calls, now)
         if calls:
             self._liveness.sent(self._reply_owed_from(now))
@@ -644,6 +670,8 @@ class Caller:
             self.turned_away(f"{self.target} does not know its cluster ID yet", now)
         else:
             self._dialer.addresses.reached_own_cluster()
+            if node.level >= LEVEL_2 and self._question is None and not self._gets_positions:
+                self._ask(Recall(0, 0), holds_calls=False)
 
     def _met_other_cluster(self, mismatch: str, now: float) -> None:
         """Try another node, unless the client's cluster has been replaced."""
@@ -780,6 +808,41 @@ class Caller:
             operation.refused(TOO_BUSY, Problem.OVERLOADED)
         elif not operation.reason:
             operation.refused(self._last_failure)
+
+    # The questions of `_memory`.
+
+    def _ask(self, question: LogCall | None, *, holds_calls: bool = True) -> None:
+        """Ask the node a question, or else let the calls go that have waited for its answers."""
+        self._drop_question()
+        if question is None:
+            return
+        self._gets_positions |= isinstance(question, Recall)
+        self._question = PendingOperation(question, changes=False)
+        self.begin(self._question)
+        if holds_calls:
+            self._open_lanes = self._control, self._stale_queries
+            if isinstance(question, Inquiry):  # a full node dismisses a client with only a status
+                self._refresh_members_at = NEVER
+
+    def _drop_question(self) -> None:
+        if self._question is not None:
+            self._forget(self._question)
+        self._question = None
+        self._open_lanes = self._lanes
+
+    def _question_answered(self, reply: LogReply) -> None:
+        if self._open_lanes is self._lanes:  # it has only asked for the node's positions
+            self._drop_question()
+            if isinstance(reply, Recalled):
+                self._memory.saw(reply.position)
+            return
+        if self._refresh_members_at == NEVER and not self._pinned:
+            self._refresh_members_at = -NEVER
+        try:
+            self._ask(self._memory.next_question(reply))
+        except RollbackError as error:
+            self._drop_question()
+            self.abandon(str(error))
 
     # The sessions.
 

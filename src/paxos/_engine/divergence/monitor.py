@@ -11,6 +11,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from paxos._engine.divergence.comparison import (
+    DigestHistory,
     DigestReport,
     decode_report,
     encode_report,
@@ -106,6 +107,11 @@ class Monitor:
                     f"stop calling it, and back up each member. See {MANUAL}#resolve-a-difference"
                 )
         return ""
+
+    @property
+    def history(self) -> DigestHistory:
+        """The most recent digests of this node's replica."""
+        return self._comparison.history
 
     @property
     def has_findings(self) -> bool:

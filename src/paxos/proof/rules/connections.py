@@ -9,12 +9,13 @@ from collections.abc import Iterable
 from paxos._engine.access.authentication import Authenticator
 from paxos._engine.access.client_gate import ClientGate
 from paxos._engine.access.connection_limit import ConnectedClient, ConnectionLimit, Need
+from paxos._engine.client.memory import Memory
 from paxos._engine.cluster.identity import ClusterPin
 from paxos._engine.events import ServiceInput
 from paxos._engine.peers.gate import PeerGate, PeerMessage
 from paxos._engine.peers.rules import OTHER_DIRECTORY, PEER_RULES, PeerRule
 from paxos._wire.handshakes import AnyHandshake, LogPeerHandshake
-from paxos._wire.rpc import LogCall
+from paxos._wire.rpc import AppliedBelow, LogCall, LogReply, Position, Recalled
 from paxos.messages import Envelope
 
 
@@ -102,6 +103,22 @@ class KeepsTrying(ClusterPin):
 
     def mismatch(self, address: str) -> str:
         return ""
+
+
+class ForgetsWhatItSaw(Memory):
+    """Remembers no position."""
+
+    def saw(self, position: Position) -> None:
+        pass
+
+
+class TakesLagForLoss(Memory):
+    """Takes a node's own position for that of the cluster."""
+
+    def next_question(self, reply: LogReply) -> LogCall | None:
+        if isinstance(reply, Recalled) and reply.position < self.position:
+            reply = AppliedBelow(reply.number, reply.position.applied_below)
+        return super().next_question(reply)
 
 
 class ReservesNothing(ConnectionLimit):

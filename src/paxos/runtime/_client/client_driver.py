@@ -19,6 +19,7 @@ from weakref import WeakValueDictionary
 
 from paxos._engine.client.answer_times import AnswerTimes
 from paxos._engine.client.caller import Caller
+from paxos._engine.client.memory import Memory
 from paxos._engine.client.operations import PendingOperation, Priority, Problem
 from paxos._engine.cluster.identity import ClusterPin
 from paxos._engine.pacing import defaults
@@ -69,7 +70,7 @@ from paxos.state_machine._calls.sessions import Verdict
 
 STUCK_DELAY = 1.0
 STUCK_ROUND_TRIPS = 4
-"""The time after which an unanswered renewal may be stuck behind a command."""
+"""The time after which an unanswered renewal may be stuck."""
 
 NO_REASON = "the node gave no reason, so check its log"
 
@@ -154,7 +155,7 @@ class NodeConnection(asyncio.Protocol):
         results: list[rpc.Answered] = []
         try:
             for reply in replies:
-                if type(reply) is rpc.Answered and reply.outcome.verdict is _ANSWERED:
+                if isinstance(reply, rpc.Answered) and reply.outcome.verdict is _ANSWERED:
                     results.append(reply)
                 elif isinstance(reply, Refused):
                     raise RefusalError(reply.reason, reply.kind)
@@ -183,6 +184,9 @@ class ClientDriver:
     _is_probe = False
     """Whether the client's owner checks which cluster has answered."""
 
+    _needs_small_packets = False
+    """Whether it bypasses a stuck connection, whose path may drop large packets."""
+
     def __init__(
         self,
         cluster: Cluster,
@@ -202,6 +206,7 @@ class ClientDriver:
         """The client's source of randomness."""
 
         self._pin = ClusterPin(cluster.name)
+        self._memory = Memory()
 
         self._caller: Caller | None = None
         """The logic of retries and sessions, which does no I/O. None unless the client is open."""
@@ -260,6 +265,7 @@ class ClientDriver:
         self._caller = Caller(
             targets, first, pinned=self._pinned, silence=silence, rng=self.rng, cluster=self._pin
         )
+        self._caller._memory = self._memory
         self._perform()
         return self
 
@@ -438,14 +444,18 @@ class ClientDriver:
             self._start_bypass(caller, renewal)
 
     async def _renew(self, renewal: PendingOperation, timeout: float) -> rpc.LogReply:
-        """Execute a renewal. If it is late, and may be behind a command, send a copy as well."""
+        """Execute a renewal. If it is late, and may be stuck, send a copy as well."""
+        loop = asyncio.get_running_loop()
+        delay = max(STUCK_DELAY, STUCK_ROUND_TRIPS * self._round_trip())
 
         def check() -> None:
+            nonlocal timer
             if self._caller is not None and self._caller.claim_copy(renewal):
                 self._start_bypass(self._caller, renewal)
+            else:
+                timer = loop.call_later(delay, check)
 
-        delay = max(STUCK_DELAY, STUCK_ROUND_TRIPS * self._round_trip())
-        timer = asyncio.get_running_loop().call_later(delay, check)
+        timer = loop.call_later(delay, check)
         try:
             return await self._execute(renewal, timeout)
         finally:
@@ -462,10 +472,13 @@ class ClientDriver:
         target = caller.target
         other = ClientDriver(self._cluster, pinned=self._pinned, tls=self._tls, rng=self.rng)
         other.cluster_id = self.cluster_id
+        other._pin.node = self._pin.node
+        other._memory.saw(self._memory.position)
         fallbacks = {node: address for node, address in self._targets.items() if address != target}
         other._targets = {target: target, **fallbacks}
         other._first_node = target
         other._needs_relay = True  # in case that node is not the leader
+        other._needs_small_packets = True
         call = rpc.Submit(UNNUMBERED, b"")
         copy = PendingOperation(call, renewal.command, priority=Priority.URGENT)
         with suppress(FaultError, RefusedError):  # the original may still succeed
@@ -542,6 +555,7 @@ class ClientDriver:
             network,
             self._cluster.timing,
             answers_since=None if recognizes_its_cluster else self._opened_at,
+            small_packets=self._needs_small_packets,
         )
         return connection
 

@@ -438,7 +438,7 @@ def _check_call(kind: str, call: object) -> None:
 
 def _result(reply: rpc.LogReply) -> bytes:
     """Return the result of a command or query, or raise its error."""
-    if type(reply) is rpc.Answered and reply.outcome.verdict is _ANSWERED:  # the common case
+    if isinstance(reply, rpc.Answered) and reply.outcome.verdict is _ANSWERED:  # the common case
         return reply.outcome.answer
     return protocol.expected(rpc.Answered, reply).outcome.value()
 

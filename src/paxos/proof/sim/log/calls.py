@@ -20,11 +20,24 @@ from paxos import __version__
 from paxos._engine.access.authentication import Credentials
 from paxos._engine.access.connection_limit import TOO_MANY, ConnectedClient
 from paxos._engine.client.caller import Caller
+from paxos._engine.client.memory import Memory
 from paxos._engine.client.operations import PendingOperation
 from paxos._engine.cluster.identity import ClusterPin, is_identify
+from paxos._engine.divergence.recall import position_of
 from paxos._wire.handshakes import LogClientHandshake, LogGuestHandshake, LogHandshake
 from paxos._wire.reports import NodeInfo
-from paxos._wire.rpc import Answered, Identified, LogCall, LogReply, LogStatus, NotLeader, Unclear
+from paxos._wire.rpc import (
+    Answered,
+    Identified,
+    LogCall,
+    LogReply,
+    LogStatus,
+    NotLeader,
+    Position,
+    Recall,
+    Recalled,
+    Unclear,
+)
 from paxos.codec._decision import MalformedError
 from paxos.errors import FaultError
 from paxos.proof.scenario.trace import Crashed, Ended, Heard, Question, Replied
@@ -38,6 +51,7 @@ from paxos.proof.sim.log.plan import ClientProfile, LogPlan
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.server import Server
 from paxos.proof.sim.timeline import Action
+from paxos.state_machine._calls.levels import LEVEL_2
 
 LATENCY = 0.002
 """The maximum one-way latency between a client and a node, in seconds."""
@@ -212,7 +226,10 @@ class NodeEnd(ConnectedClient):
             self.refuse(str(error))
             return
         self._gates.limit.update(self)
-        if is_admitted:
+        if is_admitted and isinstance(call, Recall):
+            position = position_of(self._gates.service.replica)
+            self._answer(call, Recalled(call.number, position, digest=b""))
+        elif is_admitted:
             self._checker.served(self._record, call, self._calls.nodes.max_clients)
             self._calls.ask(self._server.node_id, call, partial(self._answer, call), self._number)
         if is_last and self.is_turned_away:
@@ -222,6 +239,8 @@ class NodeEnd(ConnectedClient):
         """Send a gate's reply to the call that has just arrived."""
         call = self._record.unanswered[-1]
         self._checker.answered_at_gate(self._record, call, reply)
+        if isinstance(reply, Identified) and self._record.traits.seen_below:
+            reply = replace(reply, node=replace(reply.node, level=LEVEL_2))
         self._answer(call, reply)
 
     def _answer(self, call: LogCall, reply: LogReply) -> None:
@@ -301,6 +320,9 @@ class ClientTransport:
             rng=rng,
             cluster=self.pin,
         )
+        memory = calls.plan.cluster.breakage.part(Memory)()
+        memory.saw(Position(traits.seen_below, b""))
+        self._caller._memory = memory  # pyright: ignore[reportPrivateUsage] - hidden only from users
         self._checker = ClientChecker(calls.verdicts)
         self._callbacks: dict[PendingOperation, Action | None] = {}
         self._connection: ClientConnection | None = None

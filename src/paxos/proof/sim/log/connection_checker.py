@@ -16,8 +16,8 @@ from paxos.proof.sim.log.gates import REVOKED_TOKEN, enforces_roles
 from paxos.proof.sim.process import SimulatedProcess
 
 ALLOWED: dict[Role, tuple[type, ...]] = {
-    Role.READER: (rpc.Ask, rpc.Poll, rpc.AskLogStatus),
-    Role.WRITER: (rpc.Ask, rpc.Poll, rpc.AskLogStatus, rpc.Submit),
+    Role.READER: (rpc.Ask, rpc.Poll, rpc.AskAppliedBelow, rpc.AskLogStatus),
+    Role.WRITER: (rpc.Ask, rpc.Poll, rpc.AskAppliedBelow, rpc.AskLogStatus, rpc.Submit),
     Role.ADMIN: (object,),
 }
 
@@ -29,6 +29,12 @@ class ClientTraits(NamedTuple):
     needs_relay: bool = False
     former_cluster_id: str = ""
     """The ID of an earlier cluster with the same name, if the client has used one."""
+
+    seen_below: int = 0
+    """How many slots the client has seen chosen. Only such a client is offered `Recall`."""
+
+    is_after_rollback: bool = False
+    """Whether it saw those slots in a log that the nodes have lost."""
 
 
 @dataclass(eq=False)
@@ -89,6 +95,9 @@ class ConnectionChecker:
                 self._verdicts.report("access-is-enforced", f"{serves} for {grant.token_id}")
         if record.traits.former_cluster_id:
             self._verdicts.report("clusters-stay-apart", f"{serves} for another cluster's client")
+        if record.traits.is_after_rollback and isinstance(call, rpc.Submit | rpc.Poll):
+            sentence = f"{serves} for a client that has seen a longer log"
+            self._verdicts.report("clusters-stay-apart", sentence)
         served = self._served[record.process]
         if call.number:
             served.add(record)

@@ -1,8 +1,9 @@
 """The connections that a node must refuse or limit, during the faults of some runs.
 
 Misconfigured peers present a running node's handshake with one mistake. Short-lived clients come
-with tokens, through relays, or from an earlier cluster. In half of these runs, the nodes also have
-too little room for them. `ConnectionChecker` checks what the clients get.
+with tokens, through relays, from an earlier cluster, or with a memory of the log, which may be of a
+longer one. In half of these runs, the nodes also have too little room for them. `ConnectionChecker`
+checks what the clients get.
 """
 
 from collections.abc import Iterator
@@ -11,7 +12,7 @@ from msgspec.structs import replace
 
 from paxos._engine.access.authentication import Credentials
 from paxos._engine.calls.long_poll import when_changed
-from paxos._engine.client.operations import PendingOperation, Priority
+from paxos._engine.client.operations import PendingOperation, Priority, Problem
 from paxos._wire import rpc
 from paxos._wire.grants import Grant, Role
 from paxos._wire.handshakes import LogHandshake, LogPeerHandshake, LogRelayHandshake
@@ -40,6 +41,9 @@ MAX_STAY = 0.4
 """The seconds after which a client leaves, whether or not it was served."""
 
 FORMER_CLUSTER_ID = "former"
+
+LOST_SLOTS = 1 << 30
+"""How far a rollback has gone back: more than any run can make up."""
 
 READER = Grant("reader-00000000", Role.READER)
 WRITER = Grant("writer-00000000", Role.WRITER)
@@ -140,10 +144,20 @@ class Visitors:
             needs_relay=rng.random() < 0.4,
             former_cluster_id=FORMER_CLUSTER_ID if rng.random() < 0.2 else "",
         )
+        if number % 2 and not traits.former_cluster_id:
+            traits = self._with_memory(traits, is_after_rollback=number % 3 == 0)
         line = ClientTransport(self._calls, rng, traits=traits)
         operation = self._draw_operation(number)
         line.begin(operation)
-        self._run.time.put_in(rng.uniform(0.0, MAX_STAY), self._leave, line, operation)
+        self._run.time.put_in(rng.uniform(0.0, MAX_STAY), self._leave, line, operation, traits)
+
+    def _with_memory(self, traits: ClientTraits, *, is_after_rollback: bool) -> ClientTraits:
+        """Let a client have seen all that any running node has applied."""
+        replicas = (self._calls.nodes.gates_of(it).service.replica for it in self._running())
+        seen_below = max((replica.applied_below for replica in replicas), default=0)
+        if is_after_rollback:
+            seen_below += LOST_SLOTS
+        return traits._replace(seen_below=seen_below, is_after_rollback=is_after_rollback)
 
     def _draw_operation(self, number: int) -> PendingOperation:
         """Return a long poll, a write or an admin's request. None affects the other clients."""
@@ -158,8 +172,14 @@ class Visitors:
         priority = self._rng.choice((Priority.NORMAL, Priority.URGENT))
         return PendingOperation(rpc.Submit(0, request), priority=priority)
 
-    def _leave(self, line: ClientTransport, operation: PendingOperation) -> None:
+    def _leave(
+        self, line: ClientTransport, operation: PendingOperation, traits: ClientTraits
+    ) -> None:
         line.close()
+        has_right_cluster = not (traits.former_cluster_id or traits.is_after_rollback)
+        if has_right_cluster and operation.problem is Problem.OTHER_CLUSTER:
+            sentence = f"a client leaves its own cluster: {operation.reason}"
+            self._run.verdicts.report("clusters-stay-apart", sentence)
         if line.pin.node.cluster_id in ("", line.pin.cluster_id):
             return
         self._run.verdicts.reach("clusters-stay-apart")
