@@ -295,7 +295,10 @@ _OF_CONNECTIONS = (
     ),
     Invariant(
         "clusters-stay-apart",
-        always="A client of an earlier cluster is never served, and fails once it finds out.",
+        always=(
+            "A client of an earlier cluster, or of a longer log, is never served, and fails once "
+            "it finds out. No other client fails in that way."
+        ),
         source="paxos._engine.cluster.identity",
         sometimes="A client finds another cluster ID.",
     ),

@@ -31,6 +31,7 @@ from paxos._engine.capacity.quota import quota_for
 from paxos._engine.cluster.identity import cluster_id_of, new_origin
 from paxos._engine.cluster.rollback_detection import PeerDisks
 from paxos._engine.divergence.findings import Findings
+from paxos._engine.divergence.recall import position_of, recall
 from paxos._engine.events import Called, HostFailed, LinkEvent, StepDown
 from paxos._engine.leadership.wall_clocks import MAX_SKEW, MajorityClock, WallClocks
 from paxos._engine.log_service import LogService, controls_of
@@ -636,6 +637,9 @@ class LogServer(Embedding[M_co]):
         if isinstance(call, rpc.AskForMetrics):
             metrics = metrics_of(self, self._monitors, self._class_monitor.report(), self._ids)
             client.reply(rpc.MetricsReport(call.number, metrics))
+        elif isinstance(call, rpc.Recall):
+            client.position = partial(position_of, self.replica)
+            client.reply(recall(call, self.replica, self._monitor))
         elif isinstance(call, rpc.Echo):
             client.reply(rpc.Echoed(call.number, call.padding))
         elif isinstance(call, rpc.AskForFindings):

@@ -257,7 +257,8 @@ def words_of_call(call: LogCall) -> list[str]:
         case calls.AskToActivate(_, version):
             return ["activate", str(version)]
         case _:
-            return ["status"]
+            is_read = isinstance(call, calls.AskAppliedBelow)
+            return ["status", "linearizable"] if is_read else ["status"]
 
 
 def _name(member: tuple[str, str, str]) -> str:
@@ -308,8 +309,9 @@ def _parse_call(words: Sequence[str]) -> LogCall:
             return calls.AskForTransfer(number=0, node_id=parse_node_id(node_id))
         case ["activate", version, *_]:
             return calls.AskToActivate(number=0, version=int(version))
-        case ["status", *_]:
-            return calls.AskLogStatus(number=0)
+        case ["status", *rest]:
+            kind = calls.AskAppliedBelow if rest == ["linearizable"] else calls.AskLogStatus
+            return kind(number=0)
         case ["look", "when-changed", query, known, timeout]:
             digest = b"" if known == NONE else bytes.fromhex(known)
             return calls.Poll(0, bytes.fromhex(query), digest, float(timeout))
