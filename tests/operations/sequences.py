@@ -86,6 +86,7 @@ from paxos.runtime._errors import ClusterFullError
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.testing._virtual_network import on
+from support.early_start import starting_with_a_quorum
 
 ACTIONS_PER_SEQUENCE = 16
 NAMES = "ABCDEF"
@@ -169,7 +170,7 @@ class Operator:
         if self.rng.random() < SHARE_WITH_OBJECTS:
             self.site.make = with_objects(self._own_class)
         self.members = self._new_members()
-        if self.rng.random() < 0.3:  # as with `paxos init`, where no incarnations are agreed
+        if self.rng.random() < 0.3:  # as in earlier releases, where no incarnations are agreed
             for node in self.members:
                 create_store(self.settings(), node.name, node.path)
                 self.site.cut_power(node)
@@ -177,7 +178,8 @@ class Operator:
         else:
             for node in self.members:
                 self.start(node, self.settings())
-        await self._start_load()
+        with starting_with_a_quorum():
+            await self._start_load()
         while self.performed.total() < ACTIONS_PER_SEQUENCE:
             (action,) = self.rng.choices(list(WEIGHTS), list(WEIGHTS.values()))
             self.note(action)

@@ -15,6 +15,7 @@ from paxos.runtime import LogClient, RefusedError, create_store, read_membership
 from paxos.runtime._bootstrap import first_start
 from paxos.runtime._client.discovery import cluster_expecting
 from paxos.state_machine._classes.key_values import KeyValues
+from support.early_start import starting_with_a_quorum
 
 
 async def found(operator, names):
@@ -68,6 +69,7 @@ def test_all_non_members_that_run_under_one_id_hear_from_the_cluster(order):
 
 
 @pytest.mark.long
+@starting_with_a_quorum()
 def test_a_link_to_an_old_directory_moves_to_the_member_when_that_connects():
     async def procedure(operator):
         site = operator.site
@@ -137,6 +139,7 @@ def test_a_member_that_missed_a_rebuild_catches_up_from_the_rebuilt_node_alone()
 
 @pytest.mark.long
 @pytest.mark.parametrize("has_caught_up", [False, True])
+@starting_with_a_quorum()
 def test_a_member_that_never_met_a_node_does_not_count_its_successor_for_it(has_caught_up):
     async def procedure(operator):
         site = operator.site

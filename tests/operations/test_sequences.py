@@ -13,6 +13,7 @@ from operations.sequences import (
 )
 from paxos.proof.rules.mutants import LOG_MUTANTS
 from paxos.runtime import create_store
+from support.early_start import starting_with_a_quorum
 
 pytestmark = pytest.mark.long
 
@@ -30,6 +31,7 @@ def test_sequences_on_a_faulty_message_network_violate_nothing(seed):
     assert run_on_message_network(seed)
 
 
+@starting_with_a_quorum()
 def test_an_initial_member_that_never_ran_is_told_how_to_rejoin_other_members():
     async def procedure(operator):
         a, b, late, d = map(operator.site.new_node, "ABCD", range(1, 5))
@@ -50,6 +52,7 @@ def test_an_initial_member_that_never_ran_is_told_how_to_rejoin_other_members():
 
 
 @pytest.mark.parametrize("seed", range(6))
+@starting_with_a_quorum()
 def test_the_operator_sets_a_reinitialized_member_to_join_if_a_removed_node_never_met_it(seed):
     async def procedure(operator):
         a, lost, removed = map(operator.site.new_node, "ABC", range(1, 4))

@@ -23,6 +23,7 @@ from paxos.store._log_store import LogStore
 from runtime.event_loop import until
 from runtime.loopback import free_addresses
 from runtime.virtual_disk import WouldHangError
+from support.early_start import starting_with_a_quorum
 from support.ledger import Ledger
 
 
@@ -136,7 +137,7 @@ async def change_members(client: LogClient, members: Iterable[Member], **options
 def log_loopback(root: Path, node_ids: str, joining: str = "") -> Generator[LogLoopback]:
     """A log whose first members are those that do not join later; all but those have memories."""
     everybody = sorted(node_ids + joining)
-    with free_addresses(len(everybody)) as addresses:
+    with free_addresses(len(everybody)) as addresses, starting_with_a_quorum("of "):
         made = LogLoopback(
             Cluster(
                 "shop",

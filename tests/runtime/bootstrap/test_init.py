@@ -119,31 +119,31 @@ async def add(cluster, timeout=60):
         return await client.call(Ledger.add.call("tea"), timeout=timeout)
 
 
-@pytest.mark.long
-@on_real_sockets
-async def test_nodes_from_create_store_serve_once_all_have_started(exposed, tmp_path, caplog):
-    async with with_stores(exposed, tmp_path, "AB") as first:
+@in_event_loop
+async def test_nodes_from_create_store_serve_once_all_have_started(log_of_three, tmp_path, caplog):
+    cluster = log_of_three.cluster
+    async with with_stores(cluster, tmp_path, "AB") as first:
         with pytest.raises(UnreachableError):
-            await add(exposed, timeout=2 * standing.WARN_AFTER)
+            await add(cluster, timeout=2 * standing.WARN_AFTER)
         assert "A is waiting for C" in first.not_ready_reason()
         assert "is waiting for C" in caplog.text
-        async with with_stores(exposed, tmp_path, "C"):
-            assert await add(exposed) == 1
-        assert await add(exposed) == 2
-    async with with_stores(exposed, tmp_path, "AB"):
-        assert await add(exposed) == 3
+        async with with_stores(cluster, tmp_path, "C"):
+            assert await add(cluster) == 1
+        assert await add(cluster) == 2
+    async with with_stores(cluster, tmp_path, "AB"):
+        assert await add(cluster) == 3
 
 
-@pytest.mark.long
-@on_real_sockets
-async def test_create_store_for_two_lost_members_serves_no_second_cluster(exposed, tmp_path):
-    async with with_stores(exposed, tmp_path, "ABC"):
-        await add(exposed)
+@in_event_loop
+async def test_create_store_for_two_lost_members_serves_no_second_cluster(log_of_three, tmp_path):
+    cluster = log_of_three.cluster
+    async with with_stores(cluster, tmp_path, "ABC"):
+        await add(cluster)
     for node in "AB":
         shutil.rmtree(tmp_path / f"new-{node}")
-    async with with_stores(exposed, tmp_path, "AB"):
+    async with with_stores(cluster, tmp_path, "AB"):
         with pytest.raises(UnreachableError):
-            await add(exposed, timeout=3)
+            await add(cluster, timeout=3)
 
 
 def test_a_joining_node_cannot_start_a_cluster(log_with_d, tmp_path):

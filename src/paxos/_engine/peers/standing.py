@@ -159,13 +159,8 @@ class Standing:
         addresses: Mapping[str, str],
         joining: Collection[str],
         now: float,
-        *,
-        needs_all_members: bool,
     ) -> None:
-        """`addresses` has the nodes in the cluster file, and `joining` those with `joins`.
-
-        With `needs_all_members`, a new cluster serves nobody before it has met all initial members.
-        """
+        """`addresses` has the nodes in the cluster file, and `joining` those with `joins`."""
         self._world = world
         self._service = service
         self._doubts = controls_of(service).requests.trust.doubts
@@ -185,7 +180,8 @@ class Standing:
         self._reasons: dict[Condition, str] = {}
         """The current conditions, except for those that `conditions` derives."""
 
-        self._needs_all_members = needs_all_members
+        self._may_be_new = True
+        """Whether the replica was blank at the last check."""
 
     def start(self) -> None:
         """Act on what the data directory and the cluster file say."""
@@ -199,7 +195,8 @@ class Standing:
         """Whether `refusal` is worth calling. This spares a healthy node a clock read per call."""
         if self._reasons or self._doubts:
             return True
-        if self._needs_all_members and self._service.replica.is_blank:
+        if self._may_be_new:
+            self._may_be_new = self._service.replica.is_blank
             return True
         return self._disputes.has_recorded
 
@@ -241,7 +238,7 @@ class Standing:
     def _missing_members(self) -> list[str]:
         """Return the initial members for which the first command of the cluster must wait."""
         is_new = self._service.replica.is_blank and self._guard.is_initial_member
-        if not (self._needs_all_members and is_new):
+        if not is_new:
             return []
         members = self._service.node.log.configurations.newest.members
         unrecorded = [member.node_id for member in members if not member.incarnation]

@@ -38,8 +38,8 @@ def create_store(
     Call this once per node. A node that has lost its data directory has forgotten its promises, and
     must be removed from the members before it rejoins under its old ID.
 
-    A log does not need this: pass `node_id` to `serve_log`, which is safer. Beyond loopback, a new
-    log serves no clients until all its initial members have started.
+    A log does not need this: pass `node_id` to `serve_log`, which is safer. A new log serves no
+    clients until all its initial members have started.
 
     Args:
         cluster: The cluster that the node belongs to.

@@ -56,7 +56,7 @@ from paxos.messages import Identity
 from paxos.runtime._capacity.memory_monitor import MemoryMonitor
 from paxos.runtime._client.inquiries import ask_applied_below
 from paxos.runtime._client.log_client import LogClient
-from paxos.runtime._config.cluster_file import Cluster, is_exposed, require_credentials
+from paxos.runtime._config.cluster_file import Cluster, require_credentials
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.links import without_links
 from paxos.runtime._data_dir.revocations import Revocations
@@ -344,7 +344,6 @@ class LogServer(Embedding[M_co]):
             addresses,
             self.cluster.joining,
             self.world.now(),
-            needs_all_members=is_exposed(self.cluster),
         )
 
     def _new_log_peers(self, disks: PeerDisks, policy: AccessPolicy | None) -> LogPeers:
