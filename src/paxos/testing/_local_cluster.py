@@ -30,7 +30,7 @@ from paxos.blocking._task_block import TaskBlock
 from paxos.durable import Owner
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER, Timing
-from paxos.log.entries import Configurations
+from paxos.log.entries import Configuration, Configurations, Member
 from paxos.objects import ObjectCluster, connect
 from paxos.objects._client.cluster import running_node
 from paxos.objects._client.contexts import block
@@ -185,10 +185,15 @@ class AsyncLocalCluster(ObjectCluster):
         settings = self._own_settings
         size_factor = 1 + 2 * settings.value_bytes // SEGMENT_BYTES  # room for two values
         self._disks[node] = SimulatedDisk()
+        # As after a bootstrap, it knows all disks. So a test can crash a node before any write.
+        members = tuple(
+            Member(name, f"disk of {name}", str(settings.addresses[name])) for name in self.nodes
+        )
+        initial = Configuration(members, settings.quorums.phase1, settings.quorums.phase2)
         create_log_store(
             f"/{node}",
             Owner("local", node, f"disk of {node}"),
-            Configurations.fixed(settings.initial_configuration),
+            Configurations.fixed(initial),
             window=settings.log_limits.window,
             secret=self._rng(node).randbytes(16),
             segment_bytes=size_factor * SEGMENT_BYTES,
