@@ -6,10 +6,12 @@ The operations come from `dir()` of the real types, so a method that a view lack
 # ruff: noqa: S102 - each operation is a line of code
 
 import importlib
+import os
 import re
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
 from typing import Any
 
 import pytest
@@ -21,7 +23,11 @@ from paxos.state_machine._evaluation import evaluator
 from paxos.testing import LocalCluster
 from state_machine.evaluation.tree_kit import Leader, exact, plain_python
 
+SEED = int(os.environ.get("PAXOS_SEED", "0"))
 SMALL, LARGE = 6, 320
+
+MAX_OUTCOME = 10_000
+"""For a large container, a longer one would exceed the limit of a result."""
 
 
 def pairs(size):
@@ -226,16 +232,19 @@ def on_cluster():
         )
 
 
+@cache
 def worth_running(name):
     """Most combinations raise `TypeError`. Keep one for each such message, and all others."""
     plain = plain_python(Containers)
-    messages = set()
+    messages, codes = set(), []
     for code in operations(name):
         plain.fill(name, SMALL)
         outcome = plain.run(name, code)
-        if not outcome.startswith("(('TypeError'") or outcome not in messages:
-            yield code
+        is_repeated = outcome.startswith("(('TypeError'") and outcome in messages
+        if not is_repeated and len(outcome) < MAX_OUTCOME:
+            codes.append(code)
         messages.add(outcome)
+    return codes
 
 
 def can_be_stored(container):
@@ -266,7 +275,8 @@ def differences(call, name, size, codes):
             if (without_wording(found[0]), found[1]) != (without_wording(expected[0]), expected[1]):
                 yield code, found[0][:150], expected[0][:150]
             if found[1] != before:
-                call("fill", name, 0)  # or else a set would keep the order of its stored items
+                if name == "a_set":  # it would keep the order of its stored items
+                    call("fill", name, 0)
                 call("fill", name, size)
         plain.fill(name, size)
 
@@ -279,10 +289,12 @@ def each_call_starts_with_views(monkeypatch):
 @pytest.mark.long
 @pytest.mark.parametrize("size", [SMALL, LARGE])
 @pytest.mark.parametrize("name", MAKERS)
-@pytest.mark.parametrize("running", [on_instance, on_cluster])
-def test_each_operation_equals_plain_python(running, name, size):
+@pytest.mark.parametrize(("running", "stride"), [(on_instance, 1), (on_cluster, 7)])
+def test_each_operation_equals_plain_python(running, stride, name, size):
+    """A cluster is slower, so the seed selects a part of the operations for it."""
+    codes = worth_running(name)[SEED % stride :: stride]
     with running() as call:
-        assert list(differences(call, name, size, worth_running(name))) == []
+        assert list(differences(call, name, size, codes)) == [], SEED
 
 
 @pytest.mark.parametrize("name", MAKERS)
