@@ -23,7 +23,7 @@ class KeyIndexes:
 
     def find(self, branch: _Branch, position: Hashable, key: object) -> bytes | None:
         """Return the encoding that this key has in a branch. It may have been deleted since."""
-        indexed, index = self._indexes.pop(position, (None, {}))
+        indexed, index = self._indexes.pop(position, None) or (None, dict[Any, bytes]())
         if len(index) > 2 * len(branch):  # most of its keys are gone
             indexed, index = None, {}
         if indexed is branch:

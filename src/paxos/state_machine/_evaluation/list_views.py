@@ -3,7 +3,7 @@
 from _thread import RLock
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Iterable, Iterator, MutableSequence
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import accumulate, chain, islice
@@ -30,7 +30,6 @@ MAX_PIECES: Final = 2048
 """After more scattered insertions and deletions in one call, the whole list is decoded."""
 
 
-@MutableSequence.register
 class SequenceView(BaseView):
     """A table of pieces. Those that are stored keep their order.
 

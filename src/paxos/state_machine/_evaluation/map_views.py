@@ -2,15 +2,7 @@
 
 from _thread import RLock
 from collections import Counter, OrderedDict, defaultdict
-from collections.abc import (
-    ItemsView,
-    Iterable,
-    Iterator,
-    KeysView,
-    MutableMapping,
-    MutableSet,
-    ValuesView,
-)
+from collections.abc import Iterable, Iterator, MutableMapping
 from enum import Enum, auto
 from functools import partial
 from itertools import chain, dropwhile, filterfalse, islice, takewhile, tee
@@ -183,13 +175,13 @@ class MapView(BaseView):
         if not self._added:
             return stored
         added = self._added
-        order = reversed if backward else iter
+        order = added.__reversed__ if backward else added.__iter__
 
         def comes_first(data: bytes) -> bool:
             return added[data] != backward
 
-        before = takewhile(comes_first, order(added))
-        return chain(before, stored, dropwhile(comes_first, order(added)))
+        before = takewhile(comes_first, order())
+        return chain(before, stored, dropwhile(comes_first, order()))
 
     def _scan(self, wanted: _Wanted, *, backward: bool = False) -> Iterator[Any]:
         self._read_all()
@@ -306,12 +298,11 @@ class MapView(BaseView):
             writer.reorder(dict.fromkeys(first, NIL) | stored, path)
 
 
-@MutableMapping.register
 class DictView(MapView, kind=dict):
     __slots__ = ()
 
     __setitem__ = MapView._put  # it saves a call
-    update = MutableMapping.update  # it stores each item before it asks for the next
+    update = vars(MutableMapping)["update"]  # it stores each item before it asks for the next
     fromkeys = on_a_copy("fromkeys")
 
     def __getitem__(self, key: Any, /) -> Any:
@@ -420,7 +411,6 @@ class _Part(Operand):
         return list(self)
 
 
-@KeysView.register
 class DictViewKeys(_Part, SetOperand, kind=type({0: 0}.keys())):
     __slots__ = ()
     __hash__ = None  # type: ignore[assignment]  # as in the real one
@@ -440,7 +430,6 @@ class DictViewKeys(_Part, SetOperand, kind=type({0: 0}.keys())):
         return super()._real() if self._view._kind is OrderedDict else self.copy()
 
 
-@ValuesView.register
 class DictViewValues(_Part, kind=type({0: 0}.values())):
     __slots__ = ()
     __eq__ = object.__eq__
@@ -450,7 +439,6 @@ class DictViewValues(_Part, kind=type({0: 0}.values())):
     _WANTED = _Wanted.VALUES
 
 
-@ItemsView.register
 class DictViewItems(_Part, SetOperand, kind=type({0: 0}.items())):
     __slots__ = ()
     __hash__ = None  # type: ignore[assignment]  # as in the real one
@@ -459,7 +447,7 @@ class DictViewItems(_Part, SetOperand, kind=type({0: 0}.items())):
 
     def __contains__(self, item: Any, /) -> bool:
         match item:
-            case tuple((key, value)) if key in self._view:
+            case (key, value) if issubclass(item.__class__, tuple) and key in self._view:
                 found = self._view[key]
                 return found is value or bool(found == value)
             case _:
@@ -526,7 +514,6 @@ class CounterView(DictView, kind=Counter):
         return 0
 
 
-@MutableSet.register
 class SetView(MapView, SetOperand, kind=set):
     __slots__ = ()
 

@@ -2,22 +2,31 @@
 
 import dis
 import operator
+from collections import abc
 from collections.abc import Callable, Iterable
 from sys import _getframe  # pyright: ignore[reportPrivateUsage] - Python documents it
 from typing import Any, Final
 
 from paxos.state_machine._evaluation.shapes import View
+from paxos.state_machine._typed.contents import class_of
 
 type _Function = Callable[[Any, Any], Any]
 
 _SYMBOLS: Final = {"add": "+", "sub": "-", "mul": "*", "and": "&", "or": "|", "xor": "^"}
 _COMPARISONS: Final = ("eq", "ne", "lt", "le", "gt", "ge")
 
-_OVERLAP_OF_LEFT: Final = frozenset[_Function]({operator.and_, operator.ge})
-_OVERLAP_OF_RIGHT: Final = frozenset[_Function](
-    {operator.and_, operator.iand, operator.sub, operator.isub, operator.le}
-)
+_OVERLAP_OF_LEFT: Final = frozenset({"and", "ge"})
+_OVERLAP_OF_RIGHT: Final = frozenset({"and", "iand", "sub", "isub", "le"})
 """Of a set on that side, these need only the items that the other operand also has."""
+
+_INTERFACES: Final[tuple[Any, ...]] = (
+    abc.MutableMapping,
+    abc.MutableSequence,
+    abc.MutableSet,
+    abc.KeysView,
+    abc.ValuesView,
+    abc.ItemsView,
+)
 
 _COLLECTIONS: Final = frozenset[type](
     {set, frozenset, list, tuple, dict, type({0: 0}.keys()), type({0: 0}.items())}
@@ -33,6 +42,9 @@ class Operand(View):
         if kind is None:
             return
         cls._kind = kind
+        for interface in _INTERFACES:
+            if issubclass(kind, interface):
+                interface.register(cls)  # for `match`
         for name, symbol in _SYMBOLS.items():
             if f"__{name}__" in dir(kind):
                 setattr(cls, f"__{name}__", _forward(name))
@@ -68,41 +80,35 @@ def real(value: Any) -> Any:
     return value._real() if isinstance(value, Operand) else value  # pyright: ignore[reportPrivateUsage] - hidden from users
 
 
-def _apply(function: _Function, left: Any, right: Any) -> Any:
-    if function in _OVERLAP_OF_RIGHT and _is_larger_set(right, left):
+def _apply(name: str, left: Any, right: Any) -> Any:
+    if name in _OVERLAP_OF_RIGHT and _is_larger_set(right, left):
         left = real(left)
         right = right._of(filter(right.__contains__, left))
-    elif function in _OVERLAP_OF_LEFT and _is_larger_set(left, right):
+    elif name in _OVERLAP_OF_LEFT and _is_larger_set(left, right):
         right = real(right)
         left = left._of(filter(left.__contains__, right))
-    return function(real(left), real(right))
+    return getattr(operator, f"__{name}__")(real(left), real(right))
 
 
 def _is_larger_set(view: Any, other: Any) -> bool:
-    kinds: list[type] = [type(view), type(other)]
-    is_collection = kinds[1] in _COLLECTIONS or issubclass(kinds[1], View)
-    return issubclass(kinds[0], SetOperand) and is_collection and len(view) > len(other)
+    is_collection = class_of(other) in _COLLECTIONS or issubclass(class_of(other), View)
+    return issubclass(class_of(view), SetOperand) and is_collection and len(view) > len(other)
 
 
 def _forward(name: str) -> _Function:
-    function = getattr(operator, f"__{name}__")
-    return lambda view, other: _apply(function, view, other)
+    return lambda view, other: _apply(name, view, other)
 
 
 def _reflected(name: str, symbol: str) -> _Function:
     """Python calls `__radd__` for both `a + view` and `a += view`. Only the bytecode differs."""
-    plain = getattr(operator, f"__{name}__")
-    functions = {
-        _instruction(f"a {symbol} b"): plain,
-        _instruction(f"a {symbol}= b"): getattr(operator, f"__i{name}__"),
-    }
+    names = {_instruction(f"a {symbol} b"): name, _instruction(f"a {symbol}= b"): f"i{name}"}
 
     def method(view: Any, other: Any) -> Any:
         caller = _getframe(1)
         instruction = caller.f_code.co_code[caller.f_lasti : caller.f_lasti + 2]
-        if instruction not in functions:  # as in `operator.iadd(a, view)`
+        if instruction not in names:  # as in `operator.iadd(a, view)`
             view._fall_back()
-        return _apply(functions.get(instruction, plain), other, view)
+        return _apply(names.get(instruction, name), other, view)
 
     return method
 
