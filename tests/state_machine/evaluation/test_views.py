@@ -107,6 +107,10 @@ def store(code=FILL, leaf_bytes=512):
     return leader
 
 
+def dry_run(leader, code):
+    return leader.read(lambda machine: machine.execute(code))
+
+
 @pytest.fixture
 def decoded_bytes(monkeypatch):
     """The size of each whole value, and of each run of values, that is decoded."""
@@ -168,7 +172,7 @@ def test_draining_takes_linear_time(step):
     def seconds(count):
         loop = f"for n in range({count}): {step}"
         code = f"began = time.thread_time()\n{loop}\nr = time.thread_time() - began"
-        return min(float(leader.ask(Store.ask.call(code))) for _ in range(3))
+        return min(float(dry_run(leader, code)) for _ in range(3))
 
     assert seconds(20_000) < 30 * seconds(2000)
 
@@ -201,7 +205,7 @@ def test_inexact_keys_and_moved_keys_equal_plain_python(seed):
             chosen, leader.tree = leader.tree, leader.tree.fork()
             leader.call(Store.run.call("; ".join(steps)))
             leader.tree = chosen
-        assert leader.ask(Store.ask.call(code)) == deepcopy(plain).run(code), seed
+        assert dry_run(leader, code) == deepcopy(plain).run(code), seed
         assert leader.call(Store.run.call(undone + code)) == plain.run(code), seed
         assert leader.state() == state_of(plain, leader.blueprint.hints), seed
 

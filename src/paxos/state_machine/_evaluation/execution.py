@@ -155,7 +155,7 @@ class Execution:
             view = _VIEWS[member.kind](self, member, node, path)
             self.views.append(view)
             if self.views:  # a call that never ends keeps none
-                LISTENER.calls.setdefault(self, get_ident())
+                LISTENER.calls[self] = get_ident()
                 if LISTENER.tool is None:
                     LISTENER.start()
             return view

@@ -32,7 +32,7 @@ class _Listener:
 
     def __init__(self) -> None:
         self.calls: dict[Reader, int] = {}
-        """The running calls that have views, and their threads."""
+        """The running calls that have views, and the thread that has opened the latest."""
 
         self.nodes: set[object] = set()
         self.tool: int | None = None
