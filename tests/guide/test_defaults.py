@@ -20,7 +20,7 @@ from docs.pages import ROOT, tables
 from guide.hosts import ADDRESSES, skip_without_namespaces
 from guide.page import Page
 from guide.shop import NODES, RUN, TUTORIAL, Shop, for_node
-from releases import LATEST, source_of
+from releases import source_of
 from support.hosts import ADMIN
 
 PARTS = "start", "objects", "your-class", "operate", "your-own-io"
@@ -389,7 +389,7 @@ def thousands_of_small_writes_at_once(shop, page):
 @follows("operate/upgrade.md", on="empty")
 def upgrade_a_cluster_without_a_secret(shop, _):
     """The page refers to the steps of the changelog."""
-    old = f"PYTHONPATH={source_of(LATEST)} python -m "
+    old = f"PYTHONPATH={source_of('0.11.0')} python -m "
     shop.save("cluster.toml", re.sub("secret_file.*\n", "", TUTORIAL.block("nodes.A.address")))
     start = RUN.command("paxos node --node A")
     for node in NODES:

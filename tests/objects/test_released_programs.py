@@ -57,7 +57,7 @@ def corrections(program, old, new):
     is_ambiguous = re.search(
         "has a key with the value None|None could mean|first item .* is None", new["error"] or ""
     )
-    yield NEXT_RELEASE, is_ambiguous is not None
+    yield "0.12.0", is_ambiguous is not None
 
 
 def since(release):

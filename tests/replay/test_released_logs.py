@@ -37,6 +37,7 @@ OBJECTS_VERSIONS = {
     "0.9.0": 7,
     "0.10.0": 8,
     "0.11.0": 8,
+    "0.12.0": 9,
 }
 """The newest version of the shared objects in each release."""
 

@@ -241,7 +241,8 @@ class FirstEntry:
         if is_due and is_idle and node.log.may_change_members:
             commands = self._commands(origin, replica, now)
             # Hold back the rest: a second slot could be chosen even if the origin's slot is not.
-            count, _ = node.log.slots.limits.first_batch(commands)
+            limits = node.log.slots.limits
+            count, _ = limits.first_batch(commands[: limits.queue])
             self.rest = commands[count:]
             self._machine.receive(Append(commands[:count]), now)
         return True

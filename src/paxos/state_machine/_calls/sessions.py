@@ -726,14 +726,9 @@ class Sessions:
         ]
 
     def _drop(self, session: _Session, outcome: Outcome) -> None:
-        """Replace a cached result with a notice. Its text is replicated, so it never changes."""
-        size = len(outcome.answer)
-        notice = (
-            f"done, but its answer of {size} bytes is no longer kept: read the data with a query"
-        )
-        dropped = replace(outcome, verdict=Verdict.TOO_LARGE, answer=notice.encode())
+        dropped = without_answer(outcome)
         session.answers[outcome.sequence] = dropped
-        freed_bytes = size - len(dropped.answer)
+        freed_bytes = len(outcome.answer) - len(dropped.answer)
         session.kept -= freed_bytes
         self._kept -= freed_bytes
 
@@ -863,6 +858,13 @@ def answered(
         text = f"done, but the answer has {len(answer)} bytes, of {limits.answer_bytes} allowed"
         return Outcome(session, sequence, Verdict.TOO_LARGE, text.encode())
     return Outcome(session, sequence, _ANSWERED, answer)
+
+
+def without_answer(outcome: Outcome) -> Outcome:
+    """Replace a cached result with a notice. Snapshots have its text, so that never changes."""
+    size = len(outcome.answer)
+    notice = f"done, but its answer of {size} bytes is no longer kept: read the data with a query"
+    return replace(outcome, verdict=Verdict.TOO_LARGE, answer=notice.encode())
 
 
 def rejection_of(error: CommandError) -> tuple[Verdict, bytes]:
