@@ -38,6 +38,7 @@ OUTSIDE_THE_MIX = {
     "queries-see-chosen": LogSimOptions(plan="once"),
     "records-are-whole": LogSimOptions(plan="once"),
     "seals-are-earned": LogSimOptions(plan="once"),
+    "switch-waits-for-all": LogSimOptions(plan="upgrade"),
     "decay-is-found": LogSimOptions(plan="long", faults=(Fault.ROT, Fault.KILL)),
 }
 """The options for each invariant that the default mix reaches never, or once in a hundred seeds."""

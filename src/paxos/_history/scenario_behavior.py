@@ -35,6 +35,9 @@ class Behavior(NamedTuple):
     fills_gaps: bool = False
     """A leader fills gaps in its log without waiting for a write. The stand-in is `LeavesGaps`."""
 
+    level: int = 1
+    """The highest format level that the nodes support. The leader logs the switch to it."""
+
 
 BEHAVIORS = {
     1: Behavior(),
@@ -50,6 +53,7 @@ BEHAVIORS = {
 BEHAVIORS[3] = BEHAVIORS[2]._replace(objects=7, headroom=True, fills_gaps=True)
 BEHAVIORS[4] = BEHAVIORS[3]._replace(objects=8)
 BEHAVIORS[5] = BEHAVIORS[4]._replace(objects=9)
+BEHAVIORS[6] = BEHAVIORS[5]._replace(level=2)
 
 CURRENT_BEHAVIOR = max(BEHAVIORS)
 """The row that has no stand-ins."""

@@ -629,7 +629,7 @@ def _add_sim(commands: Subparsers) -> None:
     )
     cluster.add_argument(
         "--plan",
-        choices=("mixed", "long", "consensus", "objects", "timers", "space", "once"),
+        choices=("mixed", "long", "consensus", "objects", "timers", "space", "once", "upgrade"),
         help="with --kind log: long runs with many faults, or short ones that stress consensus or "
         "shared objects; timers: long runs of a class with timers; space: long runs on small "
         "disks; once: short runs of a class whose commands run once (default: mixed)",

@@ -6,9 +6,11 @@ The rules are described in the Markdown file of the same name.
 
 from contextlib import suppress
 from dataclasses import replace
-from typing import Self
+from typing import Any, Self
 
 from paxos._engine.cluster.rollback_detection import GONE, PeerDisks
+from paxos._engine.cluster.upgrade import Upgrade
+from paxos._engine.log_service import LogService
 from paxos._wire.peers import DiskPosition, DiskReport, Lineage
 from paxos._wire.protocol import RefusalKind
 from paxos.codec._decision import MalformedError
@@ -202,3 +204,19 @@ class ReportsPeerBeforeJoining(PeerDisks):
     def check(self, node_id: str, incarnation: str, report: DiskReport, synced: int = 0) -> None:
         self.is_member = True
         super().check(node_id, incarnation, report, synced)
+
+
+class _UpgradeOfConnected(Upgrade):
+    connected: dict[str, int]
+
+    def _other_members(self) -> list[str]:
+        return [name for name in super()._other_members() if name in self.connected]
+
+
+class SwitchesWithoutAbsentMembers(LogService[Any]):
+    """Switches formats once the members that are connected support the new ones."""
+
+    def _new_upgrade(self) -> Upgrade:
+        upgrade = _UpgradeOfConnected(self._machine, self.replica)
+        upgrade.connected = self._connected
+        return upgrade

@@ -13,6 +13,7 @@ from paxos.proof.sim.claims import surprise
 from paxos.proof.sim.decision.application import Application
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log._shop_workload import ShopWorkload
+from paxos.proof.sim.log._upgrade import UpgradeWorkload
 from paxos.proof.sim.log.plan import LogPlan, LogSimOptions
 from paxos.proof.sim.log.short_plan import plan_of_seed
 from paxos.proof.sim.log.workload import LogWorkload
@@ -69,6 +70,8 @@ class RunOutcome:
 def _driver_of(run: Run, plan: Plan | LogPlan) -> Application | LogWorkload:
     if not isinstance(plan, LogPlan):
         return Application(run, plan)
+    if plan.cluster.level:
+        return UpgradeWorkload(run, plan)
     return LogWorkload(run, plan) if plan.cluster.release is None else ShopWorkload(run, plan)
 
 

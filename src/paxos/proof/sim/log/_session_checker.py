@@ -4,11 +4,15 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
+from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.log.entries import Commands
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.commands import Applied
+from paxos.state_machine._calls.levels import LEVEL_2, switch_version
 from paxos.state_machine._calls.sessions import (
     ANSWER_OVERHEAD,
+    WHOLE_RESULTS,
+    ActivateVersion,
     ClientRequest,
     CloseSession,
     OpenSession,
@@ -18,6 +22,7 @@ from paxos.state_machine._calls.sessions import (
     Verdict,
     answered,
     decode_requests,
+    without_answer,
 )
 
 NOT_APPLIED = (Verdict.SESSION_EXPIRED, Verdict.FORGOTTEN, Verdict.TOO_FAR_AHEAD)
@@ -32,6 +37,10 @@ class _Session:
     acknowledged_below: int = 0
     results: dict[int, Outcome] = field(default_factory=dict[int, Outcome])
 
+    @property
+    def size(self) -> int:
+        return sum(len(result.answer) + ANSWER_OVERHEAD for result in self.results.values())
+
     def acknowledge(self, below: int) -> None:
         self.acknowledged_below = max(self.acknowledged_below, below)
         self.results = {number: each for number, each in self.results.items() if number >= below}
@@ -44,6 +53,7 @@ class SessionChecker:
         self._limits = limits
         self._verdicts = verdicts
         self._next_slot = 0
+        self._has_switched = False
         self._used_ids: set[SessionID] = set()
         self._sessions: dict[SessionID, _Session] = {}
         """The open sessions, least recently used first."""
@@ -73,6 +83,9 @@ class SessionChecker:
             case ClientRequest(session_id, sequence) if session_id is not None:
                 is_own_outcome = (outcome.session, outcome.sequence) == (session_id, sequence)
                 return is_own_outcome and self._apply(session_id, request, outcome)
+            case ActivateVersion(version):
+                self._has_switched |= version == switch_version(LEVEL_2)
+                return True
             case _:
                 return True
 
@@ -97,7 +110,7 @@ class SessionChecker:
             return outcome.verdict is Verdict.FORGOTTEN
         if sequence in session.results:
             return outcome == replace(session.results[sequence], repeated=True)
-        if sequence >= session.acknowledged_below + self._limits.window:
+        if sequence >= session.acknowledged_below + self._window_of(session):
             return outcome.verdict is Verdict.TOO_FAR_AHEAD
         session.results[sequence] = self._as_cached(outcome)
         return not outcome.repeated and outcome.verdict not in NOT_APPLIED
@@ -107,7 +120,16 @@ class SessionChecker:
         if outcome.verdict is not Verdict.ANSWERED:
             return outcome
         result = outcome.answer
-        return answered(outcome.session, outcome.sequence, lambda _: result, b"", self._limits)
+        limits = WHOLE_RESULTS if self._has_switched else self._limits
+        return answered(outcome.session, outcome.sequence, lambda _: result, b"", limits)
+
+    def _window_of(self, session: _Session) -> int:
+        limits = self._limits
+        full_window = limits.window * (limits.answer_bytes + ANSWER_OVERHEAD)
+        share = max(limits.kept_bytes // 4, full_window)
+        if self._has_switched and session.size > share:
+            return min(limits.window, max(1, share // MAX_VALUE_BYTES))
+        return limits.window
 
     def _touch(self, session_id: SessionID) -> _Session:
         """Mark a session as the most recently used, and return it."""
@@ -116,11 +138,28 @@ class SessionChecker:
         return session
 
     def _evict(self) -> None:
+        if self._has_switched and self._size > self._limits.kept_bytes:
+            self._drop_large_results()
         while len(self._sessions) > 1 and self._exceeds_limits():
             oldest = next(iter(self._sessions))
             del self._sessions[oldest]
 
+    def _drop_large_results(self) -> None:
+        """Drop the oldest ones until the rest fit in half of the cache."""
+        small = max(self._limits.answer_bytes, ANSWER_OVERHEAD)
+        large = [
+            (session, result)
+            for session in self._sessions.values()
+            for result in session.results.values()
+            if result.verdict is Verdict.ANSWERED and len(result.answer) > small
+        ]
+        while sum(len(result.answer) for _, result in large) > self._limits.kept_bytes // 2:
+            session, result = large.pop(0)
+            session.results[result.sequence] = without_answer(result)
+
     def _exceeds_limits(self) -> bool:
-        results = [each for session in self._sessions.values() for each in session.results.values()]
-        size = sum(len(result.answer) + ANSWER_OVERHEAD for result in results)
-        return len(self._sessions) > self._limits.sessions or size > self._limits.kept_bytes
+        return len(self._sessions) > self._limits.sessions or self._size > self._limits.kept_bytes
+
+    @property
+    def _size(self) -> int:
+        return sum(session.size for session in self._sessions.values())

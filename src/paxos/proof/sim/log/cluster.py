@@ -69,6 +69,9 @@ class LogCluster:
     release: str | None = None
     """In place of that, the initial release of a class that runs once. It needs `origins`."""
 
+    level: int = 0
+    """The format level of the nodes' first release of the library, or 0 for that of `behavior`."""
+
     changes: int = 0
     """How many changes are retained for watchers. Any value but 0 also makes result pages small."""
 

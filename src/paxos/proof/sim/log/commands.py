@@ -158,7 +158,7 @@ class Stall(OfNode):
 
 
 class Deploy(OfNode):
-    """Give a node this release of the class that runs once, from its next start on."""
+    """Give a node this release of the library or of the class, from its next start on."""
 
     form = "deploy NODE NAME"
     release: str

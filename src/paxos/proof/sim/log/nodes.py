@@ -26,7 +26,7 @@ from paxos._engine.replication.catch_up import catch_up
 from paxos._engine.replication.thrifty import Thrifty
 from paxos._history.scenario_stand_ins import fixed_service, with_stand_ins
 from paxos._wire.handshakes import LogPeerHandshake
-from paxos._wire.peers import DiskPosition, DiskReport, Part, Piece
+from paxos._wire.peers import DiskPosition, DiskReport, Part, PeerReport, Piece
 from paxos._wire.protocol import RefusalKind, refusal_for
 from paxos.codec._decision import MalformedError
 from paxos.durable import Owner
@@ -62,7 +62,7 @@ from paxos.proof.sim.log.watched_machine import watched_machine
 from paxos.proof.sim.process import SimulatedProcess
 from paxos.proof.sim.server import NeverSentError, Nodes, Server
 from paxos.proof.sim.simulated_disk import SimulatedDisk
-from paxos.state_machine._calls.levels import LEVEL_1
+from paxos.state_machine._calls.levels import LEVEL_1, LEVEL_2
 from paxos.state_machine._calls.sessions import (
     ANSWER_OVERHEAD,
     REQUEST_OVERHEAD,
@@ -123,6 +123,9 @@ SHARE_OF_EARLY_OFFERS = 0.6
 EPOCH = 1_800_000_000.0
 """The Unix time at which a simulated cluster starts."""
 
+LIBRARIES = {"level-1": LEVEL_1, "level-2": LEVEL_2}
+"""The releases of the library that `deploy` takes, with the format level that each supports."""
+
 
 class Refusal(Immutable):
     """Notifies a process that its messages are rejected, and why."""
@@ -177,7 +180,12 @@ class LogNodes(Nodes):
         """How many clients the connection limit leaves room for at each node."""
 
         self._releases = dict.fromkeys(cluster.node_ids, cluster.release)
+        self._levels = dict.fromkeys(cluster.node_ids, cluster.level or cluster.features.level)
         self._gates: dict[str, Gates] = {}
+        self._announcements: dict[str, PeerReport] = {}
+        """That of each node's latest process. The object changes only with the node's level."""
+
+        self._announced: dict[Link, PeerReport] = {}
         self._handshakes = trace.Values[tuple[Identity, str], LogPeerHandshake]()
 
     def gates_of(self, server: Server) -> Gates:
@@ -204,9 +212,13 @@ class LogNodes(Nodes):
         self._openings += 1
         memory = LogMemory(self._own, identity, disk, self._openings, self._nonces, self.wall_time)
         memory.release = self._releases[identity.node_id]
+        memory.level = self._levels[identity.node_id]
         return memory
 
     def deploy(self, node_id: str, release: str) -> None:
+        if release in LIBRARIES:
+            self._levels[node_id] = LIBRARIES[release]
+            return
         if self._own.release is None:
             raise MisuseError("this log has no releases: add release=first to the first line")
         check_release(release)
@@ -222,10 +234,18 @@ class LogNodes(Nodes):
             gate = self.gates_of(server).peers
             self._handshakes[route] = gate.handshake_to(envelope.recipient, server.node_id)
         memory = store_of(server)
+        if not memory.has_announced:
+            self._announce(server)
         position = Position(len(server.backups), memory, memory.archive.store.synced)
         self._positions[server.identity, server.copy] = position
         if server.copy:
             self._sent_from_copies[id(envelope)] = server.copy, envelope
+
+    def _announce(self, server: Server) -> None:
+        store_of(server).has_announced = True
+        announcement = self.gates_of(server).peers.announcement()
+        if announcement != self._announcements.get(server.node_id):
+            self._announcements[server.node_id] = announcement
 
     def find(self, delivery: Arrive | LoseNewest) -> AnyEnvelope:
         link = delivery.link
@@ -309,9 +329,14 @@ class LogNodes(Nodes):
             gates.peers.inputs(peer, [position.memory.report_to(peer.recipient, position.synced)])
             gates.reported_at = gates.now()
         inputs: list[object] = []
-        if peer.node_id not in process.connected:
+        link = peer.node_id, peer.recipient
+        announcement = self._announcements[peer.node_id]
+        # A process with another release has its own connection, even if the old one seems open.
+        if peer.node_id not in process.connected or self._announced.get(link) is not announcement:
+            self._announced[link] = announcement
             gates.authenticate(peer, certificate_of(peer.node_id))
             inputs.append(gates.peers.admit(peer))
+            inputs += gates.peers.inputs(peer, [announcement])
             process.connected.add(peer.node_id)
         if not isinstance(envelope.message, Part):
             inputs += gates.peers.inputs(peer, [envelope])
@@ -333,6 +358,11 @@ class LogMemory:
 
     release: str | None = None
     """The code of that process, if the cluster's class has releases."""
+
+    level = LEVEL_1
+    """The highest format level that its release of the library supports."""
+
+    has_announced = False
 
     def __init__(
         self,
@@ -425,7 +455,7 @@ class LogMemory:
             self._machine_class(), limits=session_limits(cluster), window=store.window
         )
         self.replica = replica
-        executor_of(replica).supported_level = LEVEL_1
+        executor_of(replica).supported_level = self.level
         replica.watch(self.identity.node_id, emit)
         catch_up(replica, store, self.archive.stored_chunks(CHUNK_BYTES))
         limits = Limits[bytes](

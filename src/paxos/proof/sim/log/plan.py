@@ -27,6 +27,7 @@ from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.key_value import WITH_OBJECTS, WITH_TIMERS
 from paxos.proof.sim.log.triggers import Trigger
 from paxos.proof.sim.plan import WINDOW
+from paxos.state_machine._calls.levels import LEVEL_1
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES
 
@@ -35,7 +36,7 @@ T = TypeVar("T")
 MESSAGE_TYPES: tuple[type, ...] = (*LOG_MESSAGES, *get_args(Part))
 """The message types. Each can have its own probability of loss."""
 
-PLANS = ("mixed", "long", "consensus", "objects", "timers", "space", "once")
+PLANS = ("mixed", "long", "consensus", "objects", "timers", "space", "once", "upgrade")
 """The kinds of plans. `short_plan` generates "consensus", "objects" and "once"."""
 
 MEMBER_CHANGES = ("add", "remove", "replace", "renew", "shuffle", "several")
@@ -44,6 +45,9 @@ PUT_BACK = ("put-back", "put-two-back")
 
 DURING_INSTALL = (*CRASHES, *FAILURES)
 """Faults that can occur while a disk is installing a snapshot."""
+
+LOSE_DISKS = (Fault.ROT, Fault.WIPE, Fault.STALE_DATA_DIR)
+"""Faults after which a member must be replaced."""
 
 WITH_OWN_RNG = (Fault.NO_HANDLES, Fault.BAD_COMMAND, Fault.STALE_DATA_DIR)
 """Faults with a separate random generator, so that they do not affect the rest of a plan."""
@@ -308,6 +312,15 @@ def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKE
     plan = _with_identity(cluster_plan.rng_for(seed, "identity"), plan)
     plan = _with_hardware(cluster_plan.rng_for(seed, "throughput"), plan)
     return with_numbered_parts(plan, options.parts)
+
+
+def draw_upgrade_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKEN) -> LogPlan:
+    """Generate a long plan whose nodes start with the previous release, and keep their disks."""
+    faults = tuple(fault for fault in options.faults if fault not in LOSE_DISKS)
+    plan = draw_log_plan(seed, replace(options, faults=faults, parts=None), mutants)
+    cluster = replace(plan.cluster, level=LEVEL_1)
+    turns = tuple(turn for turn in plan.turns if turn.what not in MEMBER_CHANGES)
+    return with_numbered_parts(replace(plan, cluster=cluster, turns=turns), options.parts)
 
 
 def with_numbered_parts(plan: LogPlan, numbers: tuple[int, ...] | None) -> LogPlan:

@@ -31,6 +31,11 @@ from paxos.proof.sim.plan import (
 MIX = ("consensus", "objects", "consensus", "objects", "consensus", "consensus", "long")
 """The kinds of plans of consecutive seeds. Rotating them gives every range the same mix."""
 
+UPGRADE_EVERY = 5 * len(MIX)
+"""One in this many seeds has a rolling upgrade, in place of another long plan."""
+
+RULES_OF_UPGRADES = ("switch-needs-every-member",)
+
 MILD_FAULTS = {
     Fault.LOSS: 0.6,
     Fault.REORDER: 0.4,
@@ -51,14 +56,20 @@ def kind_of_plan(seed: int, options: LogSimOptions) -> str:
         return options.plan
     if options.breaks in RULES_OF_RECORDS:
         return "once"  # no other plan runs that code
+    if options.breaks in RULES_OF_UPGRADES:
+        return "upgrade"
     if log_plan.draw_log_plan(seed, options).overload is not None:
         return "long"  # these are too rare to skip
+    if seed % UPGRADE_EVERY == UPGRADE_EVERY - 1:
+        return "upgrade"
     return MIX[seed % len(MIX)]
 
 
 def plan_of_seed(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKEN) -> LogPlan:
     """Generate the plan that a seed runs. The same seed and options always give the same plan."""
     kind = kind_of_plan(seed, options)
+    if kind == "upgrade":
+        return log_plan.draw_upgrade_plan(seed, options, mutants)
     if kind in {"long", "timers", "space"}:
         return log_plan.draw_log_plan(seed, options, mutants)
     plan = _SHORT_PLANS[kind](rng_for(seed, kind), seed, options, mutants)
