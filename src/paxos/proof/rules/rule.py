@@ -29,6 +29,7 @@ OUTCOMES = {
     "a client can no longer find the cluster": "clients-go-on",
     "a node leaves while others need it": "removed-is-free",
     "a membership change undoes a newer one": "changes-are-serial",
+    "an upgrade stops a member": "switch-waits-for-all",
     "a lock has too many holders": "locks-exclude",
     "two lock holders get the same fencing token": "tokens-rise",
     "an old holder's write succeeds": "old-tokens-fail",

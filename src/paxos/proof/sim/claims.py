@@ -462,6 +462,12 @@ OF_A_LOG = (
         sometimes="A node learns the cluster ID from a snapshot.",
     ),
     Invariant(
+        "switch-waits-for-all",
+        always="A log switches formats once all members run the new release, and never before.",
+        source="paxos._engine.cluster.upgrade",
+        sometimes="A log switches after a member has gone back to the earlier release.",
+    ),
+    Invariant(
         "changes-are-serial",
         always="A membership change is proposed only when the members that it replaces are final.",
         source="Ours: a change replaces the whole member list",
