@@ -133,6 +133,12 @@ class Caller:
     _max_in_flight = DEFAULT_LIMITS.window
     """The cluster's `SessionLimits.window`, as far as refused commands have revealed it."""
 
+    _question: PendingOperation | None = None
+    """What the current node has yet to tell `_memory`."""
+
+    _gets_positions = False
+    """Whether this connection has a `Recall`, after which the node reports its positions."""
+
     def __init__(
         self,
         targets: Mapping[str, str],
@@ -187,10 +193,6 @@ class Caller:
         """The lanes that may send. Most wait until a new node has answered `_question`."""
 
         self._memory = Memory()
-        self._question: PendingOperation | None = None
-        self._gets_positions = False
-        """Whether this connection has a `Recall`, after which the node reports its positions."""
-
         self._in_flight: dict[int, tuple[PendingOperation, Lane]] = {}
         """The requests on the current connection that have no reply yet, by number."""
 
