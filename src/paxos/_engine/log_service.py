@@ -281,7 +281,6 @@ class LogService(Generic[M]):
         self._admission = self._new_admission(self._requests)
         self._proposing = self._admission.batcher
         self._deferred = DeferredMessages(MAX_DEFERRED, machine.node.log.slots.limits)
-        """The messages about entries that wait while the replica is behind: see `_must_defer`."""
 
         self.round_trips = RoundTrips()
         timing = machine.node.heartbeats.timing
