@@ -55,6 +55,12 @@ class Reader:
         return self._first(r'<p class="hint[^>]*>(.*?)</p>')
 
     @property
+    def comparison(self) -> str:
+        """What stands between two runs, without its button."""
+        text = self._first(r'<main class="beside".*?<p class="hint">(.*?)</p>')
+        return text.replace("Continue with all rules", "")
+
+    @property
     def place(self) -> tuple[int, int]:
         """The step that is shown, and the last one."""
         at, last = self._first(r"<output>(.*?)</output>").split(" / ")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from html import unescape
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from lab.reader import Reader
 from lab.test_finding import found
 from paxos.lab._html.dialogs import REMOVABLE
+from paxos.lab._model.finish import all_know
 from paxos.lab._model.recording import Recording
 from paxos.lab._text.stories import verdict
 from paxos.lab.play import played, story
@@ -46,6 +48,23 @@ SHOWS = {
 """How to recognize each promised failure in a run."""
 
 
+def check_comparison(reader: Reader) -> None:
+    """At the end of a failure, the runs differ in words, and the one with the rule finishes."""
+    reader.do("go 9999").click("Compare with the rule")
+    text = reader.comparison
+    chosen = re.findall(r"Chosen (?:above|below): (.*?)\.", text)
+    outcomes = [part.strip() for part in re.split("Above:|Below:", text)[1:]]
+    assert len(set(chosen)) == 2 or len(set(outcomes)) == 2, text
+    correct = played(unpack(reader.click("Continue with all rules").state["run"]))
+    if correct.is_explored:
+        assert (correct.broken, "so far" in outcomes[1]) == ({}, False), text
+    elif correct.is_log:
+        assert "so far" not in outcomes[1] or "No node can lead" in outcomes[1], text
+    elif correct.values:  # some stories are only about leaders
+        assert correct.tally.chosen, text
+        assert not correct.hung_disks or all_know(correct), text
+
+
 def promise_of(reader: Reader) -> str:
     return reader.headline.removeprefix("Without this rule, ").partition(".")[0]
 
@@ -58,6 +77,7 @@ def test_a_story_shows_what_it_promises(id: str) -> None:
         assert (reader.headline, run.broken, verdict(run)) == ("Watch what happens.", {}, "")
     else:
         assert SHOWS[promise_of(reader)](run)
+        check_comparison(reader)
 
 
 @pytest.mark.parametrize("id", first_quick(RULES))
@@ -75,6 +95,7 @@ def test_a_cluster_without_a_rule_leads_to_its_failure(id: str) -> None:
         run = played(unpack(reader.state["run"]))
         # A search of a log stops at the first violation, which may precede the promised one.
         assert run.broken if run.is_log else SHOWS[promise](run)
+        check_comparison(reader)
 
 
 SIZES = [(4, 2, 2), (3, 1, 1), (3, 1, 2), (4, 3, 1), (5, 2, 3), (6, 3, 3), (7, 1, 6), (7, 6, 1)]

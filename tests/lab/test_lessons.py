@@ -9,7 +9,8 @@ import pytest
 
 from lab.reader import Reader
 from paxos.lab._html.diagram import picture_of
-from paxos.lab._text.lessons import CONDITIONS, COURSE, LESSONS, SEQUENCE
+from paxos.lab._text.goals import GOALS, MISSES
+from paxos.lab._text.lessons import COURSE, LESSONS, SEQUENCE
 from paxos.lab.play import played
 from paxos.lab.state import unpack
 from paxos.proof.rules.table import BELIEFS, rule_of
@@ -85,7 +86,8 @@ def test_a_hint_is_shown_on_request() -> None:
 
 def test_the_lessons_use_exactly_the_conditions_that_exist() -> None:
     versions = [it for lesson in LESSONS for it in (lesson, *lesson.earlier)]
-    assert {name for it in versions for name in (it.goal, it.missed_if)} == CONDITIONS.keys()
+    assert {it.goal for it in versions} == GOALS.keys()
+    assert {it.missed_if for it in versions} == MISSES.keys()
 
 
 def test_a_link_keeps_the_lesson_and_the_moves() -> None:

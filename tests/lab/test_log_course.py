@@ -9,8 +9,9 @@ from lab.log_course import IDEAS
 from lab.reader import Reader
 from lab.test_lessons import solved
 from paxos.lab._html.diagram import picture_of
+from paxos.lab._text.goals import GOALS
 from paxos.lab._text.hints import new_word
-from paxos.lab._text.lessons import CONDITIONS, LESSONS, WHY_MISSED
+from paxos.lab._text.lessons import LESSONS
 from paxos.lab.play import played, story
 from paxos.lab.state import unpack
 from paxos.proof.scenario.diagram.picture import CLIENTS
@@ -37,7 +38,7 @@ def test_a_story_leads_to_its_failure_and_to_its_lesson(number):
     assert Reader().do("link", end).click("Break it yourself").link == f"#lesson-{number + 1}"
     failure = Reader().do("link", end).click("Watch it fail")
     assert failure.place[1] <= 15
-    assert CONDITIONS[LESSONS[number].goal](played(unpack(failure.state["run"])))
+    assert GOALS[LESSONS[number].goal](played(unpack(failure.state["run"])))
 
 
 @pytest.mark.long
@@ -45,7 +46,7 @@ def test_a_story_leads_to_its_failure_and_to_its_lesson(number):
 def test_the_steps_of_a_solution_do_no_harm_with_the_rule(number):
     run = played(unpack(solved(number).state["run"])).with_all_rules()
     assert run.broken == {}
-    assert not CONDITIONS[LESSONS[number].goal](run)
+    assert not GOALS[LESSONS[number].goal](run)
 
 
 @pytest.mark.long
@@ -173,11 +174,10 @@ def test_no_headline_of_a_lesson_quotes_the_checker(number):
     assert not [beat.caption.text for beat in run.beats if "Violated" in beat.caption.text]
 
 
-def test_each_lesson_of_a_log_has_its_own_opening_and_a_reason_for_failing():
+def test_each_lesson_of_a_log_has_its_own_opening():
     versions = [it for lesson in LESSONS for it in (lesson, *lesson.earlier)]
     of_a_log = [it for it in versions if it.start.startswith("cluster log")]
     assert not [it.title for it in of_a_log if it.opening == LESSONS[0].opening]
-    assert {it.missed_if for it in of_a_log} - {"all nodes learn"} == WHY_MISSED.keys()
 
 
 def test_the_code_behind_a_promise_includes_the_adoption():

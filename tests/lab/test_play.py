@@ -405,7 +405,7 @@ def test_the_exported_picture_contains_its_values_as_text() -> None:
 
 def test_a_ballot_with_lost_messages_can_be_retried() -> None:
     reader = Reader().click("Tea, please!").click("✕").click("✕")
-    assert reader.headline == "2 messages are lost."
+    assert reader.headline == "A message from A to C is lost."
     assert reader.hint.strip() == (
         "Besides its own yes, A still needs one more, but none is coming. Let A retry"
     )

@@ -41,7 +41,7 @@ def test_the_first_message_brings_the_first_question() -> None:
 def test_the_quiz_in_a_log_offers_to_switch_to_a_single_decision() -> None:
     reader = Reader().click("Write a log")
     assert "Quiz me" in reader.html
-    assert reader.do("quiz").hint.startswith("The quiz is about one decision with all rules.")
+    assert reader.do("quiz").hint.startswith("The quiz is about one decision with all rules,")
     reader.click("Start the quiz").click("May I begin")
     assert reader.headline == "B receives: “May I begin ballot 1.A?” What will it say?"
 

@@ -119,6 +119,16 @@ def test_the_keys_of_the_lab_move_through_the_run(page):
 
 
 @pytest.mark.long
+def test_the_way_back_to_the_first_run_keeps_the_branch(page):
+    headline = page.locator(".now")
+    page.get_by_label("Node A").get_by_role("button", name="Crash").click()
+    page.get_by_role("button", name="Back to the first run").click()
+    expect(headline).to_have_text("The nodes start.")
+    page.go_back()
+    expect(headline).to_have_text("A crashes.")
+
+
+@pytest.mark.long
 def test_a_student_opens_a_failure_steps_back_and_branches(page, tmp_path):
     headline = page.locator(".now")
     position = page.locator("output")

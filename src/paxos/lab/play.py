@@ -20,7 +20,7 @@ from paxos.lab._html.header import is_secret
 from paxos.lab._model.attempt import attempt
 from paxos.lab._model.comparison import compare
 from paxos.lab._model.log_search import LogFailureSearch
-from paxos.lab._model.quiz import ELSEWHERE, possible_answers, replayed_without
+from paxos.lab._model.quiz import can_quiz, possible_answers, replayed_without
 from paxos.lab._model.recording import LET_TIME_PASS, PREPARATION, OwnCodeError, Recording
 from paxos.lab._model.search import FailureSearch
 from paxos.lab._text import typed
@@ -49,6 +49,7 @@ NODES = "ABCDEFGH"
 YOUR_TURN = "Your turn: click a message to deliver it, drop it with ✕, or crash a node."
 
 QUIZ_IS_ON = "Quiz is on: before a message arrives, predict the reply."
+QUIZ_IS_PAUSED = "The quiz is about one decision with all rules, so it pauses here."
 
 NEED_THEIR_CLUSTER = ("quorums-meet", "only-members-count")
 """Three plain nodes do not miss these rules."""
@@ -86,6 +87,7 @@ class Page(PageState):
         """
         verb, _, argument = action.partition(" ")
         self.note = ""
+        self.offer = ""
         self.is_trouble = False  # the note is not an error message
         # Most clicks interrupt whatever is in progress.
         if verb not in KEEPS_SEARCH:
@@ -100,7 +102,7 @@ class Page(PageState):
                 raise MisuseError(f"the lab has no action {verb!r}")
             getattr(self, f"do_{verb}")(argument, value)
         except MisuseError as error:
-            self.note = str(error)
+            self.note = typed.readable(str(error))
             self.is_trouble = True
         # Keep the beat that is shown within the run.
         self.at = max(0, min(self.at, self.recording.last))
@@ -136,8 +138,10 @@ class Page(PageState):
         self.home = self.at  # the beat at which the link opens
 
     def do_lesson(self, index: str, _: str) -> None:
-        """Open a lesson."""
+        """Open a lesson. Another attempt at a shared one keeps its question."""
+        question = self.recording.question if _place(index) == self.lesson else ""
         self.do_start(f"lesson-{_place(index) + 1}")
+        self._put_question(question)
 
     def do_without(self, rule: str, _: str) -> None:
         """Open a new cluster that ignores a rule."""
@@ -200,6 +204,7 @@ class Page(PageState):
         """Continue the run of the first screen from one of its steps."""
         self._begin("\n".join(page.demo().steps_until(max(1, _place(step, 1)))))
         self.note = YOUR_TURN if self.at > 1 else ""
+        self.is_shown = bool(self.recording.tally.chosen)
 
     def do_link(self, _: str, link: str) -> None:
         """Open a link: see `PageState.link`. Punctuation after it is ignored."""
@@ -261,17 +266,23 @@ class Page(PageState):
         self._go_on_with(comparison.correct.text_until(at))
         self.note = "All rules hold now. These are the same steps, as far as they are possible."
 
-    def do_seek(self, *_: str) -> None:
+    def do_seek(self, step: str, _: str) -> None:
         """Run one slice of the search for a failure. The page polls until the search finishes."""
+        if step:
+            self.do_go(step, "")
         search = _search_at(self.run, self.at)
         search.go_on()
         self.seeks = not search.is_over
         self.note = search.description
         if search.is_over and search.scenario:
+            question = self.recording.question
             self._begin(search.scenario)
+            self._put_question(question)
             self.note = f"Found, in {self.at - search.start} steps. {search.violation} Watch."
             self.plays = self.at > 0
             self.at = search.start
+        elif search.start > 0 and self.recording.cluster.breaks:
+            self.offer = "seek 0"  # from there, the search may use a cluster that fails sooner
 
     # Changing the run.
 
@@ -297,7 +308,7 @@ class Page(PageState):
         start = self.at
         self._perform(line)
         if self.at == start and not self.note:
-            self.note = f"Done: {line}. That adds no step to the picture."
+            self.note = f"Done: {typed.readable(line)}. That adds no step to the picture."
 
     def do_join(self, argument: str, _: str) -> None:
         """Restart a node if it is down, then request the membership change after its name."""
@@ -325,7 +336,7 @@ class Page(PageState):
 
     def do_solve(self, *_: str) -> None:
         """Restart the lesson, and play a solution."""
-        self.do_start(f"lesson-{self.lesson + 1}")
+        self.do_lesson(str(self.lesson), "")
         self._skip_through(LESSONS[self.lesson].solution)
         self.is_shown = True
         self.note = ""
@@ -398,15 +409,17 @@ class Page(PageState):
         if argument == "begin":
             self._begin(FRESH)
             self._perform("propose A tea")
-        if self.quiz:
-            run = self.recording
-            is_supported = not (run.has_time or run.is_log or run.cluster.breaks)
-            self.note = QUIZ_IS_ON if is_supported else ELSEWHERE
-            if self.is_home:
-                self.note += " Click a drink to begin."
+        if not self.quiz:
+            self.guesses = self.right = 0
+        elif not can_quiz(self.recording):
+            self._pause_quiz()
+        else:
+            self.note = f"{QUIZ_IS_ON} Click a drink to begin." if self.is_home else QUIZ_IS_ON
 
     def do_guess(self, index: str, value: str) -> None:
-        """Check a quiz answer. If it is right, deliver the message."""
+        """Check the first answer to a question. If it is right, deliver the message."""
+        if not self.asked or self.guess >= 0:
+            return
         self.guess = _place(value or index)
         overlooked = list(possible_answers(self._branch(), self.asked).values())
         self.guesses += 1
@@ -415,8 +428,10 @@ class Page(PageState):
             self.do_say("", "Right.")
 
     def do_say(self, _: str, note: str) -> None:
-        """Deliver the message that the quiz asked about."""
+        """Deliver the message that the quiz asked about, unless an earlier click has."""
         line = self.asked
+        if not line:
+            return
         self.asked = ""
         self.guess = -1
         self._perform(line)
@@ -425,32 +440,52 @@ class Page(PageState):
     def do_drop(self, rule: str, _: str) -> None:
         """Replay the run without a rule, then deliver the message that the quiz asked about."""
         line = self.asked
+        if not line:
+            return
         run = replayed_without(self._branch(), rule)
         self._go_on_with(run.text_until(run.last))
         try:
             self._perform(line)
         except MisuseError:
             self.note = "Without the rule, the earlier steps differ, so that message is not sent."
+        self.at = self.recording.last  # playback would clear the note
+        self.plays = False
+        self._pause_quiz()
+
+    def _pause_quiz(self) -> None:
+        self.note = f"{self.note} {QUIZ_IS_PAUSED}".lstrip()
+        self.offer = "quiz begin"
 
     # The steps that actions share.
 
     def _begin(self, text: str, *, settles: bool = False) -> None:
-        """Show the end of another run, and reset the state except for the reader's settings."""
+        """Show the end of another run, and reset the state except for settings and score."""
         run = played(text)
         if settles:
             run.settle()
-        fresh = PageState(quiz=self.quiz, paper=self.paper, at=run.last)
+        fresh = PageState(
+            at=run.last, quiz=self.quiz, paper=self.paper, guesses=self.guesses, right=self.right
+        )
         for name, value in msgspec.structs.asdict(fresh).items():
             setattr(self, name, value)
         self._keep(run)
 
     def _go_on_with(self, text: str) -> None:
-        """Show the end of a variant of this run. A lecture goes on."""
+        """Show the end of a variant of this run. A lecture or an exercise goes on."""
         lecture = self.lecture
         playlist = self.playlist
+        question = self.recording.question
         self._begin(text, settles=True)
+        self._put_question(question)
         self.lecture = lecture
         self.playlist = playlist
+        self.is_shown = True
+
+    def _put_question(self, question: str) -> None:
+        """Give a new run the question of the exercise that it comes from, if any."""
+        run = self.recording
+        if question and not run.question:
+            self._keep(played(run.exercise(run.last, question)))
 
     def _branch(self) -> Recording:
         """Return a copy of the run without the steps after the current one."""
@@ -504,7 +539,8 @@ class Page(PageState):
         self._keep(run)
         self._play_from(start)
         if run.last == start:
-            self.note = "Half a second passes, and nothing new happens."
+            what = "Half a second passes" if run.has_time else "The messages arrive"
+            self.note = f"{what}, and nothing new happens."
 
     def _keep(self, run: Recording) -> None:
         """Make this the page's run. A run that was changed loses its link name."""

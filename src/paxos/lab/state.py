@@ -72,7 +72,7 @@ class PageState(msgspec.Struct, omit_defaults=True):
 
     shows_hint: bool = False
     is_shown: bool = False
-    """Whether the lesson was solved by "Show me"."""
+    """Whether the page has played steps for the reader, as "Show me" does. That earns no credit."""
 
     guesses: int = 0
     right: int = 0
@@ -91,6 +91,9 @@ class PageState(msgspec.Struct, omit_defaults=True):
 
     note: str = ""
     """Feedback on the last click. It replaces the hint."""
+
+    offer: str = ""
+    """The action of a button that goes with the note."""
 
     is_trouble: bool = False
     """Whether the note is an error message."""

@@ -191,6 +191,9 @@ def _ballot(run: Recording, at: int, name: str) -> Child:
     view = run.beats[at].nodes[name]
     if not view.is_up:
         return el("p", "has halted" if view.has_stopped else "is down", cls="wish")
+    if view.is_saving and at == run.last and name in run.hung_disks:
+        free = button("Free its disk", f"act free {name}", data_next=NEXT_LETTER)
+        return el("p", free, cls="wish", title=f"{name} waits for a disk that hangs")
     if view.knows:
         return el("p", f"knows: {view.knows.value} is chosen", cls="wish")
     if view.phase is Phase.IDLE or (view.phase is Phase.LEADING and not view.proposes):

@@ -1,15 +1,11 @@
-"""Draws a run with one step for each beat, alone or above the same steps with all rules."""
+"""Draws a run with one step for each beat."""
 
 from collections.abc import Iterable, Iterator
 
 from paxos.lab._html.board import absence_of
-from paxos.lab._html.markup import Child, Html, button, el
-from paxos.lab._model.comparison import Comparison, compare
-from paxos.lab._model.recording import Exchange, Recording
-from paxos.lab._model.tally import up_to
+from paxos.lab._model.recording import Recording
 from paxos.lab._text.glossary import in_paper_terms
 from paxos.lab._text.log_words import message_text, say_call, say_reply
-from paxos.lab.state import PageState
 from paxos.log.messages import ChosenBelow
 from paxos.proof.scenario.diagram.chart import ballot_of
 from paxos.proof.scenario.diagram.picture import (
@@ -224,130 +220,3 @@ def _decisions(run: Recording, at: int, first: int) -> Iterator[Milestone]:
             text = f"{what} is chosen{again}" if is_bad else f"{what} is chosen"
             yield Milestone(step, text, what, is_bad)
         earlier.append(value)
-
-
-ROOM = 290
-LOG_ROOM = 270
-"""The combined height of the node rows of both pictures (pixels)."""
-
-MIN_ROW = 40
-MAX_ROW = 64
-FONT = 13
-"""The height of a node's row and the font size in these pictures (pixels)."""
-
-
-def side_by_side(run: Recording, state: PageState, width: int) -> Html:
-    """Draw a run that lacks a rule above the same steps with all rules, up to the current beat."""
-    comparison = compare(run)
-    correct = comparison.correct
-    diverges_at = comparison.diverges_at
-    at = state.at
-    other = comparison.counterparts[at]
-    # With `own_code`, the run uses the reader's classes instead of lacking a rule.
-    reference = "our code" if run.own_code else "the rule"
-    if run.has_disjoint_quorums:
-        reference = "majorities"
-    row_count = 2 * len(run.visible_nodes)
-    room = LOG_ROOM if run.is_log else ROOM
-    row_height = max(MIN_ROW, min(MAX_ROW, room // row_count))
-    above = picture_of(run, at, width, row_height, FONT, paper=state.paper)
-    below = picture_of(correct, other, width, row_height, FONT, paper=state.paper)
-    below.arrows = [arrow._replace(action="") for arrow in below.arrows]  # not clickable
-    has_diverged = diverges_at is not None and diverges_at <= at
-    above.parting = diverges_at if has_diverged else None  # drawn as a vertical line
-    below.parting = above.parting
-    if above.first == below.first:  # use one scale, so that equal steps are above each other
-        above.steps = below.steps = max(above.steps, below.steps)
-    caption = correct.beats[other].caption.text or "Nothing has happened yet."
-    later = ", a little later" if comparison.goes_on and at == run.last else ""
-    return el(
-        "main",
-        el("div", Html(above.inline())),
-        el("p", _differences(run, comparison, at), cls="hint"),
-        el("p", el("b", f"With {reference}{later}: "), caption, cls="other", aria_live="polite"),
-        el("div", Html(below.inline())),
-        cls="beside",
-        data_key="beside",
-    )
-
-
-def _differences(run: Recording, comparison: Comparison, at: int) -> Child:
-    """Describe how the runs differ up to this beat."""
-    right = comparison.correct
-    other = comparison.counterparts[at]
-    parts_at = comparison.diverges_at
-    if parts_at is None:
-        return "Both runs are the same in all steps: this run does not depend on the rule."
-    if at < parts_at:
-        return ["So far, both are the same. ", button(f"Go to step {parts_at}", f"go {parts_at}")]
-    if at == parts_at < run.last and not run.is_log:
-        return "Here the runs diverge."
-    go_on = button("Continue with all rules", "restore")
-    if run.is_log:
-        slots = _slots_to_compare(run, at)
-        above = [el("b", "Above: "), _log_outcome(run, at, slots)]
-        below = [el("b", "Below: "), _log_outcome(right, other, slots)]
-        return above, el("br"), below, " ", go_on
-    return f"Chosen above: {_chosen(run, at)}. Chosen below: {_chosen(right, other)}. ", go_on
-
-
-def _chosen(run: Recording, at: int) -> str:
-    """List the distinct values that are chosen up to this beat."""
-    values = dict.fromkeys(candidate.value for candidate in up_to(at, run.tally.chosen))
-    return " and ".join(values) or "nothing"
-
-
-def _slots_to_compare(run: Recording, at: int) -> list[int]:
-    """Return the last two slots that were reused, or else the last two that are chosen."""
-    proposed = up_to(at, run.tally.proposed)
-    reused = {candidate.slot for candidate in proposed if run.tally.rivals_of(candidate)}
-    chosen = {candidate.slot for candidate in up_to(at, run.tally.chosen)}
-    return sorted(reused or chosen)[-2:]
-
-
-def _log_outcome(run: Recording, at: int, slots: list[int]) -> str:
-    """Say what these slots hold, what the leader has, and the last client's answer."""
-    chosen = up_to(at, run.tally.chosen)
-    facts: list[str] = []
-    for slot in slots:
-        values = dict.fromkeys(candidate.value for candidate in chosen if candidate.slot == slot)
-        facts.append(f"Slot {slot}: {' and '.join(values) or 'open'}.")
-    for candidate in up_to(at, run.tally.proposed):
-        is_pending = candidate.slot in slots and candidate not in chosen
-        if is_pending and run.tally.rivals_of(candidate):
-            facts.append(f"{candidate.id.node_id} proposes {candidate.value} there, too.")
-    leader = run.leader_at(at)
-    if not leader:
-        facts.append(_why_leaderless(run, at))
-    elif data := run.beats[at].nodes[leader].holds:
-        facts.append(f"{leader} has {data}.")
-    exchanges = [exchange for exchange in run.exchanges.values() if exchange.asked <= at]
-    if exchanges:
-        last = exchanges[-1]
-        facts.append(f"“{say_call(last.question.call)}” gets {_answer(run, at, last)}.")
-    return " ".join(facts)
-
-
-def _why_leaderless(run: Recording, at: int) -> str:
-    """Say that no node leads, and why if the running nodes cannot change that."""
-    running = {name: view for name, view in run.beats[at].nodes.items() if view.is_up}
-    slot = max((view.below for view in running.values()), default=0)
-    if run.tally.quorums_at(slot).has_phase1(running):
-        return "No node leads yet."
-    return f"No node can lead, because too many members of slot {slot} are down."
-
-
-def _answer(run: Recording, at: int, exchange: Exchange) -> str:
-    """Quote the answer to a request, or say why there is none."""
-    question, _, answered, reply = exchange
-    if answered is not None and answered <= at:
-        return f"“{say_reply(question.call, reply)}”"
-    asked = question.node_id
-    beat = run.beats[at]
-    if not beat.nodes[asked].is_up:
-        return f"no answer, because {asked} is down"
-    running = [name for name, view in beat.nodes.items() if view.is_up]
-    reachable = [name for name in running if beat.cut.isdisjoint({(asked, name), (name, asked)})]
-    if beat.nodes[asked].leads and not run.quorums_at(at).has_phase2(reachable):
-        return f"no answer, because {asked} cannot reach a quorum"
-    return "no answer so far"

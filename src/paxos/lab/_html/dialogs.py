@@ -8,29 +8,29 @@ from textwrap import dedent
 from typing import Any
 from urllib.parse import quote
 
-from paxos.lab._html.header import how_to_see
+from paxos.lab._html.header import how_to_see, is_secret
 from paxos.lab._html.markup import Child, Html, button, buttons, classes, el
 from paxos.lab._model.recording import Recording
 from paxos.lab._text.glossary import in_paper_terms, meanings, table
 from paxos.lab._text.lessons import COURSE, LESSONS
 from paxos.lab._text.log_words import says
-from paxos.lab._text.stories import FIRST, headline_of, titles, told_in
+from paxos.lab._text.stories import FIRST, titles, told_in
 from paxos.lab.state import PageState
 from paxos.log.log import Log
 from paxos.log.proposer import LogProposer
 from paxos.node import Acceptor, Learner, Proposer
 from paxos.proof.rules.rule import FoundBy, Rule
 from paxos.proof.rules.table import CHAPTERS, RULES, rule_of
-from paxos.proof.scenario.diagram.picture import Picture
+from paxos.proof.scenario.diagram.picture import Figure, document_of
 from paxos.proof.scenario.transcript import shipped
 
 
-def dialog(run: Recording, state: PageState, picture: Picture | None) -> Html | None:
-    """Return the open dialog. `picture` is the one on the screen, if it is to be exported."""
+def dialog(run: Recording, state: PageState, figures: list[Figure]) -> Html | None:
+    """Return the open dialog. `figures` are the pictures on the screen, if they are to be saved."""
     name, _, argument = state.dialog.partition(" ")
     # Each dialog has a title and a function that renders it, so that only the open one is built.
     dialogs: dict[str, tuple[str, Callable[[], Child]]] = {
-        "picture": ("Save the picture", lambda: _export(picture, run, state) if picture else None),
+        "picture": ("Save the picture", lambda: _export(figures, run, state) if figures else None),
         "share": ("Share this run as an exercise", lambda: _share(state)),
         "stories": ("Stories", _stories),
         "lecture": ("Choose the stories of a lecture", lambda: _lecture(state)),
@@ -49,14 +49,19 @@ def dialog(run: Recording, state: PageState, picture: Picture | None) -> Html | 
     return el("dialog", header, render_contents(), data_key="dialog", aria_label=title)
 
 
-def _export(picture: Picture, run: Recording, state: PageState) -> Child:
-    """Preview the picture, and offer it as a file."""
-    title = headline_of(run, state.at)
+def _export(figures: list[Figure], run: Recording, state: PageState) -> Child:
+    """Preview the pictures, and offer them as one file, which names a removed rule."""
     if state.paper:
-        title = in_paper_terms(title, run.values)
-    address = f"data:image/svg+xml,{quote(picture.document(title))}"
+        figures = [Figure(in_paper_terms(title, run.values), it) for title, it in figures]
+    notes: list[str] = []
+    if run.own_code:
+        notes.append(f"Own code: {run.own_code}.")
+    elif run.cluster.breaks and not is_secret(run, state):
+        notes.append(f"Removed: {rule_of(run.cluster.breaks).rule}")
+    address = f"data:image/svg+xml,{quote(document_of(figures, notes))}"
     link = el("a", "Save as SVG", href=address, download="paxos.svg", cls="primary")
-    return [el("div", Html(picture.inline()), cls="preview", inert=True), el("p", link)]
+    pictures = [Html(figure.picture.inline()) for figure in figures]
+    return [el("div", pictures, cls="preview", inert=True), el("p", link)]
 
 
 def _share(state: PageState) -> Html:

@@ -5,13 +5,15 @@ from html import escape, unescape
 from itertools import pairwise
 from typing import NamedTuple
 
+from paxos.lab._html.board import NEXT_LETTER
 from paxos.lab._html.markup import Child, Html, button, buttons, classes, el
-from paxos.lab._model.quiz import ELSEWHERE, SILENCE, possible_answers, reason
+from paxos.lab._model.finish import all_know
+from paxos.lab._model.quiz import SILENCE, possible_answers, reason
 from paxos.lab._model.recording import DRINKS, Recording
 from paxos.lab._model.search import can_search
 from paxos.lab._text.glossary import in_paper_terms
 from paxos.lab._text.hints import after_a_loss, new_word, what_to_try
-from paxos.lab._text.lessons import CONDITIONS, COURSE, LESSONS, SEQUENCE, WHY_MISSED
+from paxos.lab._text.lessons import COURSE, LESSONS, SEQUENCE
 from paxos.lab._text.log_words import says
 from paxos.lab._text.stories import (
     DROPPED,
@@ -23,7 +25,7 @@ from paxos.lab._text.stories import (
     titles,
     verdict,
 )
-from paxos.lab.state import PageState
+from paxos.lab.state import FRESH, PageState
 from paxos.proof.rules.rule import Rule
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.commands import Deliver, parse
@@ -44,6 +46,9 @@ WELCOME = (
     "That is hard because any message can be lost and any computer can crash, and the others"
     " cannot tell which happened. Paxos makes them agree anyway."
 )
+
+OFFERS = {"quiz begin": "Start the quiz", "seek 0": "Search from step 0"}
+"""The label of each action that a note can offer."""
 
 
 class Narration(NamedTuple):
@@ -69,7 +74,9 @@ def guide(run: Recording, state: PageState) -> Html:
     headline = narration.headline
     task = _task(run, state)
     headline_element = el("p", headline, cls=classes("now", long=len(headline) > LONG))
-    hint_element = el("p", narration.hint, cls=f"hint {narration.kind}")
+    # With its own key, a question of the quiz reuses no button, and so inherits no focus.
+    key = f"{state.asked} {state.guess}" if state.asked else None
+    hint_element = el("p", narration.hint, cls=f"hint {narration.kind}", data_key=key)
     if state.paper:
         headline_element = _translated(headline_element, run.values)
     if state.paper and not state.is_trouble:  # an error quotes what the reader typed
@@ -84,6 +91,7 @@ def guide(run: Recording, state: PageState) -> Html:
         el("div", el("h2", task, cls="task") if task else None, text, cls="told"),
         cls=classes("guide", broken=is_bad, with_task=bool(task)),
         aria_live="polite",
+        tabindex=-1,  # the last resort for the keyboard focus
         data_key="guide",
     )
 
@@ -121,10 +129,9 @@ def _narration(run: Recording, state: PageState) -> Narration:
     is_narrated = is_story(state.name) and not run.cluster.breaks
     is_comparing_runs = state.beside
     to_try = None if is_comparing_runs or is_narrated else what_to_try(run, at)
-    if state.note == ELSEWHERE:  # the quiz does not support this run
-        return Narration(headline, [state.note, " ", button("Start the quiz", "quiz begin")])
+    credit = _first_lesson_in_passing(run, state)
     if state.note:
-        suggestion = None if state.is_trouble else to_try
+        suggestion = None if state.is_trouble else _offer(state) or [credit, to_try]
         return Narration(headline, [note, " ", suggestion], trouble_css)
     is_at_end = at > 0 and at == run.last
     if is_at_end and (is_story(state.name) or is_simulated(run)):
@@ -140,7 +147,12 @@ def _narration(run: Recording, state: PageState) -> Narration:
     comment = _comment(run, at, story) if story else new_word(run, at)
     next_story = _after_a_story(run, state) if is_narrated else None
     css = classes(story=bool(story), long=len(story) > LONG_STORY)
-    return Narration(headline, [comment, " ", to_try, next_story], css)
+    return Narration(headline, [credit, comment, " ", to_try, next_story], css)
+
+
+def _offer(state: PageState) -> Html | None:
+    """Return the button that goes with the note, if any."""
+    return button(OFFERS[state.offer], state.offer) if state.offer in OFFERS else None
 
 
 def _comment(run: Recording, at: int, story: str) -> Child:
@@ -224,17 +236,14 @@ def how_to_see(rule: Rule) -> Child:
 
 def is_solved(run: Recording, state: PageState) -> bool:
     """Whether this is a lesson, and its run has reached the goal."""
-    return state.lesson >= 0 and bool(CONDITIONS[LESSONS[state.lesson].version_for(run).goal](run))
+    return state.lesson >= 0 and LESSONS[state.lesson].version_for(run).is_solved_by(run)
 
 
 def is_secret(run: Recording, state: PageState) -> bool:
     """Whether the reader still has to find out which rule is missing."""
-    if state.lesson < 0:
+    if state.lesson < 0 or not LESSONS[state.lesson].is_secret:
         return False
-    lesson = LESSONS[state.lesson]
-    if not lesson.is_secret:
-        return False
-    return not CONDITIONS[lesson.goal](run) or state.rule != run.cluster.breaks
+    return not is_solved(run, state) or state.rule != run.cluster.breaks
 
 
 def _task(run: Recording, state: PageState) -> str:
@@ -252,6 +261,9 @@ def _lesson_hint(run: Recording, state: PageState) -> tuple[Child, str]:
     lesson = LESSONS[state.lesson].version_for(run)
     opening_beat = state.home
     is_at_end = state.at == run.last
+    if not lesson.is_set_up_in(run):
+        changed = "You have changed the setup of this lesson, so this run does not count. "
+        return [changed, _try_again(state)], "trouble"
     if is_at_end and is_solved(run, state):
         must_name_missing_rule = is_secret(run, state)
         if must_name_missing_rule:
@@ -260,8 +272,8 @@ def _lesson_hint(run: Recording, state: PageState) -> tuple[Child, str]:
             rules = [button(text, f"rule {rule}") for rule, text in COURSE.suspects.items()]
             return [question, rules], "answers"
         return _success(run, state), "solved"
-    if is_at_end and state.at > opening_beat and CONDITIONS[lesson.missed_if](run):
-        return _failure(run, state), "trouble"
+    if is_at_end and (why := lesson.why_missed_by(run)):
+        return _failure(run, state, why), "trouble"
     if state.shows_hint:
         return [el("b", "Hint: "), lesson.hint], ""
     just_proposed = {it for it in run.values if f" wants {it}" in run.beats[state.at].caption.text}
@@ -285,36 +297,42 @@ def _misspelling(run: Recording, goal: str, values: set[str]) -> str:
     return ""
 
 
-def _failure(run: Recording, state: PageState) -> Child:
+def _failure(run: Recording, state: PageState, why: str) -> Child:
     """Say why an attempt at a lesson has failed, and offer another one."""
-    chosen = [candidate.value for candidate, at in run.tally.chosen.items() if at > state.home]
-    why = f"The value {chosen[0]} was chosen" if chosen else "The nodes know the decision"
     lesson = LESSONS[state.lesson].version_for(run)
-    if run.is_log:
-        why = WHY_MISSED[lesson.missed_if]
     hint = [el("b", "Hint: "), lesson.hint] if state.shows_hint else button("Show a hint", "hint")
-    again = button("Try this lesson again", f"lesson {state.lesson}")
-    return [
-        f"{why}, so this attempt failed. ",
-        _misspelling(run, lesson.goal, run.values),
-        " ",
-        hint,
-        " ",
-        again,
-    ]
+    misspelling = _misspelling(run, lesson.goal, run.values)
+    return [f"{why}, so this attempt failed. ", misspelling, " ", hint, " ", _try_again(state)]
+
+
+def _try_again(state: PageState) -> Html:
+    return button("Try this lesson again", f"lesson {state.lesson}")
 
 
 def _success(run: Recording, state: PageState) -> Child:
     """Return a lesson's moral and a link to the next one. The script saves `data-solved`."""
     following = SEQUENCE[SEQUENCE.index(state.lesson) + 1 :]
     text, do = ("Next lesson", f"lesson {following[0]}") if following else ("Finish", "open end")
-    solved = el("b", "\u2713 Solved! ", data_solved=state.lesson)
-    badge = el("b", "That is one solution. ") if state.is_shown else solved
     moral = LESSONS[state.lesson].version_for(run).moral or rule_of(state.rule).rule
+    verdict: Child = [el("b", "\u2713 Solved! ", data_solved=state.lesson), moral]
+    if state.is_shown:
+        no_credit = " After “Show me”, a lesson counts only if you try it again."
+        verdict = [el("b", "That is one solution. "), moral, no_credit]
     compare = None
     if LESSONS[state.lesson].story and not state.beside:
         compare = button("See the same steps with the rule", "beside")
-    return [badge, moral, " ", compare, button(text, do, data_home=True, cls="primary")]
+    return [verdict, " ", compare, button(text, do, data_home=True, cls="primary")]
+
+
+def _first_lesson_in_passing(run: Recording, state: PageState) -> Child:
+    """Give credit for lesson 1 if the reader gets tea chosen in a new cluster, without help."""
+    chosen_at = min((at for it, at in run.tally.chosen.items() if it.value == "tea"), default=None)
+    is_moment = state.at == chosen_at or (state.at == run.last and all_know(run))
+    if chosen_at is None or not is_moment or state.is_shown or run.broken:
+        return None
+    if not run.text_until(run.last).startswith(FRESH):  # a story, an exercise or another cluster
+        return None
+    return el("b", "\u2713 That was lesson 1. ", data_solved=0)
 
 
 def _question(run: Recording, command: Deliver, guess: int) -> tuple[str, Child]:
@@ -323,7 +341,10 @@ def _question(run: Recording, command: Deliver, guess: int) -> tuple[str, Child]
     envelope = command.envelope
     if 0 <= guess < len(answers):
         return _correction(run, command, answers, [*answers][guess])
-    choices = [[button(text, f"guess {i}", data_home=not i), " "] for i, text in enumerate(answers)]
+    choices = [
+        [button(text, f"guess {index}", data_next=NEXT_LETTER), " "]
+        for index, text in enumerate(answers)
+    ]
     heard = says(envelope.message)
     ballot = str(ballot_of(envelope.message))
     in_ballot = "" if ballot in heard else f" in ballot {ballot}"
@@ -342,7 +363,7 @@ def _correction(
     right = next(text for text, forgotten in answers.items() if not forgotten)
     reply = "says nothing." if right == SILENCE else f"says: \u201c{right}\u201d"
     overlooked = [el("b", "The rule: "), rule_of(rule).rule]
-    go_on = button("Continue", "say", data_home=True)
+    go_on = button("Continue", "say", data_next=NEXT_LETTER)
     drop = button("Continue without the rule", f"drop {rule}", "danger")
     return reason(run, command, rule), [f"{who} {reply} ", overlooked, " ", go_on, " ", drop]
 

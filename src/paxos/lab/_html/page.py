@@ -3,14 +3,16 @@
 from functools import cache
 
 from paxos.lab._html import board, dialogs, header, panels
-from paxos.lab._html.diagram import picture_of, side_by_side
+from paxos.lab._html.beside import figures_of, side_by_side
+from paxos.lab._html.diagram import picture_of
 from paxos.lab._html.markup import Html, button, buttons, classes, el, join
+from paxos.lab._model.quiz import can_quiz
 from paxos.lab._model.recording import Recording
 from paxos.lab._text.hints import next_letters
 from paxos.lab._text.lessons import COURSE, LESSONS
-from paxos.lab._text.stories import is_story
+from paxos.lab._text.stories import headline_of, is_story
 from paxos.lab.state import FRESH, PageState
-from paxos.proof.scenario.diagram.picture import Picture
+from paxos.proof.scenario.diagram.picture import Figure, Picture
 
 NARROW = 1000
 """Below this width (pixels), the picture is above the nodes."""
@@ -56,10 +58,9 @@ def body(run: Recording, state: PageState, width: int) -> Html:
     elif state.lecture > len(state.stories):  # past the last story
         page_css = "summary"
         parts = [_summary(state)]
-    elif state.beside and run.cluster.breaks is not None:  # compare with and without the rule
-        margin = NARROW_MARGIN if width < NARROW else MARGIN
-        room = min(width, WIDEST) - margin
-        parts += [side_by_side(run, state, room), _controls(run, state), panels.below(run, state)]
+    elif state.beside:  # compare with and without the rule
+        both = side_by_side(run, state, _room(width))
+        parts += [both, _controls(run, state), panels.below(run, state)]
     else:
         page_css = classes(watching=is_story(state.name))
         parts += [_board(run, state, width), _controls(run, state), panels.below(run, state)]
@@ -68,10 +69,20 @@ def body(run: Recording, state: PageState, width: int) -> Html:
         parts.append(el("i", hidden=True, data_do="seek", data_after=0))
     css = classes("page", page_css, log_page=run.is_log, lecture=bool(state.lecture))
     page_element = el("div", _header(state), parts, cls=css, data_key="page")
-    picture_to_export = (
-        _picture(run, state, max(width, NARROW)) if state.dialog == "picture" else None
-    )
-    return join([page_element, dialogs.dialog(run, state, picture_to_export)])
+    figures = _figures(run, state, max(width, NARROW)) if state.dialog == "picture" else []
+    return join([page_element, dialogs.dialog(run, state, figures)])
+
+
+def _room(width: int) -> int:
+    """Return the width of the page without its margins (pixels)."""
+    return min(width, WIDEST) - (NARROW_MARGIN if width < NARROW else MARGIN)
+
+
+def _figures(run: Recording, state: PageState, width: int) -> list[Figure]:
+    """Return the pictures on the screen with their titles, to be saved as a file."""
+    if state.beside:
+        return figures_of(run, state, _room(width))
+    return [Figure(headline_of(run, state.at), _picture(run, state, width))]
 
 
 def _header(state: PageState) -> Html:
@@ -121,7 +132,7 @@ def _welcome(state: PageState, width: int) -> Html:
     code_button = button("See the code", "open code")
     about = "Every step here runs the real code of the Plain Paxos library. "
     further_options = el(
-        "div", link_buttons, el("p", about, code_button, _quiz(state)), cls="doors"
+        "div", link_buttons, el("p", about, code_button, _quiz(run, state)), cls="doors"
     )
     stage = _demo_stage(run, state, width)
     return el("main", stage, el("p", controls, propose_buttons, cls="wishes"), further_options)
@@ -220,13 +231,14 @@ def _board(run: Recording, state: PageState, width: int) -> Html:
     return el("main", el("ol", nodes, bubble, cls="nodes"), picture, cls=css, data_key="board")
 
 
-def _quiz(state: PageState) -> Html:
+def _quiz(run: Recording, state: PageState) -> Html:
     box = el("input", type="checkbox", data_do="quiz", checked=state.quiz)
     score = f": {state.right} of {state.guesses} right" if state.guesses else ""
+    is_paused = state.quiz and not can_quiz(run)
     return el(
         "label",
         box,
-        " Quiz me",
+        " Quiz paused" if is_paused else " Quiz me",
         el("span", score),
         title="Predict a node's reply before it is sent",
     )
@@ -256,7 +268,7 @@ def _controls(run: Recording, state: PageState) -> Html:
         el("output", f"{at} / {last}"),
         el("button", "1\u00d7", data_speed=True, title="Playback speed"),
         shortcut_buttons,
-        take_over if is_story(state.name) else _quiz(state),
+        take_over if is_story(state.name) else _quiz(run, state),
         timer,
         cls="time",
         aria_label="Playback",

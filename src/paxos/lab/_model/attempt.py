@@ -1,11 +1,14 @@
 """Performs a reader's command, under the rules that the page shows."""
 
+from collections.abc import Collection
 from typing import NamedTuple
 
 from paxos.errors import MisuseError
 from paxos.lab._model.recording import Recording
+from paxos.proof.scenario import commands
+from paxos.proof.scenario.syntax import text_of_envelope
 from paxos.proof.scenario.trace import Arrived
-from paxos.proof.sim.player import Player
+from paxos.proof.sim.player import MAX_STEPS, Player
 
 
 class Attempt(NamedTuple):
@@ -24,7 +27,7 @@ def attempt(run: Recording, line: str) -> Attempt:
     """
     before = _state_of(run)
     first_happening = len(run.player.happenings)
-    output = run.perform(line)
+    output = _perform(run, line)
     arrivals = [it for it in run.player.happenings[first_happening:] if isinstance(it, Arrived)]
     for arrival in arrivals:
         sender = arrival.envelope.sender.node_id
@@ -34,6 +37,35 @@ def attempt(run: Recording, line: str) -> Attempt:
     has_effect = bool(arrivals) or _state_of(run) != before  # an ignored message is shown too
     run.settle()
     return Attempt(has_effect, output)
+
+
+def _perform(run: Recording, line: str) -> list[str]:
+    """Perform a command as the page describes it, by lines that mean the same in a scenario."""
+    if line.startswith("lose "):
+        return run.perform(line, story="")  # a part of its own, so that each drop is one step
+    if run.player.cut and not run.has_time:
+        match commands.parse(line):
+            case commands.RunUntilQuiet():
+                return _deliver_around_cuts(run, run.cluster.node_ids)
+            case commands.DeliverAll(node_id) if node_id in run.cluster.node_ids:
+                return _deliver_around_cuts(run, [node_id])
+            case _:
+                pass
+    return run.perform(line)
+
+
+def _deliver_around_cuts(run: Recording, recipients: Collection[str]) -> list[str]:
+    """Do what `run` does for these nodes, except that a cut link holds its messages."""
+    player = run.player
+    for _ in range(MAX_STEPS):
+        waiting = (it for it in player.undelivered if it.recipient in recipients)
+        free = (it for it in waiting if (it.sender.node_id, it.recipient) not in player.cut)
+        envelope = next(free, None)
+        if envelope is None:
+            return []
+        verb = "deliver" if run.beats[-1].nodes[envelope.recipient].is_up else "lose"
+        run.perform(f"{verb} {text_of_envelope(envelope)}")
+    raise MisuseError(f"The nodes are still busy after {MAX_STEPS} steps: deliver one at a time.")
 
 
 def _state_of(run: Recording) -> list[object]:

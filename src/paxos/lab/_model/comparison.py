@@ -2,13 +2,9 @@
 
 from typing import NamedTuple
 
-from paxos._wire.rpc import NotLeader
-from paxos.lab._model.recording import LET_TIME_PASS, Recording
+from paxos.lab._model.finish import finish_decision, finish_explored_log, finish_request
+from paxos.lab._model.recording import Recording
 from paxos.proof.rules.table import rule_of
-from paxos.proof.sim.log.commands import words_of_call
-
-MAX_WAITS = 4
-"""How often time passes after the last command. A node without a quorum would wait forever."""
 
 
 class Comparison(NamedTuple):
@@ -33,12 +29,8 @@ def compare(run: Recording) -> Comparison:
     diverges_at = parting(run, correct)
     last_command = correct.last
     end = last_command
-    if diverges_at is not None and not run.is_explored:
-        if run.is_log:
-            end = max(last_command, _finish_request(correct) or 0)
-        elif not correct.tally.chosen or _lacks_rule_for_progress(run):
-            _finish_decision(correct)
-            end = correct.last
+    if diverges_at is not None:
+        end = max(last_command, _finish(run, correct))
     counterparts = [*correct.counterparts[:-1], end]
     return Comparison(correct, counterparts, diverges_at, goes_on=end > last_command)
 
@@ -59,29 +51,12 @@ def _lacks_rule_for_progress(run: Recording) -> bool:
     return rule is not None and not run.own_code and rule_of(rule).breaks == "progress"
 
 
-def _finish_decision(run: Recording) -> None:
-    """Deliver what is in flight, and let time pass until the running nodes know the decision."""
-    has_clocks = run.has_time and not run.cluster.abstract_time
-    for _ in range(MAX_WAITS):
-        if all(view.knows for view in run.beats[-1].nodes.values() if view.is_up):
-            return
-        run.perform(LET_TIME_PASS if has_clocks else "run")
-
-
-def _finish_request(run: Recording) -> int | None:
-    """Let time pass until the last request is answered, and return that beat, if it comes.
-
-    A client that is redirected asks the leader, as a real one does.
-    """
-    if not run.exchanges:
-        return None
-    for _ in range(MAX_WAITS):
-        question, _, answered, reply = next(reversed(run.exchanges.values()))
-        is_redirected = isinstance(reply, NotLeader)
-        if answered is not None and not is_redirected:
-            return answered
-        leader = run.leader_at(run.last)
-        if is_redirected and leader:
-            run.perform(" ".join(["ask", leader, *words_of_call(question.call)]))
-        run.perform(LET_TIME_PASS)
-    return None
+def _finish(run: Recording, correct: Recording) -> int:
+    """Continue the correct run, and return the beat that shows its outcome."""
+    if run.is_explored:
+        return finish_explored_log(correct)
+    if run.is_log:
+        return finish_request(correct)
+    if correct.tally.chosen and not correct.hung_disks and not _lacks_rule_for_progress(run):
+        return correct.last
+    return finish_decision(correct)

@@ -102,6 +102,13 @@ class ExploredPlayer:
         steps = self._replay.possible_steps.items()
         return [line for line, step in steps if _request_in(step) or not isinstance(step, Deliver)]
 
+    @property
+    def next_delivery(self) -> str | None:
+        """The line that delivers the oldest message in flight which the bounds allow, if any."""
+        lines = {step: line for line, step in self._replay.possible_steps.items()}
+        deliveries = map(Deliver, self.undelivered)
+        return next((lines[step] for step in deliveries if step in lines), None)
+
     def delivery_of(self, envelope: Envelope[Any]) -> str:
         """Return the line that delivers a message that was sent."""
         steps = self._replay.possible_steps.items()

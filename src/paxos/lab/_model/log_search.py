@@ -9,8 +9,10 @@ from dataclasses import replace
 
 from paxos.errors import MisuseError
 from paxos.lab._model.recording import Recording
+from paxos.lab._text.captions import text_of_broken
 from paxos.proof.rules.mutants import mutants_of_a_log
 from paxos.proof.rules.table import rule_of
+from paxos.proof.scenario.trace import Broke
 from paxos.proof.verify.counterexample import LogCounterexample, actions_to
 from paxos.proof.verify.log_bounds import LogBounds, LogRules
 from paxos.proof.verify.log_node_model import model_of
@@ -111,5 +113,5 @@ class LogFailureSearch:
         actions, violation = actions_to(search, search.broken)
         example = LogCounterexample(tuple(actions), violation)
         self.scenario = scenario_of(bounds, example, "The shortest run that fails.")
-        self.violation = f"Violated: {violation.sentence}."
+        self.violation = text_of_broken(Broke(*violation), is_log=True)
         return True

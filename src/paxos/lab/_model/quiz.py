@@ -33,8 +33,10 @@ ROLE_RULES = [rule.id for _, rules in CHAPTERS[:3] for rule in rules if rule.cla
 
 SILENCE = "(nothing)"
 
-ELSEWHERE = "The quiz is about one decision with all rules."
-"""Shown when the quiz is turned on in a run that it does not support."""
+
+def can_quiz(run: Recording) -> bool:
+    """Whether the quiz supports a run: one decision, with all rules, and without timers."""
+    return not (run.has_time or run.is_log or run.cluster.breaks)
 
 
 def possible_answers(run: Recording, line: str) -> dict[str, str]:
@@ -45,7 +47,7 @@ def possible_answers(run: Recording, line: str) -> dict[str, str]:
     command = parse(line)
     if not isinstance(command, Deliver) or not isinstance(run.player, Player):
         return {}
-    if run.has_time or run.cluster.breaks:
+    if not can_quiz(run):
         return {}
     envelope = command.envelope
     process = run.player.servers[envelope.recipient].process

@@ -185,6 +185,12 @@ class Recording:
         """Whether its nodes have timers."""
         return not self.is_explored and self.cluster.kind is not Kind.NODE
 
+    @property
+    def hung_disks(self) -> list[str]:
+        """The nodes whose disks complete a write only on a command."""
+        servers = self.player.servers if isinstance(self.player, Player) else {}
+        return [name for name, server in servers.items() if server.hangs]
+
     def is_premise(self, invariant: str) -> bool:
         """Whether all nodes violate an invariant all the time, so that no step is to blame."""
         return invariant == DURABLE_FIRST.id and self.cluster.breaks == "promise-survives"
@@ -541,13 +547,14 @@ class Recording:
         return 1 if self.has_time else 0
 
     def _lose(self, line: str, envelope: Envelope[Any]) -> None:
-        """Add the loss of a message. Consecutive losses share a beat."""
+        """Add the loss of a message. Consecutive losses in one part share a beat."""
         if isinstance(envelope.message, CHATTER):  # too frequent to show
             self._add(line, Caption(""))
             return
         sender = envelope.sender.node_id
         recipient = envelope.recipient
-        earlier_losses = 0 if self._story else self.beats[-1].lost  # a comment starts a new beat
+        begins_part = self._story is not None
+        earlier_losses = 0 if begins_part else self.beats[-1].lost
         text = f"A message from {sender} to {recipient} is lost."
         if self.has_time:  # give no count, since hidden heartbeats may be lost too
             text = "Messages are lost."
@@ -556,7 +563,7 @@ class Recording:
         # While time passes, messages to a crashed node are lost repeatedly.
         is_cut = (sender, recipient) in self.player.cut
         is_expected = is_cut or not self.beats[-1].nodes[recipient].is_up
-        shares_beat = earlier_losses > 0 or (self.has_time and is_expected)
+        shares_beat = earlier_losses > 0 or (self.has_time and is_expected and not begins_part)
         summary = Caption(text, rank=2)  # worth its own beat, unless it is merged here
         beat = self._add(line, summary, max_merged_rank=summary.rank if shares_beat else 0)
         if earlier_losses or beat.caption is summary:

@@ -9,12 +9,14 @@ from typing import Any
 
 from paxos.errors import MisuseError
 from paxos.lab._model.disjoint import AllQuorums, OppositeQuorums
+from paxos.lab._model.finish import make_quiet
 from paxos.lab._model.log_search import can_search_log
 from paxos.lab._model.recording import DRINKS, Recording
 from paxos.lab._text.captions import text_of_broken
 from paxos.proof.rules.rule import FoundBy
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario import commands
+from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.trace import Broke
 from paxos.proof.verify import Bounds, bounds_of
 from paxos.proof.verify.counterexample import counterexample
@@ -22,6 +24,7 @@ from paxos.proof.verify.decision_model import DecisionModel
 from paxos.proof.verify.explore import invariant_of
 from paxos.proof.verify.search import Search
 from paxos.proof.verify.table import Table
+from paxos.proof.verify.verdicts import DECIDES
 
 KNOWN = (commands.ProposeValue, commands.Deliver, commands.Crash, commands.Restart)
 """The commands that the explorer can replay before it starts."""
@@ -75,8 +78,10 @@ class FailureSearch:
         self._tables = [Table(model(bounds), only=invariant, after=steps) for model in models]
         self._begin_next()
         self._before = run.text_until(at)
+        self._earlier_lines = run.steps_until(at)
         if run.beats[at].cut:  # the explorer ignores cuts, so its messages need whole links
             self._before += "heal\n"
+            self._earlier_lines.append("heal")
         self._is_other_cluster = bounds.cluster.node_ids != run.cluster.node_ids
         self.is_over = False
         self.start = at
@@ -108,13 +113,28 @@ class FailureSearch:
         if self._search.broken is not None:
             failure = counterexample(self._search, self._search.broken)
             before = failure.opening if self._is_other_cluster else self._before
-            self.scenario = "\n".join(map(str, [before, *failure.commands]))
+            lines = [str(command) for command in failure.commands]
+            if failure.violation.invariant == DECIDES:
+                lines += self._lines_until_quiet(failure.opening, lines)
+            self.scenario = "\n".join([str(before), *lines])
             self.violation = text_of_broken(Broke(*failure.violation))
             if self._is_other_cluster:
                 self.violation += " The search has added nodes that only propose."
+                self.start = 0
         elif self.is_over and self._tables:
             self.is_over = False
             self._begin_next()
+
+    def _lines_until_quiet(self, cluster: ClusterModel, found: list[str]) -> list[str]:
+        """Return the deliveries that the explorer leaves out, because they change nothing.
+
+        They show that the nodes are stuck, and correct nodes would react to them.
+        """
+        opening, *earlier = [str(cluster)] if self._is_other_cluster else self._earlier_lines
+        run = Recording(opening)
+        for line in (*earlier, *found):
+            run.perform(line)
+        return make_quiet(run)
 
 
 def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:

@@ -186,6 +186,10 @@ def _false_belief(facts: StepFacts, broke: Broke) -> str:
 def text_of_broken(broke: Broke, *, is_log: bool = False) -> str:
     """Describe a violation. If its details quote raw bytes, state the invariant instead."""
     if is_log:
+        # The checker also says "chosen" of what a node only believes.
+        if found := re.fullmatch(rf"in (slot \d+), {_TWO_CHOICES}", broke.sentence):
+            slot, one, other = found.groups()
+            return f"Violated: in {slot}, the nodes have decided on both {one} and {other}."
         is_readable = not re.search(r"\bb['\"]", broke.sentence)
         general = None if is_readable else ALWAYS.get(broke.invariant)
         return f"Violated: {general or f'{broke.sentence}.'}"
@@ -196,13 +200,14 @@ def text_of_broken(broke: Broke, *, is_log: bool = False) -> str:
         return f"{node_id} sent its {SAID[verb]} before saving it."
     # The checker quotes values as Python does, with escapes.
     sentence = _LITERAL.sub(lambda found: f"'{literal_eval(found[0])}'", broke.sentence)
-    if found := re.fullmatch(r"'(.*)' is chosen under \S+, and '(.*)' under \S+", sentence):
+    if found := re.fullmatch(_TWO_CHOICES, sentence):
         return f"The nodes have decided on both {found[1]} and {found[2]}."
     if found := re.fullmatch(r"'(.*)' and '(.*)' are proposed under one ID, (.+)", sentence):
         return f"Ballot {found[3]} now proposes both {found[1]} and {found[2]}."
     return f"{sentence[:1].upper()}{sentence[1:]}."
 
 
+_TWO_CHOICES = r"'(.*)' is chosen under \S+, and '(.*)' under \S+"
 _ESCAPE = r"""\\(?:[\\'nrt]|x[0-9a-f]{2}|u[0-9a-f]{4})"""
 _LITERAL = re.compile(rf"""(?<!\w)(?:'(?:[^'\\\n]|{_ESCAPE})*'|"(?:[^"\\\n]|{_ESCAPE})*")""")
 """A string as `repr` writes it."""

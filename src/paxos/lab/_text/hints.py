@@ -12,6 +12,7 @@ from paxos.lab._model.ballot_status import (
     retry_command,
     why_lost_by,
 )
+from paxos.lab._model.finish import all_know
 from paxos.lab._model.recording import Recording
 from paxos.lab._model.tally import enough, missing, proposal_in, up_to
 from paxos.lab._text.captions import names
@@ -206,17 +207,10 @@ def what_to_try(run: Recording, at: int) -> Child:
     # The remaining hints follow a ballot that the reader drives: no timers, and the library's code.
     if run.has_time or run.is_log or run.own_code or not run.tally.ballots:
         return None
-    running_views = [view for view in run.beats[at].nodes.values() if view.is_up]
-    all_know_decision = all(view.knows for view in running_views)
-    if running_views and all_know_decision:
+    if all_know(run) and not has_violation:
         lesson_button = button("Take lesson 2", "lesson 1")  # the action counts lessons from 0
         rule_button = button("Break a rule", "open rules", cls="danger")
-        return [
-            "Nothing can change it anymore. That was lesson 1. ",
-            lesson_button,
-            " ",
-            rule_button,
-        ]
+        return ["Nothing can change it anymore. ", lesson_button, " ", rule_button]
     ballot_status = None if _is_chosen(run) else needs(run)
     if ballot_status is None:  # no ballot is waiting for replies
         return _suggest_ballot(run)

@@ -16,8 +16,11 @@ JOINERS = "\u200c\u200d"
 """Invisible, but a part of Persian words and of emoji."""
 
 _ONE_WORD = "A key is one word: use only letters, digits and _ . / + - in it."
+_SEVERAL_WORDS = 'The value has several words: put it in double quotes, as in "green tea".'
+_INNER_QUOTE = r'A quote inside a value needs a backslash: type it like "say \"hi\"".'
 _QUOTED_KEY = re.compile(r'ask \S+ \S+ "')
 _QUOTED = re.compile(r'"(?:[^"\\]|\\.)*"')
+_QUOTED_WORD = re.compile(rf'[^"]*{_QUOTED.pattern}')
 _ESCAPES = re.compile(r"\\\\|(?:\\u[0-9a-f]{4})+")
 """An escaped backslash is matched too, because the `u` after it starts no escape."""
 
@@ -69,6 +72,13 @@ def command_of(field: str) -> str:
     line = " ".join(words)
     if _QUOTED_KEY.match(line):
         raise MisuseError(_ONE_WORD)
+    if any('"' in word and not _QUOTED_WORD.fullmatch(word) for word in words):
+        raise MisuseError(_INNER_QUOTE)
+    match words:
+        case ["ask", _, "put" | "append", _, _, extra, *_] if extra != "in":  # "in" names a session
+            raise MisuseError(_SEVERAL_WORDS)  # a scenario would ignore all but the first
+        case _:
+            pass
     for quoted in _QUOTED.findall(line):
         check_text(parse_value(quoted), "value")
     check_text(line, "command")

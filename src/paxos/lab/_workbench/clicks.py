@@ -91,7 +91,7 @@ class Workbench:
         link = click.value.removeprefix("#")
         if verb == "link" and link:
             return parse_link(link)
-        if verb == "link" or click.state is None:
+        if verb in ("link", "first") or click.state is None:
             return self._first, 0
         run, at = parse_link(f"{click.state.at}.{click.state.run}")
         steps = self._record(run).steps_until(at)

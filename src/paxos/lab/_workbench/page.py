@@ -27,7 +27,7 @@ def body(
 ) -> Html:
     """Return the contents of the page's body."""
     diagram = Diagram(recording, at, max(_MIN_WIDTH, min(width, WIDEST) - MARGIN))
-    back = button("Back to the first run", "link") if is_branch else None
+    back = button("Back to the first run", "first") if is_branch else None
     menu = el("nav", back, button("Start an empty run", "start"))
     cards = [_Card(recording, at, name, diagram).html() for name in recording.frames[at].nodes]
     main = el(
@@ -64,7 +64,8 @@ def _guide(recording: Recording, at: int, trouble: str) -> Html:
     return el(
         "section",
         el("p", headline, cls="now long"),
-        el("p", trouble or hint, cls=classes("hint", "long", trouble=bool(trouble))),
+        el("p", hint, cls="hint long"),
+        el("p", trouble, cls="hint long trouble") if trouble else None,
         el("pre", frame.printed) if frame.printed else None,
         cls=classes("guide", broken=is_over and failure is not None),
         aria_live="polite",

@@ -4,7 +4,7 @@
 // data-after="700"       the action is sent automatically after this many milliseconds
 // data-keys="ArrowLeft"  these keys click the element
 // data-key="node-A"      identifies an element across responses, so that it keeps its focus, its text and its animation
-// data-next="SELECTOR"   gets the focus if the focused element disappears; otherwise the one with data-home does
+// data-next="SELECTOR"   gets the focus if the focused element disappears; otherwise the one with data-home does, or the caption
 import { animate, pace } from "./motion.js";
 import { ask } from "./python.js";
 
@@ -50,6 +50,8 @@ function remember(action) {
   }
 }
 
+const quizOf = (state) => ({ quiz: state?.quiz, guesses: state?.guesses, right: state?.right });
+
 // `visit` marks a move in the browser's history. It holds the state that was left there, if any.
 async function send(action, value = "", visit = null) {
   const isMoving = value !== "" && waiting.length > 1 && action === "go" && waiting.at(-1).action === "go";
@@ -76,7 +78,7 @@ async function send(action, value = "", visit = null) {
 async function exchange({ action, value, visit }) {
   if (visit?.state) {
     const { beside } = document.querySelector("[data-do=beside]") ? state : visit.state; // if this page had the choice
-    state = { ...visit.state, paper: state?.paper, quiz: state?.quiz, beside }; // settings stay
+    state = { ...visit.state, paper: state?.paper, ...quizOf(state), beside }; // settings stay
   }
   const width = Math.round(innerWidth / zoom());
   const answer = JSON.parse(await ask({ do: action, value: value.toWellFormed(), state, width }));
@@ -98,6 +100,7 @@ function show(answer, action) {
   state = answer.state;
   history[isNewRun ? "pushState" : "replaceState"](state, "", answer.link); // so the browser's Back button undoes
   const focused = document.activeElement;
+  const oldQuestion = document.querySelector(".answers");
   const fresh = document.createElement("template");
   fresh.innerHTML = answer.html;
   updateChildren(document.body, fresh.content);
@@ -108,12 +111,10 @@ function show(answer, action) {
   style.zoom = zoom();
   style.setProperty("--zoom", style.zoom); // lengths like 88vh grow with it, but the window does not
   document.querySelectorAll("dialog:not([open])").forEach((dialog) => dialog.showModal());
-  if (!focused.isConnected || focused.disabled) {
-    const next = focused.dataset.next && document.querySelector(focused.dataset.next);
-    const scope = document.querySelector("dialog") ?? document;
-    (next || scope.querySelector("[data-home]:enabled") || scope.querySelector("[data-do=type] input"))?.focus({ preventScroll: true });
-  }
-  revealNext();
+  const question = document.querySelector(".answers[data-key]"); // of the quiz
+  if (question && question !== oldQuestion) question.querySelector("button").focus();
+  else if (!focused.isConnected || focused.disabled) moveFocusFrom(focused);
+  revealNext(action);
   remember(action);
   animate();
   clearTimeout(timer);
@@ -121,14 +122,21 @@ function show(answer, action) {
   if (later) timer = setTimeout(() => waiting.length || send(later.dataset.do), later.dataset.after * pace());
 }
 
+// The focus never moves into a text field, where the arrow keys would stop moving through the run.
+function moveFocusFrom(gone) {
+  const scope = document.querySelector("dialog") ?? document;
+  const candidates = [gone.dataset.next, "[data-home]:enabled", ".guide"].map((it) => it && scope.querySelector(it));
+  candidates.find((it) => it && !it.disabled)?.focus({ preventScroll: true });
+}
+
 // On a phone, the caption and the picture cover the top of the page, and the playback bar covers the bottom.
-// Scroll a newly highlighted message into the room between them.
+// Scroll a newly highlighted message into the room between them, unless the reader is at the controls below.
 let revealed = null;
-function revealNext() {
+function revealNext(action) {
   const letter = document.querySelector(".letter.next");
   const isNew = letter !== null && letter !== revealed;
   revealed = letter;
-  if (!isNew || document.activeElement.matches("[data-do=type] input")) return;
+  if (!isNew || /^(type|act cut|act heal)/.test(action)) return;
   const covers = [...document.querySelectorAll(".told, .board .space-time")];
   const stuck = covers.filter((cover) => getComputedStyle(cover).position === "sticky");
   if (!stuck.length) return;
@@ -177,7 +185,11 @@ function updateChildren(old, fresh) {
   }
 }
 
-addEventListener("click", ({ target }) => {
+// A click in the hint or a dialog replaces its buttons, so the rest of a double click would hit another one.
+let isSingleClickOnly = false;
+addEventListener("click", ({ target, detail }) => {
+  if (detail > 1 && isSingleClickOnly) return;
+  isSingleClickOnly = target.closest(":is(.hint, dialog) button") !== null;
   const hit = target.closest("[data-do]");
   if (hit && !hit.matches("form, input, .demo .arrow")) {
     send(hit.dataset.do);
@@ -201,12 +213,13 @@ addEventListener("keydown", (event) => {
 });
 addEventListener("popstate", ({ state }) => send(state ? "look" : "link", state ? "" : location.hash, { state }));
 addEventListener("focusin", ({ target }) => target.matches("textarea[readonly]") && target.select());
+addEventListener("focus", () => document.querySelector(".workbench") && send("look")); // its file may have been edited
 let shownWidth = innerWidth / zoom();
 addEventListener("resize", () => {
   if (shownWidth !== innerWidth / zoom() || zoom() > 1) send("look"); // phones resize whenever they scroll
   shownWidth = innerWidth / zoom();
 });
 load();
-const quiz = history.state?.quiz; // a new tab has no history
-if (saved.paper || quiz) state = { paper: saved.paper, quiz }; // without a state, a static site has the first answers ready
+const quiz = quizOf(history.state); // a new tab has no history
+if (saved.paper || quiz.quiz || quiz.guesses) state = { paper: saved.paper, ...quiz }; // without a state, a static site has the first answers ready
 send("link", location.hash);

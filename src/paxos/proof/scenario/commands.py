@@ -447,5 +447,7 @@ def parse(line: str, forms: Mapping[str, type[Instruction]] = FORMS) -> Any:
     kind = DeliverAll if words[:2] == ["deliver", "all"] else forms[words[0]]
     found = kind.parse(words)
     if found is None:
-        raise MisuseError(f"{line.strip()!r} is not a command: write {kind.form}")
+        has_extra_words = kind.form.endswith("VALUE") and len(words) > len(kind.form.split())
+        quotes = ", with a value of several words in double quotes" if has_extra_words else ""
+        raise MisuseError(f"{line.strip()!r} is not a command: write {kind.form}{quotes}")
     return found

@@ -165,27 +165,48 @@ class Picture:
     def inline(self) -> str:
         """Return an `svg` element for a page that links to `picture.css`."""
         name = 'role="group" aria-label="The messages of the run, from left to right"'
-        return f"<svg {self._frame(self.height)} {name}>{_Drawing(self).body()}</svg>"
+        frame = _frame(self.width, self.height, self.font)
+        return f"<svg {frame} {name}>{_Drawing(self).body()}</svg>"
 
     def document(self, title: str, notes: Sequence[str] = (), description: str = "") -> str:
         """Return a self-contained SVG file, with a title above the picture and notes below."""
-        heading = textwrap.wrap(title, (self.width - 24) // 13)
-        below = [line for note in (*notes, LEGEND) for line in textwrap.wrap(note, self.width // 8)]
-        top = 16 + 26 * len(heading)
-        bottom = top + self.height + 22
-        root = f'xmlns="http://www.w3.org/2000/svg" {self._frame(bottom + 18 * len(below))}'
-        lines = [
-            f'<svg {root} role="img">{_tooltip(title)}<desc>{_safe(description)}</desc>',
-            f'<style>{stylesheet()}</style><rect class="ground" width="100%" height="100%"/>',
-            *(_text(line, 12, 30 + 26 * i, "heading") for i, line in enumerate(heading)),
-            f'<g transform="translate(0 {top})">{_Drawing(self).body()}</g>',
-            *(_text(line, 12, bottom + 18 * i, "footnote") for i, line in enumerate(below)),
-        ]
-        return "\n".join(lines).replace("</g><g", "</g>\n<g") + "\n</svg>\n"
+        return document_of([Figure(title, self)], notes, description)
 
-    def _frame(self, height: int) -> str:
-        size = f'width="{self.width}" height="{height}" viewBox="0 0 {self.width} {height}"'
-        return f'class="space-time" {size} font-size="{self.font}"'
+
+class Figure(NamedTuple):
+    """A picture with its title."""
+
+    title: str
+    picture: Picture
+
+
+def document_of(figures: Sequence[Figure], notes: Sequence[str] = (), description: str = "") -> str:
+    """Return a self-contained SVG file, with the figures one above the other, and then notes."""
+    width = max(figure.picture.width for figure in figures)
+    parts: list[str] = []
+    bottom = 0
+    for title, picture in figures:
+        heading = textwrap.wrap(title, (width - 24) // 13)
+        parts += [_text(row, 12, bottom + 30 + 26 * i, "heading") for i, row in enumerate(heading)]
+        top = bottom + 16 + 26 * len(heading)
+        parts.append(f'<g transform="translate(0 {top})">{_Drawing(picture).body()}</g>')
+        bottom = top + picture.height + 22
+    below = [line for note in (*notes, LEGEND) for line in textwrap.wrap(note, width // 8)]
+    first = figures[0]
+    frame = _frame(width, bottom + 18 * len(below), first.picture.font)
+    root = f'<svg xmlns="http://www.w3.org/2000/svg" {frame} role="img">'
+    lines = [
+        f"{root}{_tooltip(first.title)}<desc>{_safe(description)}</desc>",
+        f'<style>{stylesheet()}</style><rect class="ground" width="100%" height="100%"/>',
+        *parts,
+        *(_text(line, 12, bottom + 18 * i, "footnote") for i, line in enumerate(below)),
+    ]
+    return "\n".join(lines).replace("</g><g", "</g>\n<g") + "\n</svg>\n"
+
+
+def _frame(width: int, height: int, font: int) -> str:
+    size = f'width="{width}" height="{height}" viewBox="0 0 {width} {height}"'
+    return f'class="space-time" {size} font-size="{font}"'
 
 
 @cache
@@ -530,7 +551,10 @@ class _Drawing:
         line_height = 1.25 * font_size
         long_label = shortened(mark.label, _MAX_LABEL_EMS * font_size, font_size)
         first_word, _, _ = mark.label.partition(" ")
-        for label in (long_label, first_word[:_MAX_WORD_LENGTH]):
+        short_label = first_word[:_MAX_WORD_LENGTH]
+        if short_label != mark.label:
+            short_label += "\u2026"
+        for label in (long_label, short_label):
             if not label:
                 continue
             half_width = width_of(label, font_size) / 2 + 3
