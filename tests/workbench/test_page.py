@@ -129,6 +129,14 @@ def test_the_way_back_to_the_first_run_keeps_the_branch(page):
 
 
 @pytest.mark.long
+def test_an_edit_of_the_file_is_noticed_when_the_student_returns(page, tmp_path):
+    expect(page.locator(".now")).to_have_text("The nodes start.")
+    (tmp_path / "mine.py").write_text(CHECKPOINTS[-1].source)
+    page.evaluate("dispatchEvent(new Event('focus'))")
+    expect(page.locator(".guide")).to_contain_text("mine.py has changed, but this is the old code")
+
+
+@pytest.mark.long
 def test_a_student_opens_a_failure_steps_back_and_branches(page, tmp_path):
     headline = page.locator(".now")
     position = page.locator("output")

@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from difflib import get_close_matches
 from inspect import getmodule, iscoroutinefunction, isgeneratorfunction, signature
@@ -132,11 +132,20 @@ class Submission:
         self._interrupted_call = 0
         self._modules = _own_modules(cls)
         self._files = [module.__file__ or "" for module in self._modules.values()]
-        trees = {file: ast.parse(Path(file).read_bytes()) for file in self._files}
+        self._sources = {file: Path(file).read_bytes() for file in self._files}
+        trees = {file: ast.parse(source) for file, source in self._sources.items()}
         for file, tree in trees.items():
             _check_loops(Path(file), tree)
         self._debug_values = DebugValues(trees)
         self._initial_state = dict(self._shared_state())
+
+    def edited_file(self) -> Path | None:
+        """Return one of the student's files that has changed since it was loaded, if any."""
+        for file, source in self._sources.items():
+            with suppress(OSError):  # an editor may be replacing it
+                if Path(file).read_bytes() != source:
+                    return Path(file)
+        return None
 
     def call(self, node: str, handler: Callable[..., object], *arguments: object) -> None:
         """Call a node's handler. Raises `Failure` if it raises, or does not return."""

@@ -52,6 +52,7 @@ class Workbench:
     """The lab for one class. A page without a link shows the `first` run."""
 
     def __init__(self, submission: Submission, first: Run) -> None:
+        self._submission = submission
         self._title = submission.cls.__name__
         self._first = first
         self._recording_of = lru_cache(maxsize=8)(partial(Recording, submission))
@@ -67,6 +68,8 @@ class Workbench:
             recording = self._recording_of(self._first)
             at = 0
             trouble = f"Back at the start, because {error}."
+        if edited := self._submission.edited_file():
+            trouble = f"{edited.name} has changed, but this is the old code: restart the lab."
         at = max(0, min(at, recording.last))
         is_branch = bool(self._first.steps) and recording.run != self._first
         plays = click.do == "play" and at < recording.last  # any other click pauses
