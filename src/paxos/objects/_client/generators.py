@@ -71,8 +71,8 @@ class _Listing:
         """Return the offset that follows a call, or the loop of an `await`."""
         last = max(start for start in self._instructions if start <= offset)
         instruction = self._instructions[last]
-        if instruction.opname == "SEND" and instruction.jump_target is not None:
-            instruction = self._instructions[instruction.jump_target]
+        if instruction.opname == "SEND":
+            instruction = self._instructions[instruction.argval]
         return instruction.end_offset
 
     def handler_of(self, offset: int) -> int | None:

@@ -92,7 +92,7 @@ class Section:
 
 
 @dataclass(eq=False)
-class Process:
+class ClientProcess:
     """What a client process has until it dies."""
 
     program: Program
@@ -127,7 +127,7 @@ class DefaultFences(Activity):
     claim = "fences-spare-others"
 
     def set_up(self) -> None:
-        self._processes: dict[LeaseClient, Process] = {}
+        self._processes: dict[LeaseClient, ClientProcess] = {}
         self._numbers = count()
         self._sent: dict[bytes, list[Section]] = {}
         """The locks on which each command depends, by its payload."""
@@ -136,7 +136,7 @@ class DefaultFences(Activity):
         """Advance each section, and write."""
         process = self._processes.get(program.holder)
         if process is None:
-            process = Process(program, program.holder, program.part(Fencing)(), [Task()])
+            process = ClientProcess(program, program.holder, program.part(Fencing)(), [Task()])
             self._processes[program.holder] = process
         self._write(process, self.rng.choice([Task(), self._choose_task(process)]))
         for section in list(process.sections):
@@ -152,7 +152,7 @@ class DefaultFences(Activity):
             )
             process.sections.append(Section(self.rng.choice(list(Kind)), request))
 
-    def _advance(self, process: Process, section: Section) -> None:
+    def _advance(self, process: ClientProcess, section: Section) -> None:
         request = section.request
         if section.steps is None:
             if request.fencing_token:
@@ -166,7 +166,7 @@ class DefaultFences(Activity):
         elif self.rng.random() < 0.6:
             self._begin_leaving(process, section)
 
-    def _enter(self, process: Process, section: Section) -> None:
+    def _enter(self, process: ClientProcess, section: Section) -> None:
         request = section.request
         section.token = request.fencing_token
 
@@ -193,20 +193,20 @@ class DefaultFences(Activity):
             release = Objects.release.call(request.lease, request.number)
             process.program.line.begin(operation_of(release))
 
-    def _choose_task(self, process: Process) -> Task:
+    def _choose_task(self, process: ClientProcess) -> Task:
         """Prefer a task that has outlived a lost block, because runs are short."""
         survivors = [task for task in process.tasks if task.has_outlived_a_loss]
         if survivors and self.rng.random() < 0.7:
             return self.rng.choice(survivors)
         return self.rng.choice([Task(), *process.tasks])
 
-    def _begin_leaving(self, process: Process, section: Section) -> None:
+    def _begin_leaving(self, process: ClientProcess, section: Section) -> None:
         assert section.steps is not None  # noqa: S101 - it has been entered
         next(section.steps)
         section.is_leaving = True
         process.holder.give_back(section.request)
 
-    def _end(self, process: Process, section: Section) -> None:
+    def _end(self, process: ClientProcess, section: Section) -> None:
         assert section.steps is not None  # noqa: S101 - it has been entered
         section.is_lost |= section.request.is_lost
         section.task.context.run(next, section.steps, None)
@@ -214,13 +214,13 @@ class DefaultFences(Activity):
         section.task.sections = [other for other in section.task.sections if other is not section]
         process.sections.remove(section)
 
-    def _write(self, process: Process, task: Task) -> None:
+    def _write(self, process: ClientProcess, task: Task) -> None:
         sections = [section for section in task.sections if not section.is_released]
         if not sections:
             sections = [section for section in process.sections if _is_held_open(section)]
         self._send(process, Write(task.context.run(process.fencing.begin_write), sections))
 
-    def _send(self, process: Process, write: Write) -> None:
+    def _send(self, process: ClientProcess, write: Write) -> None:
         try:
             fences = fences_of(write.fenced.guard())
         except LockLostError as error:
@@ -238,7 +238,7 @@ class DefaultFences(Activity):
         on_reply = partial(self._on_reply, process, write, operation)
         self.time.put_in(self.rng.choice(DELAYS), process.program.line.begin, operation, on_reply)
 
-    def _on_reply(self, process: Process, write: Write, operation: PendingOperation) -> None:
+    def _on_reply(self, process: ClientProcess, write: Write, operation: PendingOperation) -> None:
         if not process.is_running or not isinstance(operation.reply, Answered):
             return
         outcome = operation.reply.outcome
@@ -271,7 +271,7 @@ class DefaultFences(Activity):
                     section.is_taken_away = True
                     section.is_lost = True
 
-    def _stop(self, process: Process) -> None:
+    def _stop(self, process: ClientProcess) -> None:
         for section in process.sections:
             process.holder.give_back(section.request)
         del self._processes[process.holder]
