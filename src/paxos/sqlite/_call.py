@@ -149,11 +149,13 @@ class DatabaseCall(ABC):
         try:
             yield
         except BaseException:
-            self.use(self.close_cursors, earlier)  # or the rollback would read all their rows
-            execute(f"rollback to {ATOMIC_SAVEPOINT}")
+            if not self.is_revoked:  # otherwise, the whole call is undone
+                self.use(self.close_cursors, earlier)  # or the rollback would read all their rows
+                execute(f"rollback to {ATOMIC_SAVEPOINT}")
             raise
         finally:
-            execute(f"release {ATOMIC_SAVEPOINT}")
+            if not self.is_revoked:
+                execute(f"release {ATOMIC_SAVEPOINT}")
 
     @abstractmethod
     def execute(self, cursor: CallCursor, sql: str, row: Row) -> None:

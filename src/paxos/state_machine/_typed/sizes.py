@@ -58,7 +58,7 @@ def _fields_of(kind: Any) -> Sequence[str]:
         return [field.name for field in fields(kind)]
     if issubclass(kind, Struct):
         return list(kind.__struct_fields__)
-    if issubclass(kind, tuple):
+    if tuple in kind.__mro__:
         return getattr(kind, "_fields", ())
     if hasattr(kind, "__attrs_attrs__"):
         return [field.name for field in kind.__attrs_attrs__]
