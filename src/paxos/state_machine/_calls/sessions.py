@@ -506,6 +506,10 @@ class Sessions:
         self._share: float = inf
         """A session that has cached more bytes gets a smaller window."""
 
+        self._max_kept = limits.kept_bytes  # one lookup less for each command
+        self._sure_window = limits.window
+        """No session has a smaller window. This spares most commands the exact check."""
+
         self._small_bytes = max(limits.answer_bytes, ANSWER_OVERHEAD)
         self._may_have_large: set[SessionID] = set()
         """At least the sessions that have cached a result of more than `_small_bytes`."""
@@ -586,21 +590,21 @@ class Sessions:
         if sequence in session.answers:
             cached = self._detailed.get(session_id, {}).get(sequence, session.answers[sequence])
             return replace(cached, repeated=True)
-        window = self.limits.window if session.kept <= self._share else self._smaller_window()
-        if sequence >= session.first + window:
+        if sequence >= session.first + self._sure_window and self._is_too_far(session, sequence):
             return Outcome(session_id, sequence, Verdict.TOO_FAR_AHEAD)
-        limits = self._result_limits
-        outcome = answered(session_id, sequence, run, request.command, limits, is_exempt)
+        outcome = answered(
+            session_id, sequence, run, request.command, self._result_limits, is_exempt
+        )
         if type(outcome) is DetailedOutcome:
             self._cache_detailed(session, outcome)
         else:
             session.answers[sequence] = outcome
         size = len(outcome.answer) + ANSWER_OVERHEAD
         if size > self._small_bytes:
-            self._may_have_large.add(session_id)
+            self._note_large(session_id)
         session.kept += size
         self._kept += size
-        if self._kept > self.limits.kept_bytes:
+        if self._kept > self._max_kept:
             self._evict()
         return outcome
 
@@ -646,15 +650,22 @@ class Sessions:
                 sessions._opened_by[session.number] = session.id
                 sessions._kept += session.kept
                 if session.kept > sessions._small_bytes:
-                    sessions._may_have_large.add(session.id)
+                    sessions._note_large(session.id)
         return sessions
 
-    def _smaller_window(self) -> int:
-        """Return a window whose largest results fit in a session's share.
+    def _note_large(self, id: SessionID) -> None:
+        self._may_have_large.add(id)
+        self._sure_window = 1  # only large results can exceed a share
+
+    def _is_too_far(self, session: _Session, sequence: int) -> bool:
+        """Beyond its share, a session gets a window whose largest results fit in another share.
 
         Otherwise, one client's burst of large results would displace its own.
         """
-        return min(self.limits.window, max(1, int(self._share) // MAX_VALUE_BYTES))
+        window = self.limits.window
+        if session.kept > self._share:
+            window = min(window, max(1, int(self._share) // MAX_VALUE_BYTES))
+        return sequence >= session.first + window
 
     def _cache_detailed(self, session: _Session, outcome: DetailedOutcome) -> None:
         session.answers[outcome.sequence] = outcome.replicated
