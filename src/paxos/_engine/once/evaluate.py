@@ -78,6 +78,7 @@ class Conditions(Struct, frozen=True):
     slot: int
     """The first one that the leader has not applied."""
 
+    format_level: int
     tracer: Tracer | None
     rows: Rows | None = None
 
@@ -110,7 +111,13 @@ class Evaluate(CodeJob):
     def perform(self, must_stop: Callable[[], bool]) -> None:
         conditions = self.conditions
         now = EPOCH + timedelta(milliseconds=conditions.unix_time)
-        context = Context(conditions.active_version, now, self._check_effect, conditions.rows)
+        context = Context(
+            conditions.active_version,
+            now,
+            self._check_effect,
+            conditions.rows,
+            conditions.format_level,
+        )
         for index, task in enumerate(self.tasks):
             self.running = index
             run = self._run(task, index, context)

@@ -329,6 +329,7 @@ class Pipeline:
             is_full=self._denial is not None,
             room=self._quota.room_for_growth() if len(tasks) > 1 else NEVER,
             slot=self._requests.replica.applied_below,
+            format_level=self._executor.sessions.level,
             tracer=self._executor.tracer,
             rows=None if self._upkeep is None else recorded.rows,
         )

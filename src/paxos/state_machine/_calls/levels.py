@@ -17,7 +17,7 @@ LEVEL_1: Final = 1
 """What releases up to 0.12.0 read and write."""
 
 LEVEL_2: Final = 2
-"""Sessions cache results of up to 1 MiB."""
+"""Sessions cache results of up to 1 MiB, and a change can move a key to the start of its map."""
 
 NEWEST_LEVEL: Final = LEVEL_2
 

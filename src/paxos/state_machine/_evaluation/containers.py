@@ -59,11 +59,11 @@ class Keyed(Container):
             self.plain_key = key.kind
 
     def may_be(self, node: Node) -> bool:
-        return type(node) is dict
+        return isinstance(node, dict)
 
     def fits_view(self, node: Node) -> bool:
         """Whether a view can show this branch."""
-        return type(node) is dict
+        return isinstance(node, dict)
 
     def encode_key(self, key: object) -> bytes | None:
         """Return None if no key of the declared type equals this one."""

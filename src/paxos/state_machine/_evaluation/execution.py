@@ -9,6 +9,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from paxos.errors import MisuseError
+from paxos.state_machine._calls.levels import NEWEST_LEVEL
 from paxos.state_machine._classes.codecs import INVALID
 from paxos.state_machine._classes.methods import traits_of
 from paxos.state_machine._disk.rows import Rows
@@ -64,6 +65,9 @@ class Context(Struct, frozen=True):
 
     rows: Rows | None = None
     """The database, if the class has one."""
+
+    format_level: int = NEWEST_LEVEL
+    """The level that the changes of a command may use."""
 
 
 class Plan(Struct, frozen=True):
@@ -134,6 +138,11 @@ class Execution:
     def active_version(self) -> int:
         """The version that the cluster has activated."""
         return self._context.active_version
+
+    @property
+    def format_level(self) -> int:
+        """The level that the changes may use."""
+        return self._context.format_level
 
     @property
     def rows(self) -> Rows | None:

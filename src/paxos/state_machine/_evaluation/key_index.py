@@ -27,7 +27,7 @@ class KeyIndexes:
         if len(index) > 2 * len(branch):  # most of its keys are gone
             indexed, index = None, {}
         if indexed is branch:
-            new = self._appended(branch, index)
+            new = self._added(branch, index)
         else:
             index = index.copy()  # another thread may still use it for the other branch
             new = list(filterfalse(set(index.values()).__contains__, branch))
@@ -37,10 +37,10 @@ class KeyIndexes:
             self._indexes = dict(list(self._indexes.items())[-MAX_INDEXES // 2 :])
         return index.get(key)
 
-    def _appended(self, branch: _Branch, index: _Index) -> list[bytes]:
-        """A change adds a key at the end, as a new object, even if it was there before."""
+    def _added(self, branch: _Branch, index: _Index) -> list[bytes]:
+        """A change adds a key at an end, as a new object, even if it was there before."""
 
         def is_new(data: bytes) -> bool:
             return index.get(self._key.decode(data)) is not data
 
-        return list(takewhile(is_new, reversed(branch)))[::-1]
+        return [*takewhile(is_new, branch), *takewhile(is_new, reversed(branch))]

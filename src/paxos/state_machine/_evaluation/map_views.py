@@ -9,6 +9,7 @@ from itertools import chain, dropwhile, filterfalse, islice, takewhile, tee
 from types import MappingProxyType
 from typing import Any, ClassVar, Final, Self
 
+from paxos.state_machine._calls.levels import LEVEL_2
 from paxos.state_machine._evaluation.containers import Keyed
 from paxos.state_machine._evaluation.operators import Operand, SetOperand
 from paxos.state_machine._evaluation.shapes import encode
@@ -20,7 +21,7 @@ from paxos.state_machine._evaluation.views import (
     on_a_copy,
     run_lengths,
 )
-from paxos.state_machine._tree.nodes import NIL, Node, Path
+from paxos.state_machine._tree.nodes import Node, Path
 
 _MISSING: Final[Any] = object()
 
@@ -279,23 +280,12 @@ class MapView(BaseView):
         added = self._added
         for data in self._gone:
             writer.delete(node[data], (*path, data))
-        if self._kind is OrderedDict:
-            self._write_order(writer, path)
         if len(self._live) > len(added):
             for data, value in self._live.items():
                 if data not in added:
                     writer.write(item, node[data], value, (*path, data))
         for data in added:
             writer.write(item, None, self._live[data], (*path, data))
-
-    def _write_order(self, writer: Writer, path: Path) -> None:
-        """Make room for the keys that come first. A change can add a key only at the end."""
-        if next(iter(self._added.values()), False):
-            stored = self._node.copy()
-            for data in self._gone:
-                del stored[data]
-            first = takewhile(self._added.__getitem__, self._added)
-            writer.reorder(dict.fromkeys(first, NIL) | stored, path)
 
 
 class DictView(MapView, kind=dict):
@@ -490,6 +480,14 @@ class OrderedDictView(DictView, kind=OrderedDict):
             if not last:
                 self._added[data] = True
                 self._added.move_to_end(data, last=False)
+                if self._call.format_level < LEVEL_2:  # the whole dict must be written again
+                    self._fall_back()
+
+    def _write(self, writer: Writer, path: Path) -> None:
+        super()._write(writer, path)
+        first = list(takewhile(self._added.__getitem__, self._added))
+        for data in reversed(first):
+            writer.move_first((*path, data))
 
 
 class CounterView(DictView, kind=Counter):

@@ -307,7 +307,7 @@ class RecordShape(Shape):
 
 def entries_in(node: Any) -> Mapping[Any, Node]:
     """Return the children of a record's branch, by step."""
-    entries: Mapping[Any, Node] = node if node.__class__ is dict else dict(enumerate[Node](node))
+    entries: Mapping[Any, Node] = dict(enumerate[Node](node)) if node.__class__ is list else node
     return entries
 
 

@@ -48,6 +48,11 @@ class Reader(Protocol):
         """Whether the changes of this run are meant to last."""
         ...
 
+    @property
+    def format_level(self) -> int:
+        """The level that the changes may use."""
+        ...
+
     def open(self, shape: Shape, node: Node, path: Path) -> Any:
         """Return the value of a node."""
 
@@ -68,8 +73,8 @@ class Writer(Protocol):
     def delete(self, old: Node, path: Path) -> None:
         """Delete a key."""
 
-    def reorder(self, branch: Node, path: Path) -> None:
-        """Replace a map by one with the same size."""
+    def move_first(self, path: Path) -> None:
+        """Move a key to the start of its map."""
 
     def splice(
         self, shape: Shape, old: list[Node], path: Path, part: range, new: list[Any]

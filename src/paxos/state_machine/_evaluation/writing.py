@@ -13,7 +13,7 @@ from paxos.state_machine._evaluation.limits import MAX_CHANGE_BYTES, too_many_ch
 from paxos.state_machine._evaluation.records import ORIGINS, RecordShape, entries_in
 from paxos.state_machine._evaluation.shapes import Anything, Shape, encode
 from paxos.state_machine._evaluation.views import BaseView
-from paxos.state_machine._tree.changes import DELETE, SET, SPLICE, Change, differences
+from paxos.state_machine._tree.changes import DELETE, MOVE_FIRST, SET, SPLICE, Change, differences
 from paxos.state_machine._tree.nodes import Node, Path, join, size_of, split
 from paxos.state_machine._typed.sizes import CONTAINERS, STRINGS, is_far_larger
 
@@ -100,9 +100,9 @@ class Changes:
         self.growth -= size_of(old) + (len(key) if type(key) is bytes else 0)
         self.found.append((DELETE, path))
 
-    def reorder(self, branch: Node, path: Path) -> None:
-        """Replace a map by one with the same size."""
-        self.found.append((SET, path, branch))
+    def move_first(self, path: Path) -> None:
+        """Move a key to the start of its map."""
+        self.found.append((MOVE_FIRST, path))
 
     def splice(
         self, shape: Shape, old: list[Node], path: Path, part: range, new: list[Any]

@@ -1,10 +1,11 @@
-"""The three changes that a log can make to a tree, and how to find them by comparing two nodes.
+"""The changes that a log can make to a tree, and how to find them by comparing two nodes.
 
 This is a stored format. The changes of a command are a MessagePack array of these, in order:
 
 - `[0, path, node]` sets a child. A new key goes to the end of its map.
 - `[1, path]` deletes a key of a map.
 - `[2, path, start, stop, nodes]` replaces a slice of an array.
+- `[3, path]` moves a key to the start of its map. This needs format level 2.
 """
 
 from collections.abc import Iterator, Sequence
@@ -19,6 +20,7 @@ type Change = Sequence[Any]
 SET: Final = 0
 DELETE: Final = 1
 SPLICE: Final = 2
+MOVE_FIRST: Final = 3
 
 _SCATTERED: Final = 4
 """If fewer than one in this many items of a range differ, as in a heap, each is set by itself."""

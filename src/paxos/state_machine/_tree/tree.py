@@ -1,5 +1,6 @@
 """The state of a class. Followers, replay, snapshots and backups need nothing else."""
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import reduce
@@ -10,7 +11,7 @@ from weakref import finalize
 from msgspec import msgpack
 
 from paxos.codec._decision import UNREADABLE, MalformedError
-from paxos.state_machine._tree.changes import DELETE, SET, SPLICE, Change
+from paxos.state_machine._tree.changes import DELETE, MOVE_FIRST, SET, SPLICE, Change
 from paxos.state_machine._tree.chunks import chunks_of, root_of
 from paxos.state_machine._tree.nodes import Root, is_node
 
@@ -75,11 +76,22 @@ class Tree:
                     self._writable(path[:-1])[path[-1]] = change[2]
                 elif change[0] == DELETE:
                     del self._writable(path[:-1])[path[-1]]
+                elif change[0] == MOVE_FIRST:
+                    self._move_first(path[:-1], path[-1])
                 else:
                     self._splice(*change)
         except (*UNREADABLE, LookupError, TypeError, AttributeError) as error:
             raise MalformedError(f"a change does not fit the state: {error!r}") from error
         return decoded
+
+    def _move_first(self, path: Sequence[Any], key: bytes) -> None:
+        """Only such a map becomes an `OrderedDict`, which needs more memory."""
+        branch = self._writable(path)
+        if branch.__class__ is dict:
+            branch = self._writable(path[:-1])[path[-1]] = OrderedDict(branch)
+            for newest in self._shares[-1:]:
+                newest.newer.add(id(branch))
+        branch.move_to_end(key, last=False)
 
     def _splice(self, kind: int, path: Sequence[Any], start: int, stop: int, nodes: Any) -> None:
         if kind != SPLICE or not is_node(nodes) or nodes.__class__ is not list:
