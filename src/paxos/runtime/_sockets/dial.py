@@ -444,7 +444,8 @@ class Relay(asyncio.Protocol):
         """
         try:
             if has_token:
-                await _connect(lambda: self, leader, tls, stretched(CONNECT_TIMEOUT, timing))
+                dial = partial(_connected_socket, leader, AddressRotation(), None, _new_socket)
+                await _connect(lambda: self, leader, tls, stretched(CONNECT_TIMEOUT, timing), dial)
             else:
                 await connect(lambda: self, leader, tls, network=network, timing=timing)
         except OSError:
