@@ -229,3 +229,39 @@ def test_init_can_call_a_command(cls):
             self.stock["tea"] += 1
 
     assert Stocked().count("tea") == 2
+
+
+def test_instances_of_a_dataclass_compare_by_their_state():
+    @dataclass
+    class Tally(TypedStateMachine):
+        total: int = 0
+
+        @command
+        def add(self) -> None:
+            self.total += 1
+
+    def after_a_call():
+        tally = Tally()
+        tally.add()
+        return tally
+
+    assert after_a_call() == Tally(1)
+    assert Tally(1) == after_a_call()
+    assert after_a_call() == after_a_call()
+    assert after_a_call() != Tally(2)
+
+
+def test_a_container_that_a_command_has_replaced_by_another_attribute_keeps_its_items(cls):
+    class Archived(cls):
+        archive: dict[str, int]
+
+        @command
+        def close(self) -> None:
+            self.archive = self.stock
+            self.stock = {}
+
+    shop = Archived()
+    shop.put("tea")
+    archive = shop.archive
+    shop.close()
+    assert (archive, shop.archive) == ({}, {"tea": 1})

@@ -68,8 +68,8 @@ class _DirectCommand(_DirectCall):
         try:
             return super().run(call, machine)
         finally:
-            opened = {id(value) for value, _ in call.opened.values()}
-            self.assigned = {name for name, it in call.state.items() if id(it) not in opened}
+            same = {name for name, (it, _) in call.opened.items() if call.state.get(name) is it}
+            self.assigned = call.state.keys() - same
 
 
 class _OwnRows:
@@ -309,6 +309,13 @@ def _lending_class(cls: type, names: list[str]) -> type:
         lend_all(machine)
         return machine.__reduce_ex__(protocol)
 
+    def equals(machine: Any, other: object) -> Any:
+        """An `__eq__`, such as that of a dataclass, compares the classes first."""
+        lend_all(machine)
+        return machine == other
+
     members: dict[str, Any] = {name: _LentAttribute(cls, name) for name in names}
     members |= {"__dict__": property(lend_all), "__reduce_ex__": reduce}
+    if cls.__eq__ is not object.__eq__:  # type: ignore[comparison-overlap]  # both are functions
+        members |= {"__eq__": equals, "__hash__": cls.__hash__}
     return disguised_subclass(cls, members)
