@@ -7,7 +7,7 @@ import decimal
 import itertools
 import logging
 import threading
-from collections import Counter, OrderedDict, defaultdict, deque
+from collections import ChainMap, Counter, OrderedDict, defaultdict, deque
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -31,6 +31,10 @@ class Options(TypedDict):
 class Numbers:
     def __init__(self):
         self.last = 0
+
+
+class AuditLog(logging.Logger):
+    pass
 
 
 @dataclass
@@ -71,6 +75,8 @@ class Desk(Mixin, TypedStateMachine):
     numbers = Numbers()
     nested = {"a": [1]}
     log = logging.getLogger("desk")
+    audit = AuditLog("audit")
+    layers = ChainMap()
     calls: ClassVar[int] = 0
     cache: ClassVar[dict[int, int]] = {}
 
@@ -194,6 +200,7 @@ def test_a_query_may_edit_what_it_reads(filled, code):
         ("next(self.turns)", "Desk.turns"),
         ("self.numbers.last += 1", "Desk.numbers"),
         ("Desk.nested['a'].append(2)", "Desk.nested"),
+        ("self.layers[1] = 1", "Desk.layers"),
         ("self.inherited[1] = 1", "Mixin.inherited"),
         ("Ticket().tags.append(1)", "Ticket.tags"),
         ("Ticket.made += 1", "Ticket.made"),
@@ -209,7 +216,14 @@ def test_a_command_that_changes_a_class_attribute_fails_each_time(desk, code, na
 
 
 @pytest.mark.parametrize(
-    "code", ["Desk.calls += 1", "self.cache[1] = 1", "self.log.debug('a')", "self.nested['a'][0]"]
+    "code",
+    [
+        "Desk.calls += 1",
+        "self.cache[1] = 1",
+        "self.log.debug('a')",
+        "self.audit.debug('a')",
+        "self.nested['a'][0]",
+    ],
 )
 def test_a_command_may_change_a_class_variable_and_use_a_constant(desk, code):
     assert desk.run(code) == ""

@@ -4,7 +4,7 @@ It would stay in the memory of one leader. A `ClassVar` says that this is meant.
 """
 
 from annotationlib import Format, get_annotations
-from collections import deque
+from collections import ChainMap, UserDict, UserList, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from copy import copy
@@ -28,12 +28,17 @@ MAX_COMPARED_ITEMS: Final = 1_000_000
 MAX_OBJECTS: Final = 20_000
 """Only this many of the containers and records in a value are compared, outermost first."""
 
-_LIBRARIES: Final = frozenset({"abc", "builtins", "msgspec", "paxos", "pydantic", "sqlmodel"})
+_LIBRARIES: Final = frozenset(
+    {"abc", "builtins", "collections", "msgspec", "paxos", "pydantic", "sqlmodel", "typing"}
+)
 """The base classes in these packages have no attributes of the user."""
 
 _CONTAINERS: Final = (dict, list, set, deque, bytearray)
 _NOT_DATA: Final = (type, Enum, tuple, *_CONTAINERS)
 """The `vars` of these do not hold their data."""
+
+_NAMESPACES: Final = (ChainMap, SimpleNamespace, UserDict, UserList)
+"""The `vars` of these hold nothing but the user's data."""
 
 _MISSING: Final = object()
 _items_of: Final[Any] = dict.items
@@ -72,12 +77,11 @@ class _SavedValue:
         return contents.inner()
 
     def _is_users(self, kind: type) -> bool:
-        """Whether this is a class for the user's own data. A library's logger or client is not."""
+        """Whether this is a class for the user's own data. One derived from a logger is not."""
         if not kind.__dictoffset__ or hasattr(kind, "__get__") or issubclass(kind, _NOT_DATA):
             return False
-        package = _package_of(kind)
-        is_own = package == _package_of(self.cls) and package not in _LIBRARIES
-        return is_own or kind is SimpleNamespace
+        packages = set(map(_package_of, kind.__mro__)) - _LIBRARIES
+        return packages == {_package_of(self.cls)} or kind in _NAMESPACES
 
     def has_changed(self) -> bool:
         """Whether anything in the value differs now."""
