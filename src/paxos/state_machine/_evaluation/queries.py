@@ -4,6 +4,7 @@ A query may still sort a list, edit a record, or fill in a default. Such changes
 """
 
 from collections import defaultdict
+from contextlib import suppress
 from functools import cache
 from operator import length_hint
 from typing import Any, Final
@@ -38,7 +39,7 @@ class Query(Invocation):
 
     def _check_assignment(self, call: Execution, name: str) -> None:
         if name in call.layout.attributes:
-            raise self._refusal(f"assigns {name}")
+            raise _refusal(self, f"assigns {name}")
 
     def _check_growth(self, call: Execution, name: str, growth: int) -> None:
         value = call.state[name]
@@ -52,13 +53,14 @@ class Query(Invocation):
             if defaults is None:
                 self.grown |= {name}
                 return
-        raise self._refusal(f"changes the length of {name}")
+        raise _refusal(self, f"changes the length of {name}")
 
-    def _refusal(self, action: str) -> MisuseError:
-        return MisuseError(
-            f"the query {self.method.name} {action}, but its changes would be lost: mark it with "
-            "@command, or change a copy"
-        )
+
+def _refusal(query: Query, action: str) -> MisuseError:
+    return MisuseError(
+        f"the query {query.method.name} {action}, but its changes would be lost: mark it with "
+        "@command, or change a copy"
+    )
 
 
 class CountedQuery:
@@ -69,15 +71,20 @@ class CountedQuery:
         self.method = query.method
         self.traits = query.traits
 
-    def run(self, call: Execution, machine: Any) -> bytes:
+    def run(self, call: Execution, machine: Any) -> None:
         """Raise `MisuseError` if something else has added one."""
         call.opened = {}
+        counted: dict[str, tuple[Any, int]] = {}
         for name in self._query.grown:
             value: Any = getattr(machine, name)
             if not isinstance(value, View):
-                counting = call.state[name] = _counting_defaults(value.__class__)(value)
-                call.opened[name] = counting, len(value)
-        return self._query.run(call, machine)
+                call.state[name] = _counting_defaults(value.__class__)(value)
+                counted[name] = call.state[name], len(value)
+        with suppress(Exception):  # it has succeeded before, but `pickle` refuses these dicts
+            Invocation.run(self._query, call, machine)
+        for name, (value, length) in counted.items():
+            if len(value) - length > value._defaults:
+                raise _refusal(self._query, f"changes the length of {name}")
 
 
 class SearchedQuery:
