@@ -142,6 +142,7 @@ def test_a_cut_link_holds_its_messages(page, command):
     click(page, "Tea, please!")
     enter(page, "Command", "cut A-C")
     enter(page, "Command", command)
+    page.get_by_role("textbox", name="Command").blur()
     press(page, "End")
     page.reload()
     enter(page, "Command", "heal")

@@ -188,8 +188,9 @@ class Recording:
     @property
     def hung_disks(self) -> list[str]:
         """The nodes whose disks complete a write only on a command."""
-        servers = self.player.servers if isinstance(self.player, Player) else {}
-        return [name for name, server in servers.items() if server.hangs]
+        if isinstance(self.player, ExploredPlayer):
+            return []
+        return [name for name, server in self.player.servers.items() if server.hangs]
 
     def is_premise(self, invariant: str) -> bool:
         """Whether all nodes violate an invariant all the time, so that no step is to blame."""
