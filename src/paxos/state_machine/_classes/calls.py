@@ -26,12 +26,12 @@ def decode_call(
         MalformedCommandError: An argument is unknown, missing, invalid or not active.
     """
     operations: Operations = cls._commands if kind == "command" else cls._queries
-    head = payload[: 2 + (payload[1] & _SHORT_LENGTH)] if len(payload) > 1 else b""
-    method = operations.by_head.get(head)
-    if method is None:
+    try:
+        head_length = 2 + (payload[1] & _SHORT_LENGTH)
+        method = operations.by_head[payload[:head_length]]
+        encoded = payload[head_length:]
+    except LookupError:
         method, encoded = _split(cls, kind, operations, payload)
-    else:
-        encoded = payload[len(head) :]
     if method.since > active_version:
         raise UnknownCommandError(_not_active(method.name, method.since))
     parameters = parameters_of(method)

@@ -10,6 +10,7 @@ from typing import Any, Final, NoReturn
 
 from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.descriptions import cached_properties
+from paxos.state_machine._evaluation.shapes import length_of
 from paxos.state_machine._evaluation.without_views import without_views
 from paxos.state_machine._typed.effects import effect_attributes
 from paxos.state_machine._typed.running import RUNNING
@@ -78,7 +79,7 @@ class _Attribute:
         if call.state.setdefault(name, value) is not value:  # another thread was faster
             return call.state[name]
         if call.opened is not None:
-            call.opened[name] = value, length_hint(value)
+            call.opened[name] = value, length_of(value) if call.views else length_hint(value)
         return value
 
 

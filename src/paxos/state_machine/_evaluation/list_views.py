@@ -64,6 +64,9 @@ class SequenceView(BaseView):
         self._read_all()
         return self._length
 
+    def _unwatched_length(self) -> int:
+        return self._length
+
     def _position(self, index: Any) -> int | None:
         """Return None if the index is invalid."""
         length = len(self)

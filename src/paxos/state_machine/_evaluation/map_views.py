@@ -258,6 +258,9 @@ class MapView(BaseView):
 
     def __len__(self) -> int:
         self._read_all()
+        return self._unwatched_length()
+
+    def _unwatched_length(self) -> int:
         return len(self._node) - len(self._gone) + len(self._added)
 
     def clear(self) -> None:

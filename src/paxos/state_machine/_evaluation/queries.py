@@ -13,7 +13,7 @@ from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.containers import Container, DictShape
 from paxos.state_machine._evaluation.execution import Execution
 from paxos.state_machine._evaluation.kept import FirstSeen, collect
-from paxos.state_machine._evaluation.shapes import Seen, View
+from paxos.state_machine._evaluation.shapes import Seen, View, length_of
 from paxos.state_machine._evaluation.tasks import Invocation
 
 _ASSIGNED: Final = (object(), 0)
@@ -33,8 +33,8 @@ class Query(Invocation):
             original, length = opened.get(name, _ASSIGNED)
             if value is not original:
                 self._check_assignment(call, name)
-            elif length_hint(value) != length:
-                self._check_growth(call, name, length_hint(value) - length)
+            elif (length_of(value) if call.views else length_hint(value)) != length:
+                self._check_growth(call, name, length_of(value) - length)
         return result
 
     def _check_assignment(self, call: Execution, name: str) -> None:

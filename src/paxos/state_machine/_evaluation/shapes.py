@@ -7,6 +7,7 @@ several times faster. The others take it apart in Python, and yield the same byt
 
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
+from operator import length_hint
 from typing import Any, ClassVar, Final, cast
 
 from msgspec import ValidationError, msgpack
@@ -33,9 +34,20 @@ class View:
         """Return a real container with the same items."""
         raise NotImplementedError
 
+    def _unwatched_length(self) -> int:
+        """Unlike `len`, this does not make a watch depend on the whole container."""
+        raise NotImplementedError
+
     def _touched(self) -> Iterable[Any]:
         """Return the items that the call has stored, and those that it may have changed."""
         raise NotImplementedError
+
+
+def length_of(value: object) -> int:
+    """Return the length of a container or a view, or else 0. No watch will depend on it."""
+    if isinstance(value, View):
+        return value._unwatched_length()  # pyright: ignore[reportPrivateUsage] - hidden from users
+    return length_hint(value)
 
 
 def _encodable(value: Any) -> Any:
