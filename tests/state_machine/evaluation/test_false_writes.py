@@ -293,6 +293,30 @@ def test_a_node_rounds_as_the_code_that_has_started_it():
         assert InCluster(cluster).run(ROUND) == InCluster(cluster).ask(ROUND) == "2.67"
 
 
+def test_a_node_decodes_arguments_in_the_context_of_their_call():
+    @dataclass
+    class Probe:
+        rounding: str = ""
+
+        def __post_init__(self):
+            self.rounding = decimal.getcontext().rounding
+
+    class Till(TypedStateMachine):
+        @command
+        def run(self, probe: Probe) -> str:
+            return probe.rounding
+
+        @query
+        def ask(self, probe: Probe) -> str:
+            return probe.rounding
+
+    with decimal.localcontext(rounding=decimal.ROUND_UP):
+        cluster = LocalCluster(Till, nodes="A", seed=1)
+    with cluster:
+        assert cluster.call(Till.run.call(Probe())) == decimal.ROUND_UP
+        assert cluster.ask(Till.ask.call(Probe())) == decimal.ROUND_UP
+
+
 def test_vars_has_the_whole_state_and_nothing_else(desk):
     assert desk.run("result = sorted(vars(self))") == str(sorted(Desk._attributes))
 

@@ -76,6 +76,9 @@ class Evaluator:
 
     def __init__(self, blueprint: Blueprint, leaf_bytes: int = LEAF_BYTES) -> None:
         self._blueprint = blueprint
+        self._cls = blueprint.cls
+        self._has_others = bool(blueprint.others)
+        self._new_decimal_context = blueprint.decimal_context.copy
         self._leaf_bytes = leaf_bytes
         self._layout: Layout | None = None
         self._kept_by_commands = blueprint.kept_by_commands
@@ -104,15 +107,19 @@ class Evaluator:
 
     def _evaluate(self, root: Root, context: Context, task: Function) -> Evaluation:
         try:
-            return Variables().run(self.run_command, root, context, task)
+            run = Variables().run
+            run(setcontext, self._new_decimal_context())
+            return run(self.run_command, root, context, task)
         except BaseException as error:  # noqa: BLE001 - the caller sorts them out
             return Evaluation(error=error)
 
     def command(self, root: Root, payload: bytes, context: Context) -> Evaluation:
         """Run a command. This raises nothing, not even a `BaseException`."""
         try:
-            task = Invocation(self._blueprint.cls, "command", payload, context.active_version)
-            return Variables().run(self.run_command, root, context, task)
+            run = Variables().run  # decoding an argument runs its `__post_init__`
+            run(setcontext, self._new_decimal_context())
+            task = run(Invocation, self._cls, "command", payload, context.active_version)
+            return run(self.run_command, root, context, task)
         except BaseException as error:  # noqa: BLE001 - the caller sorts them out
             return Evaluation(error=error)
 
@@ -120,19 +127,19 @@ class Evaluator:
         self, root: Root, payload: bytes, context: Context, reads: set[Path] | None = None
     ) -> bytes:
         """Run a query, and add the paths that it reads to `reads`. Raises what the query raises."""
-        task = Query(self._blueprint.cls, "query", payload, context.active_version)
+        run = Variables().run
+        run(setcontext, self._new_decimal_context())
+        task = run(Query, self._cls, "query", payload, context.active_version)
         if reads is not None:
             reads.add((SCHEMA,))
         if context.rows is None:
-            return Variables().run(self.run_query, root, context, task, reads)
-        run = partial(Variables().run, self.run_query, root, context, task, reads)
-        return context.rows.read(run)
+            return run(self.run_query, root, context, task, reads)
+        return context.rows.read(partial(run, self.run_query, root, context, task, reads))
 
     def run_query(
         self, root: Root, context: Context, query: Query, reads: set[Path] | None
     ) -> bytes:
-        """Run a decoded query. Call this with new, empty context variables."""
-        setcontext(self._blueprint.decimal_context.copy())
+        """Run a decoded query. Call this in a new context that has only a `decimal` context."""
         if self._sample.is_due(query.method):
             result = self._run_and_search(root, context, query, reads)
         else:
@@ -164,8 +171,7 @@ class Evaluator:
 
     def run_command(self, root: Root, context: Context, task: Task) -> Evaluation:
         """Run a decoded command, and raise what undoes it. Call this like `run_query`."""
-        setcontext(self._blueprint.decimal_context.copy())
-        if self._blueprint.others:
+        if self._has_others:
             IN_COMMAND.set(True)
         class_attributes = self._class_attributes or self._watch_classes(root)
         if not class_attributes.are_unchanged():
@@ -310,9 +316,8 @@ class Evaluator:
     def _inspect(self, call: Execution, seen: Seen) -> list[tuple[Any, Any]]:
         """Return the shape and path, and the value, of each attribute that a command has used."""
         touched: list[tuple[Any, Any]] = []
-        blueprint = self._blueprint
         if call.has_shown_vars:
-            deleted = blueprint.initial.keys() - call.state.keys()
+            deleted = self._blueprint.initial.keys() - call.state.keys()
             if deleted:
                 raise cannot_delete(min(deleted))
         for name, value in call.state.items():
@@ -320,11 +325,11 @@ class Evaluator:
             if attribute is not None:
                 attribute[0].inspect(value, seen)
                 touched.append((attribute, value))
-            elif name in blueprint.cached_properties:
+            elif name in self._blueprint.cached_properties:
                 continue
-            elif name not in blueprint.others or blueprint.others[name] is not value:
+            elif name not in self._blueprint.others or self._blueprint.others[name] is not value:
                 raise MisuseError(
-                    f"{blueprint.cls.__name__}.{name} is not state, so its new value would be "
+                    f"{self._cls.__name__}.{name} is not state, so its new value would be "
                     f"lost: annotate it in the class, as in `{name}: int = 0`"
                 )
         return touched

@@ -7,7 +7,7 @@ stays in the instance's `vars`. The next call first stores what the test has don
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context as Variables
-from decimal import getcontext
+from decimal import getcontext, setcontext
 from functools import partial
 from threading import RLock
 from typing import Any, NoReturn, cast
@@ -120,7 +120,6 @@ class PlainInstance:
             self._check_outside_command()
             try:
                 self._store_edits(machine)
-                self._blueprint.decimal_context = getcontext()
                 if method.kind == "query":
                     return self._query(machine, _DirectQuery(method, arguments))
                 return self._command(machine, _DirectCommand(method, arguments))
@@ -131,7 +130,7 @@ class PlainInstance:
         changes: Changes = getattr(machine, Changes.KEY)
         context = _context_of(machine, refuse_effect)
         query = partial(self._evaluator.run_query, self._tree.root, context, call, None)
-        result = changes.read_storage(machine.active_version, partial(Variables().run, query))
+        result = changes.read_storage(machine.active_version, partial(_in_new_context, query))
         if len(result) > MAX_VALUE_BYTES:  # a node checks this as it replies
             raise MisuseError(
                 f"the result has {len(result)} bytes, but the limit is {MAX_VALUE_BYTES}: return "
@@ -149,7 +148,7 @@ class PlainInstance:
         def run() -> None:
             keeps_changes = call.traits.is_atomic is False
             with nullcontext() if keeps_changes else changes.storage_savepoint():
-                evaluations.append(Variables().run(command))
+                evaluations.append(_in_new_context(command))
                 if evaluations[0].error is not None:
                     raise evaluations[0].error
 
@@ -266,6 +265,12 @@ class PlainInstance:
     def _check_outside_command(self) -> None:
         if self._is_in_command:
             raise kept_from_init(self._blueprint.cls)
+
+
+def _in_new_context[R](call: Callable[[], R]) -> R:
+    variables = Variables()
+    variables.run(setcontext, getcontext().copy())
+    return variables.run(call)
 
 
 def _context_of(machine: Any, check_effect: Callable[[Effect], None]) -> Context:

@@ -27,7 +27,7 @@ class Query(Invocation):
 
     def run(self, call: Execution, machine: Any) -> bytes:
         """Return the encoded result. Raises `MisuseError` if the query has written."""
-        opened = call.opened = call.opened or {}
+        opened = call.opened = {}
         result = Invocation.run(self, call, machine)
         for name, value in call.state.items():
             original, length = opened.get(name, _ASSIGNED)
