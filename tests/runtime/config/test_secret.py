@@ -95,6 +95,25 @@ def test_an_unusual_secret_is_taken_whole(secret, monkeypatch):
     assert read_secrets(None) == (secret,)
 
 
+@pytest.mark.parametrize(
+    "secret",
+    [
+        f'{{"name":"shop-production-secret","value":"{OURS}"}}',
+        f"The secret of the production cluster: {OURS}",
+        f"{OURS}  # replaces {OURS_TOO}",
+    ],
+    ids=range(3),
+)
+def test_the_text_around_a_generated_secret_is_no_second_secret(secret, monkeypatch):
+    monkeypatch.setenv("PAXOS_SECRET", secret)
+    assert read_secrets(None) == (secret,)
+
+
+def test_a_comment_after_a_byte_order_mark_is_no_secret(monkeypatch):
+    monkeypatch.setenv("PAXOS_SECRET", f"\ufeff{COMMENT}\r\n{OLD}")
+    assert read_secrets(None) == (OLD,)
+
+
 @pytest.mark.parametrize("first", [OLD, OURS])
 @pytest.mark.parametrize("separator", ["", " ", "\t ", "\n"])
 def test_a_generated_secret_can_follow_another(first, separator, monkeypatch):

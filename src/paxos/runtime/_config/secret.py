@@ -18,8 +18,14 @@ MIN_LENGTH: Final = 32
 MAX_SECRETS: Final = 2
 MAX_FILE_BYTES: Final = 4096
 
-_COMMENT: Final = re.compile(r"#+\s|#[\W_]*$")
-"""A comment, or a ruler such as `#-----`. A random secret may begin with `#` too."""
+_COMMENT: Final = re.compile(r"\ufeff?#(#*\s|[\W_]*$)")
+"""A comment, or a ruler such as `#-----`. A random secret may begin with `#` too.
+
+`PAXOS_SECRET=$(cat FILE)` keeps the file's byte order mark.
+"""
+
+_JOINED: Final = re.compile(rf"\S+(\s*{SECRET_PREFIX}[\w-]++)+")
+"""A word, and then generated secrets. Splitting other text, such as JSON, makes labels secrets."""
 
 WHERE_TO_PUT_IT: Final = (
     f"name its file as secret_file in cluster.toml or in the URL, or set ${SECRET_VARIABLE}"
@@ -97,8 +103,10 @@ def _parse(text: str, source: str) -> tuple[str, ...]:
 
 def _split(line: str) -> list[str]:
     """Separate the secrets that were joined by a space, or by a missing final newline."""
+    if not _JOINED.fullmatch(line):
+        return [line]
     secrets: list[str] = []
-    # What is too short to be a secret, such as a quote, is a part of the one that follows it.
+    # What is too short to be a secret is a part of the one that follows it.
     while (start := line.find(SECRET_PREFIX, MIN_LENGTH)) != -1:
         secrets.append(line[:start].rstrip())
         line = line[start:]
