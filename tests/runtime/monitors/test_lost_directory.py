@@ -9,6 +9,7 @@ import pytest
 
 from paxos import FaultError
 from paxos.durable import StorageError
+from paxos.proof import SimulatedDisk
 from paxos.runtime import RefusedError, create_backup, read_backup, serve_log, status
 from paxos.runtime._monitors.file_watch import CHECK_INTERVAL
 from runtime.event_loop import in_event_loop, until
@@ -143,3 +144,14 @@ async def test_a_link_to_a_missing_directory_starts_no_empty_node(log_of_one, tm
     with pytest.raises(StorageError):
         await serve_log(log_of_one.cluster, tmp_path / "link", Ledger, node_id="A").__aenter__()
     assert not (tmp_path / "missing").exists()
+
+
+@in_event_loop
+async def test_a_link_on_this_host_moves_no_directory_of_another_disk(log_of_one, tmp_path):
+    disk = SimulatedDisk()
+    link = tmp_path / "link"
+    link.symlink_to("A")
+    for parent in reversed(link.parents[:-1]):
+        disk.make_dir(parent)
+    async with serve_log(log_of_one.cluster, link, Ledger, node_id="A", disk=disk):
+        assert disk.names(tmp_path) == ("link",)

@@ -161,7 +161,7 @@ async def serve_log(
     cluster.require_log()
     cluster = on_network(cluster, network, tls)
     require_credentials(cluster, tls)
-    data_dir = without_links(Path(data_dir))
+    data_dir = without_links(Path(data_dir)) if disk is None else Path(data_dir)
     may_bootstrap = node_id is not None
     startup = Startup(cluster, data_dir, tls, disk, worker)
     if node_id is None:  # resume an unfinished bootstrap, if the directory has one
