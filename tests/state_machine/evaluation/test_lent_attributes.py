@@ -5,6 +5,7 @@ import json
 import pickle  # noqa: TID251 - a user's test may pickle an instance
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from unittest.mock import patch
 
 import pytest
 
@@ -265,3 +266,9 @@ def test_a_container_that_a_command_has_replaced_by_another_attribute_keeps_its_
     archive = shop.archive
     shop.close()
     assert (archive, shop.archive) == ({}, {"tea": 1})
+
+
+def test_a_test_can_patch_an_outbox_at_any_time(cls, shop):
+    with patch.object(cls, "mail") as mail:
+        shop.order(-1)
+    mail.put.assert_called_once_with(-1)

@@ -12,8 +12,7 @@ from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.descriptions import cached_properties
 from paxos.state_machine._evaluation.shapes import length_of
 from paxos.state_machine._evaluation.without_views import without_views
-from paxos.state_machine._typed.effects import effect_attributes
-from paxos.state_machine._typed.running import RUNNING
+from paxos.state_machine._typed.running import DISGUISED_AS, RUNNING
 
 _SLOTS: Final = (RUNNING,)
 """`vars` must show only the user's attributes."""
@@ -40,7 +39,7 @@ def disguised_subclass(cls: Any, members: dict[str, Any]) -> type:
         "__qualname__": cls.__qualname__,
         "__doc__": cls.__doc__,
         "__new__": make,
-        **{attribute.name: attribute for attribute in effect_attributes(cls)},
+        DISGUISED_AS: cls,
     }
     subclass: type = type(cls)(cls.__name__, (_Unannounced, cls), namespace | members)
     return subclass

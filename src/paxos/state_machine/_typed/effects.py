@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from paxos.errors import MisuseError
 from paxos.state_machine._errors import TooEarlyError
-from paxos.state_machine._typed.running import RUNNING, Running
+from paxos.state_machine._typed.running import DISGUISED_AS, RUNNING, Running
 from paxos.state_machine._typed.shapes import Shape
 from paxos.state_machine._typed.undo import Changes, Journal
 
@@ -142,7 +142,8 @@ class EffectAttribute:
 
 def effect_attributes(cls: type) -> list[EffectAttribute]:
     """Return the `Timers` and `Outbox` attributes of a class. Each subclass has its own copies."""
-    return [member for member in vars(cls).values() if isinstance(member, EffectAttribute)]
+    members = vars(vars(cls).get(DISGUISED_AS, cls)).values()
+    return [member for member in members if isinstance(member, EffectAttribute)]
 
 
 def check_needs_no_objects(cls: type) -> None:

@@ -6,6 +6,9 @@ from typing import Any, Final, Protocol
 RUNNING: Final = "__paxos_running__"
 """The attribute of a machine that is a `Running`, or None. Such a machine needs no undo log."""
 
+DISGUISED_AS: Final = "__paxos_disguised_as__"
+"""In the `vars` of a subclass that the library has made, the user's class."""
+
 
 def stored_vars(machine: Any) -> dict[str, Any]:
     """Return what an instance holds. Unlike `vars`, this reads no attribute from a tree."""
