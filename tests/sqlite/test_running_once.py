@@ -12,6 +12,7 @@ from paxos import FaultError, MisuseError
 from paxos.runtime import RefusedError
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import CommandError, command, query
+from paxos.state_machine._evaluation.execution import MAX_SAVED_ITEMS
 from paxos.state_machine._trust import Doubt
 from paxos.testing import LocalCluster
 from runtime.event_loop import in_event_loop, in_real_time, until, with_threads
@@ -55,6 +56,15 @@ class Tickets(SQLiteStateMachine):
             self.reject()
         self.issue()
 
+    @command(atomic=True)
+    def issue_for(self, seats: list[int]) -> None:
+        self.issue()
+
+    @command
+    def issue_for_each(self, groups: list[list[int]]) -> None:
+        for seats in groups:
+            self.issue_for(seats)
+
     @query
     def rows(self) -> list[tuple[str, int, str]]:
         return self.db.execute("select * from tickets").fetchall()
@@ -90,6 +100,14 @@ def test_only_atomic_false_keeps_the_sql_of_a_rejected_command(cluster, method, 
 def test_an_inner_atomic_command_is_undone_by_itself(cluster):
     cluster.call(Tickets.issue_after_a_rejection.call())
     assert [len(rows_on(cluster, name)) for name in "ABC"] == [1] * 3
+
+
+def test_inner_atomic_commands_with_large_arguments_run_their_sql_once(cluster):
+    groups = [list(range(MAX_SAVED_ITEMS // 2))] * 5
+    plain = Tickets()
+    plain.issue_for_each(groups)
+    cluster.call(Tickets.issue_for_each.call(groups))
+    assert len(plain.rows()) == len(cluster.ask(Tickets.rows.call())) == 5
 
 
 def test_a_leader_that_is_cut_off_shows_nothing_that_is_not_chosen(cluster):

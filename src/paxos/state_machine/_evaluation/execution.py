@@ -249,7 +249,9 @@ class Execution:
             return method.function(machine, *args, **kwargs)
         if self.undo is None:
             self.undo = Undo()
-        if self.undo.saved_items > MAX_SAVED_ITEMS and not self._plan.prefers_views:
+        # A class with a database has no attributes. Another run would repeat its SQL.
+        can_use_views = self.layout.attributes and not self._plan.prefers_views
+        if self.undo.saved_items > MAX_SAVED_ITEMS and can_use_views:
             self.needs_views = True  # in case the user's code catches this
             raise NeedsViews
         effects = len(self.effects)
