@@ -66,6 +66,7 @@ class Desk(Mixin, TypedStateMachine):
     order: OrderedDict[int, int]
     options: Options = {}
     default: list[int] = []
+    buffer: bytearray = bytearray()
 
     last = 0
     ids = itertools.count()
@@ -145,6 +146,7 @@ def refused(text):
         "vars(self)['total'] = 5",
         "self.line.append(1)",
         "self.line.pop()",
+        "self.buffer.append(1)",
         "self.seen.add(-1)",
         "self.recent.popleft()",
         "self.counts[-1] += 1",

@@ -44,8 +44,8 @@ class Query(Invocation):
     def _check_growth(self, call: Execution, name: str, growth: int) -> None:
         value = call.state[name]
         shape = call.layout.attributes[name][0].of_value(value)
-        if not isinstance(shape, Container):  # a `TypedDict` is a record
-            return
+        if not isinstance(shape, Container) and not isinstance(value, bytearray):
+            return  # a `TypedDict` is a record
         if isinstance(shape, DictShape) and growth > 0:
             defaults = getattr(value, "_defaults", None)
             if shape.kind is defaultdict or growth == defaults:
