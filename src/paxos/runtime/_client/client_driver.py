@@ -327,8 +327,8 @@ class ClientDriver:
         caller.begin(operation)
         if not self._will_perform:
             self._perform_soon(is_alone=len(self._answers) == 1)
-        delay = max(0.0, timeout)  # also turns NaN, which uvloop rejects, into 0
-        self._call_timers.start(operation, started_at + delay)
+        # `max` also turns NaN, which uvloop rejects, into 0.
+        self._call_timers.start(operation, started_at + max(0.0, timeout))
         try:
             await woken
         finally:

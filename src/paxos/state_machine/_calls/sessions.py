@@ -209,7 +209,7 @@ ControlRequest: TypeAlias = (
 Request: TypeAlias = ClientRequest | ControlRequest
 
 _encode = msgspec.msgpack.Encoder().encode
-_decoder: msgspec.msgpack.Decoder[Request] = msgpack_decoder(Request)
+_decode_request: Callable[[bytes], Request] = msgpack_decoder(Request).decode
 
 
 def _prefixes(*kinds: type[Wire]) -> tuple[bytes, ...]:
@@ -255,7 +255,7 @@ def decode_request(data: bytes) -> Request:
 def command_in(data: bytes) -> bytes | None:
     """Return the command of a request from a client, or None if it has none, or is invalid."""
     try:
-        request = _decoder.decode(data[1:])
+        request = _decode_request(data[1:])
     except UNREADABLE:
         return None
     if type(request) is not ClientRequest or request.acknowledged_below > request.sequence:
@@ -275,7 +275,7 @@ def decode_requests(commands: Iterable[bytes]) -> list[Request | str]:
             decoded = f"unsupported request version {version}, expected {REQUEST_VERSION.hex()}"
         else:
             try:
-                decoded = _decoder.decode(data[1:])
+                decoded = _decode_request(data[1:])
             except UNREADABLE as error:
                 decoded = f"{len(data)} bytes are not a valid request: {error}"
         if type(decoded) is ClientRequest and decoded.acknowledged_below > decoded.sequence:

@@ -227,7 +227,6 @@ class Evaluator:
             machine = _new(self._blueprint.running_class)
             call.state = _vars_of(machine)
             _assign(machine, RUNNING, call)
-            result = None
             try:
                 if seen is None:
                     result = task.run(call, machine)
@@ -236,14 +235,15 @@ class Evaluator:
             except (Exception, NeedsViews) as error:
                 if self._is_final(error, call):
                     raise
+            else:
+                if not call.refused and not call.needs_views:
+                    return result
             finally:
                 call.close()
                 if getrefcount(machine) > _UNUSED:
                     call.state.clear()
                     _assign(machine, RUNNING, None)
                     _assign(machine, "__class__", self._blueprint.ended_class)
-            if not call.refused and not call.needs_views:
-                return result
             plan = self._next_plan(task, call)
 
     def _next_plan(self, task: Task, call: Execution) -> Plan:

@@ -45,14 +45,13 @@ class Layout:
         self.needs_origins = any(record.keeps_origin for record in records)
         self.has_ordered_dicts = any(shape.kind is OrderedDict for shape in shapes)
         self._initial = initial
-        self._complete_length = 1 + len(schema.stored.records[""])
-        """A root with this many keys has the schema, and each attribute that it lists."""
-
         self._has_schema = self.schema == stored
+        self._complete_length = 1 + len(schema.stored.records[""]) if self._has_schema else None
+        """A root with this many keys has this schema, and each attribute that it lists."""
 
     def additions(self, root: Root, leaf_bytes: int) -> Root:
         """Return what this class adds to a root: its schema, and the missing initial values."""
-        if self._has_schema and len(root) == self._complete_length:
+        if len(root) == self._complete_length:
             return {}
         additions: Root = {} if self._has_schema else {SCHEMA: self.schema}
         for name, (shape, (key,)) in self.attributes.items():

@@ -489,7 +489,7 @@ class Executor(Generic[M]):
         else:
             if self.savepoint is not None:
                 self.savepoint.steps.append(command)
-            if self._limits.answer_bytes < len(answer) <= MAX_VALUE_BYTES:
+            if len(answer) > self._limits.answer_bytes and len(answer) <= MAX_VALUE_BYTES:
                 self._uncached_answers[self._position.place] = answer
             return answer
         return self._handle_failure(command, error, is_retry=is_retry)
