@@ -37,6 +37,7 @@ from paxos.proof.rules.breakage import UNBROKEN
 from paxos.runtime import LogClient, create_backup_from_dir, create_store, restore
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.testing._virtual_network import LATENCY
+from support.early_start import starting_with_a_quorum
 
 ACTIONS_PER_SEQUENCE = 7
 CLUSTER_NAME = "site"
@@ -605,7 +606,8 @@ def _expects(node, peer):
 
 def run_sequence(seed, breakage=UNBROKEN):
     """Run one sequence, and return how often it performed each action."""
-    return run_procedure(CarelessOperator.run, seed, breakage, CarelessOperator)
+    with starting_with_a_quorum():  # it may switch off a member before the others have met it
+        return run_procedure(CarelessOperator.run, seed, breakage, CarelessOperator)
 
 
 if __name__ == "__main__":
