@@ -5,19 +5,18 @@ it crashes the process.
 """
 
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import fields, is_dataclass
 from functools import lru_cache
-from gc import get_referents
-from itertools import compress, repeat
+from itertools import batched, chain, compress, repeat
 from operator import is_
 from typing import Any, Final
 
 from msgspec import Struct
 
-CONTAINERS: Final = frozenset[type](
-    {Counter, OrderedDict, defaultdict, deque, dict, frozenset, list, set, tuple}
-)
+_DICTS: Final = frozenset[type]({Counter, OrderedDict, defaultdict, dict})
+
+CONTAINERS: Final = _DICTS | frozenset[type]({deque, frozenset, list, set, tuple})
 
 STRINGS: Final = frozenset[type]({bytearray, bytes, str})
 
@@ -29,25 +28,33 @@ _MARGIN: Final = 32 << 20
 _MAX_DEPTH: Final = 100
 """A value may contain itself."""
 
+_BATCH: Final = 4096
+"""How many items of each level are listed at a time, so that the estimate needs little memory."""
+
+_values_of: Final[Callable[[Any], Iterable[Any]]] = vars(dict)["values"]
+
 
 def is_far_larger(value: object, limit: int) -> bool:
     """Whether a value has far more items, characters and bytes than this, with all its parts."""
     room = limit + max(limit, _MARGIN)
-    level: list[Any] = [value]
-    for _ in range(_MAX_DEPTH):  # the loops over items run in C
-        kinds = list(map(type, level))
-        room -= sum(map(len, compress(level, map(_SIZED.__contains__, kinds))))
+    levels: list[Iterator[tuple[Any, ...]]] = [iter([(value,)])]
+    while 0 < len(levels) <= _MAX_DEPTH:  # the loops over items run in C
+        batch = next(levels[-1], None)
+        if batch is None:
+            levels.pop()
+            continue
+        kinds = list(map(type, batch))
+        room -= sum(map(len, compress(batch, map(_SIZED.__contains__, kinds))))
         if room < 0:
             return True
-        parts = get_referents(*compress(level, map(CONTAINERS.__contains__, kinds)))
+        parts: list[Iterable[Any]] = list(compress(batch, map(CONTAINERS.__contains__, kinds)))
+        parts += map(_values_of, compress(batch, map(_DICTS.__contains__, kinds)))
         for kind in filter(_fields_of, set(kinds)):
-            records = list(compress(level, map(is_, kinds, repeat(kind))))
+            records = list(compress(batch, map(is_, kinds, repeat(kind))))
             room -= len(records)
-            for name in _fields_of(kind):
-                parts += map(getattr, records, repeat(name), repeat(None))
-        if not parts:
-            break
-        level = parts
+            parts += [map(getattr, records, repeat(it), repeat(None)) for it in _fields_of(kind)]
+        if parts:
+            levels.append(batched(chain.from_iterable(parts), _BATCH, strict=False))
     return False
 
 
