@@ -24,6 +24,16 @@ class Message:
     parts: tuple[bytes, ...]
 
 
+@dataclass
+class Note:
+    text: str = ""
+
+
+@dataclass
+class Folder:
+    note: Note
+
+
 class Ballast:
     pass
 
@@ -32,6 +42,9 @@ class Shop(TypedStateMachine):
     latest: dict[int, bytes]
     messages: list[Message]
     text: str = ""
+    remark: str | None = None
+    note: Note = Note()
+    folder: Folder | None = None
     mail: Outbox[list[bytes]]
     timers: Timers
 
@@ -85,6 +98,9 @@ OVERSIZED = [
     "self.messages.extend([Message((BLOB,))] * COPIES)",
     "self.messages.append(Message((BLOB,) * COPIES))",
     "self.text = 'x' * 70_000_000",
+    "self.remark = 'x' * 70_000_000",
+    "self.note.text = 'x' * 70_000_000",
+    "self.folder = Folder(Note('x' * 70_000_000))",
     "for _ in range(COPIES): self.mail.put([BLOB])",
     "self.mail.put([BLOB] * COPIES)",
     "for n in range(COPIES): self.timers.set(n, 1, Shop.store.call(BLOB))",
@@ -123,6 +139,14 @@ def test_a_value_over_the_limit_can_be_replaced_by_a_similar_one(leader):
         leader.call(Shop.run.call(body))
     leader.call(Shop.run.call("self.latest = {**self.latest, 0: b''}"))
     assert len(leader.last.changes) < 100
+
+
+@pytest.mark.long
+def test_a_test_can_assign_more_than_one_command_could():
+    shop = Shop()
+    shop.latest = dict.fromkeys(range(400), BLOB)
+    shop.store(b"")
+    assert len(shop.latest) == 400
 
 
 @pytest.mark.parametrize("wraps", [False, True])

@@ -214,7 +214,7 @@ class PlainInstance:
         key = cast("bytes", path[0])
         shape.inspect(value, seen)
         old = join(self._tree.root[key]) if key in self._tree.root else None
-        data = encoded(shape, value, old)
+        data = encoded(shape, value, old, is_limited=False)
         if data is not old:
             self._tree.root[key] = split(data, LEAF_BYTES, 1)
 

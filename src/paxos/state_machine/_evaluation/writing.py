@@ -1,7 +1,8 @@
 """Finds what a command has changed, by encoding the values that it has touched."""
 
+from collections.abc import Callable
 from functools import lru_cache
-from operator import length_hint
+from operator import attrgetter, length_hint
 from typing import Any, Final
 
 from msgspec import UNSET
@@ -15,7 +16,7 @@ from paxos.state_machine._evaluation.shapes import Anything, Shape, encode
 from paxos.state_machine._evaluation.views import BaseView
 from paxos.state_machine._tree.changes import DELETE, MOVE_FIRST, SET, SPLICE, Change, differences
 from paxos.state_machine._tree.nodes import Node, Path, join, size_of, split
-from paxos.state_machine._typed.sizes import CONTAINERS, STRINGS, is_far_larger
+from paxos.state_machine._typed.sizes import CONTAINERS, is_far_larger
 
 _MAX_SHRINKAGE: Final = 2
 """Decoding and encoding never makes a value this many times smaller."""
@@ -119,16 +120,16 @@ class Changes:
         self.found.append((SPLICE, path, part.start, part.stop, nodes))
 
 
-def encoded(shape: Shape, value: Any, old: Any = None) -> Any:
+def encoded(shape: Shape, value: Any, old: Any = None, *, is_limited: bool = True) -> Any:
     """Return the bytes of a value, or `old` itself if that node already holds it.
 
-    Raises `MisuseError` if the value does not fit, or is far too large.
+    Raises `MisuseError` if the value does not fit, or is far too large for one command.
     """
     try:
         if type(value) is shape.verbatim and shape.is_canonical and length_hint(value) < _HUGE:
             data = shape.encode(value)
             return old if data == old else data
-        if _may_be_huge(shape):
+        if is_limited and _screen_of(shape)(value):
             _check_growth(value, old)
         data = shape.encode(value)
         if data == old or (old is not None and not shape.is_canonical and _means(shape, old, data)):
@@ -142,10 +143,24 @@ def encoded(shape: Shape, value: Any, old: Any = None) -> Any:
 
 
 @lru_cache(maxsize=1024)
-def _may_be_huge(shape: Shape) -> bool:
-    """Whether it is worth measuring a value of this shape, unlike a number or a flat record."""
-    if shape.kind in STRINGS:
-        return True
+def _screen_of(shape: Shape) -> Callable[[Any], bool]:
+    """Return a quick test of whether a value is worth measuring."""
+    if isinstance(shape, RecordShape) and _is_flat(shape):
+        names = [field.name for field in shape.fields]
+        values_of = attrgetter(*names, *names[:1])  # with one name, it would return no tuple
+        return lambda record: sum(map(length_hint, values_of(record))) >= _HUGE
+    if shape.has_records or _has_items(shape):
+        return lambda value: value is not None
+    return lambda scalar: length_hint(scalar) >= _HUGE
+
+
+def _is_flat(shape: RecordShape) -> bool:
+    if not shape.fields or issubclass(shape.kind, tuple):  # a plain one may take its place
+        return False
+    return not _has_items(shape) and not any(part.has_records for part in shape.parts)
+
+
+def _has_items(shape: Shape) -> bool:
     return any(each.kind in CONTAINERS or isinstance(each, Anything) for each in shape.reachable())
 
 

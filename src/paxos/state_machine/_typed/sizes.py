@@ -18,9 +18,7 @@ _DICTS: Final = frozenset[type]({Counter, OrderedDict, defaultdict, dict})
 
 CONTAINERS: Final = _DICTS | frozenset[type]({deque, frozenset, list, set, tuple})
 
-STRINGS: Final = frozenset[type]({bytearray, bytes, str})
-
-_SIZED: Final = CONTAINERS | STRINGS
+_SIZED: Final = CONTAINERS | frozenset[type]({bytearray, bytes, str})
 
 _MARGIN: Final = 32 << 20
 """Not all fields of a record are stored: it may omit its defaults."""
