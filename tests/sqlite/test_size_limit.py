@@ -2,6 +2,7 @@
 
 # ruff: noqa: S608 - the tests build their own SQL
 
+import tracemalloc
 from contextlib import closing, suppress
 from itertools import count, repeat
 
@@ -62,6 +63,21 @@ def test_a_command_fails_at_the_limit_even_if_it_catches_that(pair, write):
         pair.do(command)
     assert connection.total_changes - before <= LIMIT // len(BLOB) + 1
     assert pair.run("select * from t") == []
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_a_huge_parameter_is_refused_before_it_is_encoded(pair, is_named):
+    text = "x" * 100 * LIMIT
+    tracemalloc.start()
+    try:
+        with pytest.raises(MisuseError, match="the limit is"):
+            pair.run(
+                *(("insert into t values (:x)", {"x": text}) if is_named else (INSERT, [text]))
+            )
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < len(text)
 
 
 def test_a_result_that_repeats_counts_once(pair):

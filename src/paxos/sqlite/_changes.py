@@ -5,6 +5,8 @@ The first byte is the format, and the second is the `Kind`. A `Changes` in msgpa
 
 from datetime import datetime
 from enum import IntEnum
+from gc import get_referents
+from operator import length_hint
 from typing import Any, Final
 
 from msgspec import DecodeError, Struct, msgpack
@@ -83,11 +85,12 @@ def encode(kind: Kind, changes: Changes) -> bytes:
     return _HEADS[kind] + _encode(changes)
 
 
-def size_of_row(row: Row) -> int:
-    """Return the stored size of a row, or 0 if SQLite cannot take its values."""
-    try:
-        return len(_encode(row))
-    except OverflowError, UnicodeEncodeError:
+def size_of_rows(rows: list[Row], limit: int) -> int:
+    """Return the stored size of rows, or a lower bound if that already exceeds the limit."""
+    size = sum(map(length_hint, get_referents(*rows)))  # that of their text and blobs
+    try:  # if msgspec runs out of memory, it crashes the process
+        return size if size > limit else sum(map(len, map(_encode, rows)))
+    except OverflowError, UnicodeEncodeError:  # SQLite refuses such a value, too
         return 0
 
 

@@ -18,7 +18,7 @@ from paxos.sqlite._changes import (
     Row,
     Statement,
     encode,
-    size_of_row,
+    size_of_rows,
 )
 from paxos.sqlite._children import check_parents
 from paxos.sqlite._connection_state import (
@@ -396,8 +396,7 @@ class Recording(DatabaseCall):
         guard = self.guard
         remaining = iter(rows)
         guard.raise_hidden()
-        for row in rows:
-            self._count(size_of_row(row))
+        self._count(size_of_rows(rows, MAX_CHANGE_BYTES))
         self._is_torn = True
         guard.functions.inputs = write.inputs
         try:
