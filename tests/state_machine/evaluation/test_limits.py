@@ -61,6 +61,10 @@ class Shop(TypedStateMachine):
     def store(self, blob: bytes) -> None:
         self.latest[0] = blob
 
+    @command
+    def send(self, message: Message) -> None:
+        self.messages.append(message)
+
     @query
     def everything(self) -> list[Message]:
         return [Message((BLOB,))] * COPIES
@@ -104,6 +108,7 @@ OVERSIZED = [
     "for _ in range(COPIES): self.mail.put([BLOB])",
     "self.mail.put([BLOB] * COPIES)",
     "for n in range(COPIES): self.timers.set(n, 1, Shop.store.call(BLOB))",
+    "self.timers.set(0, 1, Shop.send.call(Message((BLOB,) * COPIES)))",
 ]
 
 

@@ -49,6 +49,7 @@ from paxos.state_machine._classes.methods import (
     changes_of,
     command,
     operations_of,
+    parameters_of,
     prepare,
     query,
     traits_of,
@@ -66,6 +67,7 @@ from paxos.state_machine._encoding.schemas import (
 from paxos.state_machine._errors import (
     UnknownCommandError,
 )
+from paxos.state_machine._typed.effects import effect_attributes
 from paxos.state_machine._typed.running import stored_vars
 from paxos.state_machine._typed.shapes import Shape
 from paxos.state_machine._typed.undo import Changes, State
@@ -254,8 +256,11 @@ class TypedStateMachine(StateMachine):
             attributes = untracked_attributes(cls, TypedStateMachine)
             add_effect_attributes(cls, TypedStateMachine, untracked_jobs)
         operations = operations_of(cls)
+        has_timers = any(attribute.jobs is None for attribute in effect_attributes(cls))
         for method in operations:
             prepare(method, cls)
+            if may_run_once and has_timers and method.kind == "command":
+                parameters_of(method).expect_timers()
         table = partial(
             Operations,
             has_positions=not cls._declaration.why_not_classic,

@@ -3,7 +3,7 @@
 Such a call is `{method: {parameter: value}}`, and has only the arguments that the caller gave.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sized
 from contextlib import suppress
 from copy import deepcopy
 from functools import partial
@@ -15,6 +15,7 @@ import msgspec
 from msgspec import Raw, Struct
 from msgspec.structs import asdict
 
+from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.codecs import (
@@ -30,8 +31,10 @@ from paxos.state_machine._classes.renaming import renaming_for
 from paxos.state_machine._encoding.encoded import map_of
 from paxos.state_machine._encoding.schemas import check_parameter, classic_shape, hints_of
 from paxos.state_machine._errors import shown
+from paxos.state_machine._typed.annotations import origin_of, plain_type
+from paxos.state_machine._typed.sizes import is_far_larger
 from paxos.state_machine._typed.versions import VersionedCodec, since_in
-from paxos.state_machine._values.models import encode_any
+from paxos.state_machine._values.models import encode_any, is_model_class
 
 NAMED: Final = b"\x81"
 """The first byte of a call by name: a map with one entry. A call by position is an array."""
@@ -81,6 +84,12 @@ class Parameters:
         self._since = {name: since_in(hints[name]) for name in self.names}
         self._defaults = {parameter.name: parameter.default for parameter in parameters}
         self._versioned = _versioned_codecs(hints, self.names) if self.newest > 1 else {}
+        self._has_containers = any(_has_containers(hints[name]) for name in self.names)
+        self._needs_preparing = self.newest > 1
+
+    def expect_timers(self) -> None:
+        """Measure containers before encoding them, because a node may build this method's calls."""
+        self._needs_preparing |= self._has_containers
 
     def encode(self, args: tuple[object, ...], kwargs: dict[str, object]) -> bytes:
         """Return the payload of a call. Raises one of `INVALID` for wrong arguments."""
@@ -89,8 +98,8 @@ class Parameters:
             raise TypeError("Extra positional arguments provided")
         if kwargs:
             given = self._with_keywords(given, kwargs)
-        if self.newest > 1:
-            given = {name: it for name, it in given.items() if not self._is_new_default(name, it)}
+        if self._needs_preparing:
+            given = self._prepared(given)
         try:
             return self.head + self._encode_checked(given)
         except INVALID:  # perhaps for a view of the state, whose copy is a real container
@@ -104,6 +113,14 @@ class Parameters:
             if name not in self.names:
                 raise TypeError(f"Unexpected keyword argument '{name}'")
         return given | {name: kwargs[name] for name in self.names if name in kwargs}
+
+    def _prepared(self, given: dict[str, object]) -> dict[str, object]:
+        if self._has_containers and is_far_larger(given, MAX_VALUE_BYTES):
+            raise MisuseError(
+                f"the arguments of {self._name} are far larger than the limit of a call: divide "
+                "them among several calls"
+            )
+        return {name: it for name, it in given.items() if not self._is_new_default(name, it)}
 
     def _is_new_default(self, name: str, value: object) -> bool:
         """Whether a parameter with `Since` has its default, so that older code can run the call."""
@@ -169,6 +186,13 @@ class Parameters:
                 f"({error}): correct the value or the annotation"
             ) from error
         return data if self._result_renaming is None else self._result_renaming.to_stored(data)
+
+
+def _has_containers(annotation: Any) -> bool:
+    """Whether a small value of this type can have a huge encoding, as `[text] * n` does."""
+    kinds = [origin_of(plain_type(part)) for part in parts_of(annotation)]
+    classes = [kind for kind in kinds if isinstance(kind, type) and kind not in _SCALARS]
+    return any(issubclass(cls, Sized) or is_model_class(cls) for cls in classes)
 
 
 def _scalars_of(annotation: Any) -> list[type]:
