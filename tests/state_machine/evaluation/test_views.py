@@ -50,6 +50,8 @@ class Store(TypedStateMachine):
     groups: defaultdict[int, list[int]]
     hosts: dict[int, Host]
     levels: dict[Decimal, int]
+    limits: dict[Decimal | None, int]
+    ratios: dict[float, int]
     prices: set[Money]
     frozen: frozenset[int]
 
@@ -208,6 +210,20 @@ def test_inexact_keys_and_moved_keys_equal_plain_python(seed):
         assert dry_run(leader, code) == deepcopy(plain).run(code), seed
         assert leader.call(Store.run.call(undone + code)) == plain.run(code), seed
         assert leader.state() == state_of(plain, leader.blueprint.hints), seed
+
+
+def test_a_key_of_one_byte_that_is_added_again_hides_no_other_key():
+    leader = store("self.limits = {None: 0, Decimal(1): 1}", leaf_bytes=0)
+    leader.call(
+        Store.run.call("self.limits[Decimal('2.5')] = 2; self.limits[None] = self.limits.pop(None)")
+    )
+    leader.call(Store.run.call("self.limits[Decimal('2.50')] = 3"))
+    assert leader.ask(Store.ask.call("r = list(self.limits.values())")) == "[1, 3, 0]"
+
+
+def test_a_decimal_finds_the_float_key_that_it_equals():
+    leader = store("self.ratios = {1.5: 1}", leaf_bytes=0)
+    assert leader.ask(Store.ask.call("r = self.ratios.get(Decimal('1.5'))")) == "1"
 
 
 IN_THREADS = """

@@ -38,9 +38,12 @@ class KeyIndexes:
         return index.get(key)
 
     def _added(self, branch: _Branch, index: _Index) -> list[bytes]:
-        """A change adds a key at an end, as a new object, even if it was there before."""
+        """A change adds a key at an end, as a new object, even if it was there before.
+
+        But Python has only one object for each single byte, such as the encoding of None or 1.
+        """
 
         def is_new(data: bytes) -> bool:
-            return index.get(self._key.decode(data)) is not data
+            return len(data) == 1 or index.get(self._key.decode(data)) is not data
 
         return [*takewhile(is_new, branch), *takewhile(is_new, reversed(branch))]

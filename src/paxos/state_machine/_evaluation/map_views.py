@@ -85,7 +85,7 @@ class MapView(BaseView):
         data: bytes | None = shape.encode_key(key)
         if shape.key.is_exact or self._has(data):
             return data
-        if shape.key.annotation is float:
+        if shape.key.annotation is float and data is not None:
             if data not in _ZEROS:
                 return data
             spellings = set[bytes | None](_ZEROS)
