@@ -167,3 +167,22 @@ def test_a_later_block_does_not_replace_a_lost_one_that_is_still_open(cluster):
         with cluster.lock("x"):
             cluster.counter("hits").add()
     assert cluster.counter("hits").get() == 0
+
+
+async def gathered(acquiring):
+    return (await asyncio.gather(acquiring))[0]
+
+
+@pytest.mark.parametrize("wait", [asyncio.create_task, asyncio.shield, gathered])
+@in_virtual_time
+async def test_the_caller_is_fenced_even_if_another_task_waits_for_the_lock(wait):
+    async with AsyncLocalCluster(nodes="A") as local:
+        hits = local.counter("hits")
+        held = await wait(local.acquire("x"))
+        await take_away_async(local)
+        with pytest.raises(LockLostError):
+            await hits.add(10)
+        assert await asyncio.create_task(hits.add(), context=Context()) == 1
+        with suppress(LockLostError):
+            await held.release()
+        assert await hits.add() == 2

@@ -4,12 +4,12 @@ import asyncio
 import dataclasses
 import random
 import sys
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from datetime import timedelta
 from functools import partial
 from heapq import merge
-from inspect import isawaitable
+from inspect import isawaitable, markcoroutinefunction
 from itertools import groupby
 from operator import attrgetter
 from pathlib import Path
@@ -31,7 +31,7 @@ from paxos.objects._containers.dicts import Dict
 from paxos.objects._containers.sets import Set
 from paxos.objects._leases.handles import AcquiredLock, OnLost, ReceivedJob
 from paxos.objects._leases.lock_handle import HeldLock, Holding
-from paxos.objects._leases.locks import LEASE_DURATION
+from paxos.objects._leases.locks import LEASE_DURATION, calling_task
 from paxos.objects._leases.named_locks import Election, ReadWriteLock
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import Claim, Contender, LockInfo, ObjectInfo, semaphore_of
@@ -271,9 +271,10 @@ class ObjectCluster(ObjectClient):
         """
         return self.locks.block("cluster.lock(...)", name, note, timeout, on_lost)
 
-    async def acquire(
+    @markcoroutinefunction
+    def acquire(
         self, name: str, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
-    ) -> AcquiredLock:
+    ) -> Coroutine[Any, Any, AcquiredLock]:
         """Acquire a lock, and hold it until you call `release` on the result.
 
         The arguments and errors are the same as for `lock`, and the caller's writes are fenced as
@@ -281,7 +282,8 @@ class ObjectCluster(ObjectClient):
         lock again. But no task is canceled if the lock is lost or the cluster is closed. So pass
         `on_lost`, or use `check`.
         """
-        return await self.locks.acquire(name, note, timeout, on_lost)
+        # Not `async`, because `gather` or `shield` would hide the caller.
+        return self.locks.acquire(name, note, timeout, on_lost, calling_task())
 
     async def receive(
         self, queues: Iterable[Queue[V]], *, timeout: Timeout = None, ordered: bool = False

@@ -140,9 +140,14 @@ class Locks(Holds):
             scope.leave()
 
     async def acquire(
-        self, lock: str, note: str | None, timeout: Timeout, on_lost: OnLost
+        self,
+        lock: str,
+        note: str | None,
+        timeout: Timeout,
+        on_lost: OnLost,
+        caller: asyncio.Task[Any] | None,
     ) -> AcquiredLock:
-        """Acquire a lock, and hold it until its handle is released. It fences the caller."""
+        """Acquire a lock until its handle is released. It fences this task, and `caller`."""
         pass_fences_to_threads()
         timeout = check_seconds(timeout, is_strict=True)
         hold = await self._acquire_lock(lock, note, timeout, on_lost, PLAIN)
@@ -153,6 +158,8 @@ class Locks(Holds):
         handle = AcquiredLock(lock, token, is_lost, _locks=self, _hold=hold, _scope=scope)
         fence.handle = weakref.ref(handle)
         scope.enter(sys._getframe(1))  # pyright: ignore[reportPrivateUsage] - it is documented
+        if caller is not None and _is_suspended(caller):
+            caller.get_context().run(Scope(fence).enter, None)
         return handle
 
     async def send_fenced(self, send: Callable[[Guard], Awaitable[R]]) -> R:
@@ -471,6 +478,22 @@ class Locks(Holds):
     def _newest_handles(self) -> list[Hold]:
         handles = (hold for hold in reversed(self._holds.values()) if hold.guard is None)
         return list(islice(handles, CLOSE_BATCH))
+
+
+def calling_task() -> asyncio.Task[Any] | None:
+    """Return the current task, or None, even without an event loop."""
+    try:
+        return asyncio.current_task()
+    except RuntimeError:
+        return None
+
+
+def _is_suspended(task: asyncio.Task[Any]) -> bool:
+    """Whether nothing runs in the context of a task now, so that this code may enter it."""
+    current = asyncio.current_task()
+    if current is None or task.get_loop() is not current.get_loop():
+        return False
+    return task.get_context() is not current.get_context()
 
 
 async def retrying(call: Callable[[], Awaitable[R]], subject: str = "a taken item") -> R:
