@@ -76,6 +76,12 @@ def test_a_block_can_submit_work_to_another_interpreter():
         assert pool.submit(abs, -1).result() == 1
 
 
+def in_a_thread(target, *args):
+    thread = threading.Thread(target=target, args=args)
+    thread.start()
+    thread.join()
+
+
 JOBS = {
     "apply": lambda pool, job: pool.apply(job, [1]),
     "apply_async": lambda pool, job: pool.apply_async(func=job, args=[1]).get(),
@@ -85,6 +91,8 @@ JOBS = {
     "starmap_async": lambda pool, job: pool.starmap_async(job, [[1]]).get(),
     "imap": lambda pool, job: list(pool.imap(job, [1], chunksize=2)),
     "imap_unordered": lambda pool, job: list(pool.imap_unordered(job, [1])),
+    "lazy input": lambda pool, job: list(pool.imap(repr, map(job, [1]))),
+    "in a thread": lambda pool, job: in_a_thread(pool.map, job, [1]),
     "callback": lambda pool, job: pool.apply_async(abs, [1], callback=job).wait(),
     "error_callback": lambda pool, job: pool.map_async(len, [1], error_callback=job).wait(),
 }

@@ -8,10 +8,11 @@ The threads of a pool also serve other callers. So they get no fence, and each j
 """
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cache, partial, wraps
 from inspect import signature
+from itertools import chain, repeat
 from threading import Thread
 from typing import Any, Final
 
@@ -24,7 +25,8 @@ _POOL_MODULES: Final = (
 )
 
 _WITH_CALLBACKS: Final = ("apply_async", "map_async", "starmap_async")
-_WITH_JOBS: Final = (*_WITH_CALLBACKS, "map", "starmap", "imap", "imap_unordered")
+_WITH_LAZY_INPUT: Final = ("imap", "imap_unordered")
+_WITH_JOBS: Final = (*_WITH_CALLBACKS, *_WITH_LAZY_INPUT, "map", "starmap")
 """The methods of `multiprocessing.pool.Pool`. `apply` calls `apply_async`."""
 
 
@@ -33,7 +35,7 @@ def pass_fences_to_threads() -> None:
     """Wrap the methods, once."""
     Thread.start = _fencing_start(Thread.start)  # type: ignore[method-assign] # see above
     ThreadPoolExecutor.submit = _fencing_submit(ThreadPoolExecutor.submit)  # type: ignore[method-assign] # see above
-    _pass_fences_to(Future, "add_done_callback", "fn")
+    _pass_fences_to(Future, "add_done_callback", fn=_fenced_function)
     _wrap_pools_if_imported()
 
 
@@ -55,7 +57,8 @@ def _fencing_start(start: Callable[[Thread], None]) -> Any:
 
 def _belongs_to_pool(thread: Thread) -> bool:
     code = vars(thread).get("_target") or type(thread)
-    return getattr(code, "__module__", None) in _POOL_MODULES
+    is_method = not isinstance(getattr(code, "__self__", type), type)  # as in `target=pool.map`
+    return getattr(code, "__module__", None) in _POOL_MODULES and not is_method
 
 
 def _fencing_submit(submit: Callable[..., Future[Any]]) -> Any:
@@ -87,13 +90,17 @@ def _wrap_pools_if_imported() -> None:
 @cache
 def _wrap_pools(any_pool: type, thread_pool: type) -> None:
     for method in _WITH_CALLBACKS:
-        _pass_fences_to(any_pool, method, "callback", "error_callback")
+        _pass_fences_to(
+            any_pool, method, callback=_fenced_function, error_callback=_fenced_function
+        )
+    for method in _WITH_LAZY_INPUT:
+        _pass_fences_to(any_pool, method, iterable=_fenced_iterable)
     for method in _WITH_JOBS:
-        _pass_fences_to(thread_pool, method, "func")
+        _pass_fences_to(thread_pool, method, func=_fenced_function)
 
 
-def _pass_fences_to(owner: type, name: str, *parameters: str) -> None:
-    """Wrap a method, so that the functions in these parameters run with its caller's fences."""
+def _pass_fences_to(owner: type, name: str, **parameters: Callable[..., object]) -> None:
+    """Wrap a method, so that the code in these parameters runs with its caller's fences."""
     method = getattr(owner, name)
     bind = signature(method).bind
 
@@ -103,13 +110,22 @@ def _pass_fences_to(owner: type, name: str, *parameters: str) -> None:
         if not scopes:
             return method(*args, **kwargs)
         call = bind(*args, **kwargs)
-        for parameter in parameters:
-            function = call.arguments.get(parameter)
-            if function is not None:
-                call.arguments[parameter] = partial(_run_in, scopes, function)
+        for parameter, fenced in parameters.items():
+            argument = call.arguments.get(parameter)
+            if argument is not None:
+                call.arguments[parameter] = fenced(scopes, argument)
         return method(*call.args, **call.kwargs)
 
     setattr(owner, name, fencing_method)
+
+
+def _fenced_function[R](scopes: tuple[Scope, ...], function: Callable[..., R]) -> Callable[..., R]:
+    return partial(_run_in, scopes, function)
+
+
+def _fenced_iterable[T](scopes: tuple[Scope, ...], items: Iterable[T]) -> Iterator[T]:
+    """A thread of the pool computes the items, which may write, as `iter(queue.pop, None)` does."""
+    return map(_fenced_function(scopes, chain.__next__), repeat(chain(items)))
 
 
 def _run_in[R](
