@@ -13,6 +13,7 @@ from objects.direct import without_nodes
 from objects.leases.test_default_fencing import WRITES, Tally, contents, on_one_node, take_away
 from objects.leases.test_fenced_handles import take_away_async
 from objects.local import in_virtual_time
+from paxos import MisuseError
 from paxos.objects import LockLostError
 from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 
@@ -190,6 +191,16 @@ def test_a_handle_is_collected_with_its_generator(cluster):
 def test_an_abandoned_generator_releases_its_lock(cluster):
     step(directly(cluster))
     assert cluster.contenders("x") == []
+
+
+def test_a_write_without_room_for_the_tokens_of_generators_names_them_as_the_cause(cluster):
+    generators = [directly(cluster, letter * 3000) for letter in "xy"]
+    for generator in generators:
+        step(generator)
+    files = cluster.dict[str, bytes]("files")
+    with pytest.raises(MisuseError, match="pass `holding`"):
+        files.set("k", bytes(256 << 10))
+    files.set("k", bytes(256 << 10), holding=False)
 
 
 def test_a_generator_fences_no_other_block_client_or_acknowledgment(cluster):

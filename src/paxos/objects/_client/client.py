@@ -528,7 +528,9 @@ class ObjectClient:
         if size <= limit:
             return
         remedy = "write less"
-        if size <= LARGEST_COMMAND_BYTES:
+        if call.name == Objects.fenced.name:
+            remedy += ", or pass `holding`, because the names of all locks that fence it count too"
+        elif size <= LARGEST_COMMAND_BYTES:
             remedy += ", or raise value_bytes in the cluster.toml of all nodes and clients"
         raise MisuseError(f"this call takes {size} bytes, but the cluster allows {limit}: {remedy}")
 
