@@ -4,6 +4,7 @@ import gc
 import threading
 import time
 from contextlib import suppress
+from contextvars import Context
 from itertools import product
 from types import SimpleNamespace
 
@@ -27,6 +28,7 @@ from contrib.test_celery import (
 from contrib.test_celery_workers import Deployment, running, wait_until
 from paxos import FaultError, MisuseError
 from paxos.contrib.celery import _channel, _messages, _options, _receiver, _worker
+from paxos.objects import LockLostError
 
 __all__ = ["app", "connect", "running"]
 
@@ -75,6 +77,24 @@ def test_a_worker_reports_the_tasks_outside_its_prefix_once(paxos_cluster, conne
         for _ in range(2):
             list(maintenance._check_queues(worker.Consumer([TASKS])))
     assert caplog.text.count("2 tasks wait in 'celery:queue:tasks'") == 1
+
+
+def test_the_lost_lock_of_a_generator_does_not_fence_maintenance(paxos_cluster):
+    stopped = threading.Event()
+
+    def steps():
+        stopped.set()
+        paxos_cluster.counter("rounds").add()
+        yield
+
+    def hold():
+        with suppress(LockLostError), paxos_cluster.lock("mine"):
+            yield
+
+    for _ in hold():
+        paxos_cluster.force_release(paxos_cluster.contenders("mine")[0])
+        Context().run(_worker._run_rounds, steps, 0, stopped)
+    assert paxos_cluster.counter("rounds").get() == 1
 
 
 def test_an_option_without_effect_is_logged_once_with_its_replacement(caplog):

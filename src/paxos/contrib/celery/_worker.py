@@ -23,6 +23,7 @@ from paxos.contrib.celery._client import CONNECTION_ERRORS
 from paxos.contrib.celery._revocations import Revocations
 from paxos.contrib.celery._store import CeleryStore
 from paxos.contrib.celery._tasks import check_results_of
+from paxos.objects._integrations import unfenced
 
 _PERIOD: Final = 3.0
 """Seconds between two rounds of maintenance."""
@@ -117,6 +118,7 @@ class Maintenance(bootsteps.StartStopStep):
         yield from Revocations(store).prune()
 
 
+@unfenced()  # a task's generator may hold a lock of a given cluster
 def _run_rounds(
     steps: Callable[[], Iterator[None]], rest_factor: int, stopped: threading.Event
 ) -> None:
