@@ -203,6 +203,16 @@ def test_the_recovery_steps_of_etcd_work_without_automatic_compaction(new_cluste
 
 
 @ETCDCTL
+def test_a_snapshot_needs_no_link_that_led_to_the_data_directory(new_cluster, tmp_path):
+    (tmp_path / "data").mkdir()
+    (tmp_path / "release").symlink_to("data")
+    cluster = new_cluster("A", options=["--data-dir=release/A"])
+    (tmp_path / "release").unlink()
+    etcdctl(cluster["A"], "snapshot", "save", tmp_path / "snapshot.db")
+    assert (tmp_path / "snapshot.db").stat().st_size
+
+
+@ETCDCTL
 def test_paxos_restore_reads_a_snapshot_that_etcdctl_saved(new_cluster):
     cluster = new_cluster("A")
     cluster["A"].fill(1000, "v" * 200)

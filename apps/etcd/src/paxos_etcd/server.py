@@ -77,6 +77,7 @@ async def serve(settings: Settings) -> None:
         node_id=node_id,
         tls=peer_tls,
     ) as server:
+        data_dir = data_dir.resolve()  # a deploy may delete a link on the way
         join_check = JoinCheck(server, dict(settings.joins), connecting)
         await join_check.check()
         client_urls = ",".join(settings.urls)
