@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cache, partial, wraps
 from inspect import signature
-from itertools import chain, repeat
+from itertools import chain, repeat, starmap
 from threading import Thread
 from typing import Any, Final
 
@@ -125,7 +125,8 @@ def _fenced_function[R](scopes: tuple[Scope, ...], function: Callable[..., R]) -
 
 def _fenced_iterable[T](scopes: tuple[Scope, ...], items: Iterable[T]) -> Iterator[T]:
     """A thread of the pool computes the items, which may write, as `iter(queue.pop, None)` does."""
-    return map(_fenced_function(scopes, chain.__next__), repeat(chain(items)))
+    take_next = _fenced_function(scopes, chain(items).__next__)
+    return starmap(take_next, repeat(()))
 
 
 def _run_in[R](
