@@ -189,7 +189,7 @@ class Caller:
             self._queries,
             self._stale_queries,
         )
-        self._open_lanes = self._lanes
+        self._open_lanes: tuple[Lane, ...] = self._lanes
         """The lanes that may send. Most wait until a new node has answered `_question`."""
 
         self._memory = Memory()

@@ -28,5 +28,5 @@ class Candidacy:
         node = self._machine.node
         if node.heartbeats.leads or not self.yields_if_behind:
             return False
-        is_behind = node.log.chosen_below < self._reports.chosen_below
+        is_behind: bool = node.log.chosen_below < self._reports.chosen_below
         return is_behind and now < leaderless_since + HEAD_START_TIMEOUTS * node.heartbeats.timeout

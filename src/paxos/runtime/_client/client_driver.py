@@ -447,6 +447,7 @@ class ClientDriver:
         """Execute a renewal. If it is late, and may be stuck, send a copy as well."""
         loop = asyncio.get_running_loop()
         delay = max(STUCK_DELAY, STUCK_ROUND_TRIPS * self._round_trip())
+        timer: asyncio.TimerHandle
 
         def check() -> None:
             nonlocal timer

@@ -191,38 +191,33 @@ class PlainInstance:
         changes: Changes = getattr(machine, Changes.KEY)
         changes.stop_tracking()
         self._follow_other_attributes(machine)
-        names = [name for name in self._attributes if name in state]
-        seen: Seen = {}
-        for name in names:
-            self._store(name, state[name], seen)
+        seen = {name: self._store(name, state[name]) for name in self._attributes if name in state}
         before = self._outdated_before
         self._outdated_before = []
-        check_unchanged(before, seen)
-        del before, seen
+        if before:
+            check_unchanged(before, {key: it for each in seen.values() for key, it in each.items()})
+        del before
         if self._attributes:
             _set_class(machine, self._class)
-        lent = {name for name in names if self._lent.get(name, self) is state[name]}
+        lent = {name for name in seen if self._lent.get(name, self) is state[name]}
         self._lent = {}
-        for name in names:
-            if name in lent and self._is_held(name, state):
+        for name, objects in seen.items():
+            if name in lent and is_any_shared(objects):
                 self._lent[name] = state[name]
             else:
                 del state[name]
 
-    def _store(self, name: str, value: object, seen: Seen) -> None:
+    def _store(self, name: str, value: object) -> Seen:
+        """Store a value, and return its mutable objects."""
         shape, path = self._attributes[name]
         key = cast("bytes", path[0])
+        seen: Seen = {}
         shape.inspect(value, seen)
         old = join(self._tree.root[key]) if key in self._tree.root else None
         data = encoded(shape, value, old, is_limited=False)
         if data is not old:
             self._tree.root[key] = split(data, LEAF_BYTES, 1)
-
-    def _is_held(self, name: str, state: dict[str, Any]) -> bool:
-        """Whether the test still refers to a mutable part of a lent value."""
-        seen: Seen = {}
-        self._attributes[name][0].inspect(state[name], seen)
-        return is_any_shared(seen)
+        return seen
 
     def _follow_other_attributes(self, machine: Any) -> None:
         """A test may replace an attribute that is not state, as with a mock."""
