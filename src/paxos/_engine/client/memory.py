@@ -76,6 +76,6 @@ class Memory:
 def _rolled_back(finding: str) -> RollbackError:
     return RollbackError(
         f"the cluster has lost writes that this client has seen: its log {finding}. Its nodes "
-        "were started from old copies of their data directories. Stop them, and use the original "
-        "directories, or restore a backup. Then restart this client"
+        "were started from old copies of their data directories. Stop all nodes, and use the "
+        "original directories, or restore a backup. Then restart this client"
     )

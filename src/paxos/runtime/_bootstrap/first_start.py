@@ -289,8 +289,8 @@ def _refuse_rename(cluster: Cluster, node_id: str, data_dir: Path) -> None:
             raise MisuseError(
                 f"{node_id} has no data in {data_dir}, but {directory} holds cluster "
                 f'"{old_name}", with the same members and addresses. If you have renamed it, '
-                "change the name back: only a backup and a restore rename a cluster. To start an "
-                f"empty one, run: paxos init --node {node_id} {data_dir}"
+                "change the name back: only a backup and a restore rename a cluster. For an empty "
+                f"one that has never run, use: paxos init --node {node_id} {data_dir}"
             )
 
 
