@@ -36,6 +36,8 @@ class Memory:
 
     def __init__(self) -> None:
         self.position = START
+        self._unconfirmed: Position | None = None
+        """What the questions are about. Stale reads do not wait for them, and move `position`."""
 
     def saw(self, position: Position) -> None:
         """Record a position that a node has reported."""
@@ -45,20 +47,22 @@ class Memory:
         """Return what a new node must answer before it gets other calls, or None."""
         if self.position == START:
             return None
+        if self._unconfirmed is None:
+            self._unconfirmed = self.position
         if last_node.active_level < LEVEL_2:  # this node may not know `Recall`
-            return Identify(0, last_node.cluster_id)
-        return Recall(0, self.position.applied_below)
+            return Identify(0, "")
+        return Recall(0, self._unconfirmed.applied_below)
 
     def next_question(self, reply: LogReply) -> LogCall | None:
         """Like `first_question`, after the reply to the last one. Raises `RollbackError`."""
-        seen = self.position
+        seen = self._unconfirmed or START
         match reply:
             case Identified(_, node) if node.level >= LEVEL_2:
                 return Recall(0, seen.applied_below)
             case Recalled(_, position) if position.applied_below < seen.applied_below:
                 return AskAppliedBelow(0)
             case Recalled(_, position, digest):
-                if self._differs(digest):
+                if digest and digest != seen.digest:
                     raise _rolled_back(f"has other entries below slot {seen.applied_below}")
                 self.saw(position)
             case AppliedBelow(_, slot) if slot < seen.applied_below:
@@ -67,10 +71,8 @@ class Memory:
                 return Recall(0, seen.applied_below)
             case _:  # the node is too old to tell, or it declines the other calls too
                 pass
+        self._unconfirmed = None
         return None
-
-    def _differs(self, digest: bytes) -> bool:
-        return bool(digest and self.position.digest) and digest != self.position.digest
 
 
 def _rolled_back(finding: str) -> RollbackError:
