@@ -46,6 +46,7 @@ class Shop(TypedStateMachine):
     note: Note = Note()
     folder: Folder | None = None
     mail: Outbox[list[bytes]]
+    reports: Outbox[list[dict[int, bytes]]]
     timers: Timers
 
     @command
@@ -68,6 +69,19 @@ class Shop(TypedStateMachine):
     @query
     def everything(self) -> list[Message]:
         return [Message((BLOB,))] * COPIES
+
+    @query
+    def copies(self) -> list[dict[int, bytes]]:
+        return [self.latest] * 100
+
+    @command
+    def whole(self) -> dict[int, bytes]:
+        self.latest.update(dict.fromkeys(range(COPIES), BLOB))
+        return self.latest
+
+    @command
+    def send_copies(self) -> None:
+        self.reports.put([self.latest] * 100)
 
     @command
     def run_out_of_memory(self, wraps: bool) -> None:
@@ -123,6 +137,13 @@ def test_an_oversized_result_is_refused_before_it_is_encoded(leader, peak):
     with pytest.raises(MisuseError, match="the limit"):
         leader.ask(Shop.everything.call())
     assert peak() < 100_000_000
+
+
+@pytest.mark.parametrize("call", [Shop.whole.call(), Shop.copies.call(), Shop.send_copies.call()])
+def test_the_views_in_a_result_or_job_count(leader, call):
+    leader.call(Shop.run.call("self.latest = dict.fromkeys(range(3), BLOB)"))
+    with pytest.raises(MisuseError, match="far larger"):
+        (leader.ask if call.kind == "query" else leader.call)(call)
 
 
 def test_a_command_fails_even_if_it_catches_the_refusal_of_a_job(leader):

@@ -191,8 +191,8 @@ class Parameters:
 def _has_containers(annotation: Any) -> bool:
     """Whether a small value of this type can have a huge encoding, as `[text] * n` does."""
     kinds = [origin_of(plain_type(part)) for part in parts_of(annotation)]
-    classes = [kind for kind in kinds if isinstance(kind, type) and kind not in _SCALARS]
-    return any(issubclass(cls, Sized) or is_model_class(cls) for cls in classes)
+    classes: list[Any] = [it for it in kinds if isinstance(it, type) and it not in _SCALARS]
+    return any(is_model_class(cls) or issubclass(cls, Sized) for cls in classes)
 
 
 def _scalars_of(annotation: Any) -> list[type]:

@@ -167,17 +167,17 @@ class Outbox(EffectHandle, Generic[T]):
             journal = self._effects.journal
             checked = self._jobs.check(job, journal)
             encoded = self._jobs.codec.encode(checked, journal.version)
-        elif is_far_larger(job, MAX_BYTES):
-            raise MisuseError(
-                f"this job of {self._name} is far larger than the limit of {MAX_BYTES} bytes: keep "
-                "the data in the state, and pass its key"
-            )
         else:
             encoded = self._encode(self._running.plain(job))
         self._check_size("job", len(encoded))
         self._record(PutJob(self._name, encoded))
 
     def _encode(self, job: T) -> bytes:
+        if is_far_larger(job, MAX_BYTES):
+            raise MisuseError(
+                f"this job of {self._name} is far larger than the limit of {MAX_BYTES} bytes: keep "
+                "the data in the state, and pass its key"
+            )
         codec = self._jobs.codec
         try:
             data = codec.checked(job) if isinstance(codec, Codec) else codec.encode(job, NEWEST)

@@ -34,13 +34,14 @@ def size_of_effect(effect: Effect) -> int:
             return EFFECT_BYTES + len(effect.key)
 
 
-def check_result(result: object) -> None:
-    """Raise `MisuseError` if a result is so large that encoding it is dangerous."""
+def measured[R](result: R) -> R:
+    """Return a result, or raise `MisuseError` if it is too large to encode. Views do not count."""
     if is_far_larger(result, MAX_VALUE_BYTES):
         raise MisuseError(
             f"the result is far larger than the limit of {MAX_VALUE_BYTES} bytes: return less, and "
             "read the rest in pages with a query"
         )
+    return result
 
 
 def free_if_out_of_memory(error: BaseException) -> bool:

@@ -1,6 +1,7 @@
 """What an evaluator can run on an instance of the user's class."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from operator import length_hint
 from typing import Any, Final, Protocol
 
@@ -10,7 +11,7 @@ from paxos.state_machine._classes.codecs import in_order
 from paxos.state_machine._classes.methods import traits_of
 from paxos.state_machine._classes.traits import Traits
 from paxos.state_machine._evaluation.execution import Execution
-from paxos.state_machine._evaluation.limits import MAX_CHANGE_BYTES, check_result
+from paxos.state_machine._evaluation.limits import MAX_CHANGE_BYTES, measured
 from paxos.state_machine._evaluation.shapes import View
 from paxos.state_machine._evaluation.without_views import without_views
 from paxos.state_machine._typed.contents import SCALARS
@@ -52,11 +53,10 @@ class Invocation:
         result = self.method.function(machine, **arguments)
         if result is None or (type(result) in SCALARS and length_hint(result) < MAX_CHANGE_BYTES):
             return self.traits.parameters.encode_result(result)
-        check_result(result)
         if call.layout.has_ordered_dicts:
-            return encode_result(self.method, in_order(call.plain(result)))
+            return encode_result(self.method, in_order(measured(call.plain(result))))
         if not call.views:
-            return encode_result(self.method, result)
+            return encode_result(self.method, measured(result))
         return self._encode_with_views(result, call)
 
     def _decode_arguments(self) -> dict[str, Any]:
@@ -67,9 +67,10 @@ class Invocation:
         """Search a result for views only if it needs that, because most have none."""
         refused = set(call.refused)
         try:
-            return encode_result(self.method, result.copy() if isinstance(result, View) else result)
-        except MisuseError:
-            return encode_result(self.method, without_views(result))
+            shallow = measured(result.copy() if isinstance(result, View) else result)
+            with suppress(MisuseError):
+                return encode_result(self.method, shallow)
+            return encode_result(self.method, measured(without_views(shallow)))
         finally:
             call.refused = refused
 
