@@ -5,6 +5,7 @@ import pytest
 from lab.reader import Reader
 from paxos.cli.lab import _link_to_failure
 from paxos.cli.output import Output
+from paxos.lab._model.recording import OWN_STEP
 
 
 def lesson_3():
@@ -50,3 +51,15 @@ def test_a_typed_command_refuses_a_quoted_key():
 def test_find_opens_a_story_that_the_search_cannot_check():
     link = "#break-saved-means-synced"
     assert _link_to_failure(link, Output()) == link
+
+
+def test_a_saved_link_into_a_part_that_begins_with_a_loss_keeps_its_step():
+    assert "C leads" in Reader().do("link", "#log-a-leader-is-deposed.12").headline
+
+
+def test_each_drop_is_a_step_without_a_comment():
+    reader = Reader().do("propose A", "tea")
+    reader.do("act lose A>B prepare 1.A").do("act lose A>C prepare 1.A")
+    reader = Reader().do("link", reader.link)
+    assert (reader.place, reader.headline) == ((3, 3), "A message from A to C is lost.")
+    assert OWN_STEP not in reader.hint

@@ -4,7 +4,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from paxos.errors import MisuseError
-from paxos.lab._model.recording import Recording
+from paxos.lab._model.recording import OWN_STEP, Recording
 from paxos.proof.scenario import commands
 from paxos.proof.scenario.syntax import text_of_envelope
 from paxos.proof.scenario.trace import Arrived
@@ -42,7 +42,7 @@ def attempt(run: Recording, line: str) -> Attempt:
 def _perform(run: Recording, line: str) -> list[str]:
     """Perform a command as the page describes it, by lines that mean the same in a scenario."""
     if line.startswith("lose "):
-        return run.perform(line, story="")  # a part of its own, so that each drop is one step
+        return run.perform(line, OWN_STEP)  # otherwise, consecutive drops would share a beat
     if run.player.cut and not run.has_time:
         match commands.parse(line):
             case commands.RunUntilQuiet():

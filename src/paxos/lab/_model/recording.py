@@ -548,14 +548,13 @@ class Recording:
         return 1 if self.has_time else 0
 
     def _lose(self, line: str, envelope: Envelope[Any]) -> None:
-        """Add the loss of a message. Consecutive losses in one part share a beat."""
+        """Add the loss of a message. Consecutive losses share a beat."""
         if isinstance(envelope.message, CHATTER):  # too frequent to show
             self._add(line, Caption(""))
             return
         sender = envelope.sender.node_id
         recipient = envelope.recipient
-        begins_part = self._story is not None
-        earlier_losses = 0 if begins_part else self.beats[-1].lost
+        earlier_losses = 0 if self._story else self.beats[-1].lost  # a comment starts a new beat
         text = f"A message from {sender} to {recipient} is lost."
         if self.has_time:  # give no count, since hidden heartbeats may be lost too
             text = "Messages are lost."
@@ -564,7 +563,7 @@ class Recording:
         # While time passes, messages to a crashed node are lost repeatedly.
         is_cut = (sender, recipient) in self.player.cut
         is_expected = is_cut or not self.beats[-1].nodes[recipient].is_up
-        shares_beat = earlier_losses > 0 or (self.has_time and is_expected and not begins_part)
+        shares_beat = earlier_losses > 0 or (self.has_time and is_expected)
         summary = Caption(text, rank=2)  # worth its own beat, unless it is merged here
         beat = self._add(line, summary, max_merged_rank=summary.rank if shares_beat else 0)
         if earlier_losses or beat.caption is summary:
@@ -641,6 +640,9 @@ class Recording:
 
 PREPARATION = "Before the story"
 """Starts the comment above setup commands, which the page applies before the first step."""
+
+OWN_STEP = "A step of its own."
+"""A comment that only starts a new beat. The page does not show it."""
 
 EXERCISE = "Exercise: "
 """Starts the first comment of a run that somebody has shared with a question."""

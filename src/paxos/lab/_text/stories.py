@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from functools import cache
 
-from paxos.lab._model.recording import Recording
+from paxos.lab._model.recording import OWN_STEP, Recording
 from paxos.lab._model.search import can_search
 from paxos.lab._text.captions import names
 from paxos.proof.rules.rule import OUTCOMES
@@ -170,4 +170,4 @@ def story_of(run: Recording, at: int) -> str:
     here = run.beats[at].story or ""
     if first.startswith(DROPPED) and at < 2:
         return " ".join(sentences(first)) if at else ""
-    return " ".join(sentences(here)[0 if at else 1 :])
+    return "" if here == OWN_STEP else " ".join(sentences(here)[0 if at else 1 :])
