@@ -117,3 +117,8 @@ def test_a_violation_quotes_values_as_typed() -> None:
     reader = Reader().do("without quorum-of-votes").do("propose A", "it's a\\b")
     reader.click("May I").click("Yes.").do("go 99")
     assert reader.headline.startswith("A believes that 'it's a\\b' is chosen")
+
+
+@pytest.mark.parametrize("value", ["come in", "hot in the pot"])
+def test_a_value_with_the_word_in_needs_quotes_too(value: str) -> None:
+    assert "double quotes" in Reader().do("link", "log").do("type", f"ask A put tea {value}").hint

@@ -75,7 +75,9 @@ def command_of(field: str) -> str:
     if any('"' in word and not _QUOTED_WORD.fullmatch(word) for word in words):
         raise MisuseError(_INNER_QUOTE)
     match words:
-        case ["ask", _, "put" | "append", _, _, extra, *_] if extra != "in":  # "in" names a session
+        case ["ask", _, _, _, _, "in", _, _, _]:  # the last words name a session
+            pass
+        case ["ask", _, "put" | "append", _, _, _, *_]:
             raise MisuseError(_SEVERAL_WORDS)  # a scenario would ignore all but the first
         case _:
             pass
