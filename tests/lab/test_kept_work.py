@@ -63,3 +63,9 @@ def test_each_drop_is_a_step_without_a_comment():
     reader = Reader().do("link", reader.link)
     assert (reader.place, reader.headline) == ((3, 3), "A message from A to C is lost.")
     assert OWN_STEP not in reader.hint
+
+
+def test_a_new_log_has_only_the_readers_entries():
+    reader = Reader().click("Write a log").do("write A", "tea = hot")
+    reader.do("play").do("go 99").do("play").do("go 99")
+    assert "slot 1" in reader.do("write A", "milk = cold").headline

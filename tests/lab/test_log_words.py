@@ -8,6 +8,7 @@ from codec.samples import LOG_MESSAGES as SAMPLES
 from paxos._wire.peers import Offer, Piece, Want
 from paxos.lab._text.log_words import say, says
 from paxos.log.messages import LOG_MESSAGES
+from paxos.state_machine._calls.levels import LEVEL_2, switch_version
 
 
 @pytest.mark.parametrize(
@@ -18,6 +19,7 @@ from paxos.log.messages import LOG_MESSAGES
         ("get {tea}", "what is {tea}?"),
         ("append bill tea in 0.0 1 1", "add tea to bill (no. 1)"),
         ("append bill tea in () 7 0", "add tea to bill"),
+        (f"submit {switch_version(LEVEL_2)} 0", "switch to format level 2"),
         ("open 7", "open a session"),
         ("object tick c1a4", "some time has passed"),
         ("object pop_first c1a9", "take the first item"),

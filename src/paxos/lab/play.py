@@ -634,12 +634,15 @@ def new_cluster(own_code: str) -> str:
 
 
 def _new_log(members: str = "ABC", options: str = "") -> str:
-    """Return a log to play with: it has a leader, and a spare node that can join."""
+    """Return a log to play with: it has a leader, and a spare node that can join.
+
+    It stays at format level 1, so that no switch of formats appears among the reader's entries.
+    """
     spare = NODES[len(members)]
     return (
         "# A log is a numbered list of decisions.\n\n"
         f"cluster log {' '.join(members)} spares={spare} seed=1 disks=1 window=4 batch=1"
-        f" snapshot={SNAPSHOT_EVERY} behavior={CURRENT_BEHAVIOR} {options}\n\n"
+        f" snapshot={SNAPSHOT_EVERY} behavior={CURRENT_BEHAVIOR} level=1 {options}\n\n"
         f"# {PREPARATION}, the spare node is switched off.\ncrash {spare}\n\nrun 0.4\n"
     )
 

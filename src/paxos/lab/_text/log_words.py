@@ -26,6 +26,7 @@ from paxos.messages import (
 from paxos.proof.sim.log.commands import words_of_call, words_of_request
 from paxos.proof.sim.log.key_value import decode_answer
 from paxos.proof.sim.log.narrator import text_of_entry
+from paxos.state_machine._calls.levels import LEVEL_2, switch_version
 from paxos.state_machine._calls.sessions import Verdict
 
 LONGEST = 30
@@ -88,6 +89,8 @@ def say(words: Sequence[str]) -> str:
         rest = [member.partition(":")[0] for member in rest]  # without their disks
     if verb in ("object", "look"):
         text = OBJECT_CALLS.get(rest[0], rest[0].replace("_", " "))
+    elif verb == "submit" and rest[0] == str(switch_version(LEVEL_2)):
+        text = f"switch to format level {LEVEL_2}"
     else:
         text = PLAIN[verb].format(*rest) if verb in PLAIN else " ".join([verb, *rest])
     return text + number
