@@ -45,6 +45,7 @@ class Shop(TypedStateMachine):
     remark: str | None = None
     note: Note = Note()
     folder: Folder | None = None
+    inbox: Folder = Folder(Note())
     mail: Outbox[list[bytes]]
     reports: Outbox[list[dict[int, bytes]]]
     timers: Timers
@@ -119,6 +120,7 @@ OVERSIZED = [
     "self.remark = 'x' * 70_000_000",
     "self.note.text = 'x' * 70_000_000",
     "self.folder = Folder(Note('x' * 70_000_000))",
+    "self.inbox.note.text = 'x' * 70_000_000",
     "for _ in range(COPIES): self.mail.put([BLOB])",
     "self.mail.put([BLOB] * COPIES)",
     "for n in range(COPIES): self.timers.set(n, 1, Shop.store.call(BLOB))",

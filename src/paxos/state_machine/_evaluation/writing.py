@@ -145,23 +145,37 @@ def encoded(shape: Shape, value: Any, old: Any = None, *, is_limited: bool = Tru
 @lru_cache(maxsize=1024)
 def _screen_of(shape: Shape) -> Callable[[Any], bool]:
     """Return a quick test of whether a value is worth measuring."""
-    if isinstance(shape, RecordShape) and _is_flat(shape):
-        names = [field.name for field in shape.fields]
-        values_of = attrgetter(*names, *names[:1])  # with one name, it would return no tuple
-        return lambda record: sum(map(length_hint, values_of(record))) >= _HUGE
-    if shape.has_records or _has_items(shape):
+    if any(each.kind in CONTAINERS or isinstance(each, Anything) for each in shape.reachable()):
         return lambda value: value is not None
-    return lambda scalar: length_hint(scalar) >= _HUGE
+    if not shape.has_records:
+        return lambda scalar: length_hint(scalar) >= _HUGE
+    paths = _paths_in(shape)
+    if not paths:
+        return lambda value: value is not None
+    scalars_of = attrgetter(*paths, paths[0])  # with one path, it would return no tuple
+
+    def has_long_text(record: Any) -> bool:
+        try:
+            return sum(map(length_hint, scalars_of(record))) >= _HUGE
+        except AttributeError:  # a record is absent, or a plain tuple
+            return True
+
+    return has_long_text
 
 
-def _is_flat(shape: RecordShape) -> bool:
-    if not shape.fields or issubclass(shape.kind, tuple):  # a plain one may take its place
-        return False
-    return not _has_items(shape) and not any(part.has_records for part in shape.parts)
-
-
-def _has_items(shape: Shape) -> bool:
-    return any(each.kind in CONTAINERS or isinstance(each, Anything) for each in shape.reachable())
+def _paths_in(shape: Shape) -> list[str]:
+    """Return the dotted names of all scalars in a record, or none if they depend on its value."""
+    if not isinstance(shape, RecordShape):
+        return []
+    paths: list[str] = []
+    for field in shape.fields:
+        if not field.shape.has_records:
+            paths.append(field.name)
+        elif shape not in field.shape.reachable() and (inner := _paths_in(field.shape)):
+            paths += [f"{field.name}.{path}" for path in inner]
+        else:
+            return []
+    return paths
 
 
 def _check_growth(value: Any, old: Node | None) -> None:

@@ -14,6 +14,8 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from paxos.state_machine._typed.contents import SCALARS
+
 _DICTS: Final = frozenset[type]({Counter, OrderedDict, defaultdict, dict})
 
 CONTAINERS: Final = _DICTS | frozenset[type]({deque, frozenset, list, set, tuple})
@@ -45,6 +47,8 @@ def is_far_larger(value: object, limit: int) -> bool:
         room -= sum(map(len, compress(batch, map(_SIZED.__contains__, kinds))))
         if room < 0:
             return True
+        if SCALARS.issuperset(kinds):
+            continue
         parts: list[Iterable[Any]] = list(compress(batch, map(CONTAINERS.__contains__, kinds)))
         parts += map(_values_of, compress(batch, map(_DICTS.__contains__, kinds)))
         for kind in filter(_fields_of, set(kinds)):
