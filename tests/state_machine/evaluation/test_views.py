@@ -262,6 +262,26 @@ def test_threads_of_a_command_lose_nothing(step, check, request):
     assert leader.ask(Store.ask.call(f"r = {check}")) == "800"
 
 
+@pytest.mark.parametrize(
+    ("name", "step"), [("numbers", "pass"), ("stock", "pass"), ("stock", "stock[n] = 2")]
+)
+def test_threads_that_share_an_iterator_get_each_item_once(name, step, request):
+    code = f"""
+items, stock, r = iter(self.{name}), self.stock, []
+def work(_):
+    for n in items:
+        r.append(n); {step}
+with ThreadPoolExecutor(4) as pool:
+    list(pool.map(work, range(4)))
+r = sorted(r) == list(range({SIZE}))
+"""
+    leader = store()
+    usual = sys.getswitchinterval()
+    request.addfinalizer(lambda: sys.setswitchinterval(usual))
+    sys.setswitchinterval(1e-6)
+    assert {dry_run(leader, code) for _ in range(5)} == {"True"}
+
+
 def test_a_thread_that_handles_a_refusal_gets_the_real_container():
     leader = store()
     leader.call(

@@ -211,10 +211,10 @@ class SequenceView(BaseView):
                 self._splice(position, position + 1, [])
 
     def __iter__(self) -> Iterator[Any]:
-        return chain.from_iterable(self._iterators(0, 1, self._moves))
+        return self._loop(self._iterators(0, 1, self._moves))
 
     def __reversed__(self) -> Iterator[Any]:
-        return chain.from_iterable(self._iterators(len(self) - 1, -1, self._moves))
+        return self._loop(self._iterators(len(self) - 1, -1, self._moves))
 
     def _iterators(self, position: int, step: int, moves: int) -> Iterator[Iterator[Any]]:
         """After a change, go on at the same index."""
@@ -243,7 +243,7 @@ class SequenceView(BaseView):
 
     def index(self, value: Any, start: int = 0, stop: int = maxsize, /) -> Any:
         start, stop, _ = slice(as_index(start), as_index(stop)).indices(len(self))
-        values = chain.from_iterable(self._iterators(start, 1, self._moves))
+        values = self._loop(self._iterators(start, 1, self._moves))
         with suppress(ValueError):
             return start + indexOf(islice(values, max(stop - start, 0)), value)
         return self._kind().index(value)

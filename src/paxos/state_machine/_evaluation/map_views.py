@@ -15,6 +15,7 @@ from paxos.state_machine._evaluation.operators import Operand, SetOperand
 from paxos.state_machine._evaluation.shapes import encode
 from paxos.state_machine._evaluation.views import (
     BaseView,
+    Locked,
     Reader,
     Run,
     Writer,
@@ -186,13 +187,15 @@ class MapView(BaseView):
 
     def _scan(self, wanted: _Wanted, *, backward: bool = False) -> Iterator[Any]:
         self._read_all()
-        return chain.from_iterable(self._iterators(wanted, self._moves, backward=backward))
+        return self._loop(self._iterators(wanted, self._moves, backward=backward))
 
-    def _iterators(self, wanted: _Wanted, moves: int, *, backward: bool) -> Iterator[Iterable[Any]]:
+    def _iterators(self, wanted: _Wanted, moves: int, *, backward: bool) -> Iterator[Iterator[Any]]:
         """Yield runs until the loop changes this view, and then the rest, one at a time."""
         was_read = yield from self._follow(self._runs(wanted, moves, backward=backward))
         if was_read is not None:
-            yield self._rest(wanted, moves, was_read, backward=backward)
+            rest: Any = self._rest(wanted, moves, was_read, backward=backward)
+            while rest.gi_frame is not None:
+                yield Locked(rest, self._lock)
 
     def _runs(self, wanted: _Wanted, moves: int, *, backward: bool) -> Iterator[Run]:
         self._check_unmoved(moves)
@@ -238,16 +241,11 @@ class MapView(BaseView):
 
     def _rest(self, wanted: _Wanted, moves: int, start: int, *, backward: bool) -> Iterator[Any]:
         decode_key = self._shape.key.decode
-        with self._lock:
-            rest = islice(self._encoded_keys(backward=backward), start, None)
-        while True:
-            with self._lock:
-                self._check_unmoved(moves)
-                data = next(rest, None)
-                if data is None:
-                    return
-                value = decode_key(data) if wanted is _Wanted.KEYS else self._value(data)
+        self._check_unmoved(moves)
+        for data in islice(self._encoded_keys(backward=backward), start, None):
+            value = decode_key(data) if wanted is _Wanted.KEYS else self._value(data)
             yield (decode_key(data), value) if wanted is _Wanted.ITEMS else value
+            self._check_unmoved(moves)
 
     def __iter__(self) -> Iterator[Any]:
         return self._scan(_Wanted.KEYS)

@@ -13,10 +13,11 @@ from _thread import RLock
 from collections import Counter
 from collections.abc import Callable, Generator, Hashable, Iterator, Sequence
 from copy import deepcopy
-from operator import getitem
+from itertools import chain
+from operator import getitem, length_hint
 from sys import _getframe  # pyright: ignore[reportPrivateUsage] - Python documents it
 from types import FrameType
-from typing import Any, Final, NoReturn, Protocol
+from typing import Any, Final, NoReturn, Protocol, Self
 
 from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.costs import is_in_library, report_decoding
@@ -116,6 +117,23 @@ class _Scan:
         self.is_interrupted = True
 
 
+class Locked[T]:
+    """Lets threads share a generator, as they can share the iterator of a real container."""
+
+    __slots__ = ("_items", "_lock")
+
+    def __init__(self, items: Iterator[T], lock: RLock) -> None:
+        self._items = items
+        self._lock = lock
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        with self._lock:
+            return next(self._items)
+
+
 class _Probe:
     """An attribute that serializers look for in an unknown object, bypassing `__getattr__`."""
 
@@ -179,20 +197,23 @@ class BaseView(Operand):
             self._interrupt_scans()
         return undo if undo is not None and undo.is_active else None
 
+    def _loop(self, iterators: Iterator[Iterator[Any]]) -> Iterator[Any]:
+        """Chain iterators. Yield each until it is exhausted, or racing threads can skip it."""
+        return chain.from_iterable(Locked(iterators, self._lock))
+
     def _follow(self, runs: Iterator[Run]) -> Generator[Iterator[Any], None, int | None]:
         """Yield an iterator for each run. After a change, return how many values were read."""
         scan = _Scan()
         self._scans.add(scan)
         try:
-            while True:
-                with self._lock:
-                    if scan.is_interrupted:
-                        return scan.was_read
-                    run = next(runs, None)
-                    if run is None:
-                        return None
-                    values = scan.begin(*run)
-                yield values
+            while not scan.is_interrupted:
+                run = next(runs, None)
+                if run is None:
+                    return None
+                values = scan.begin(*run)
+                while length_hint(scan.values):
+                    yield values
+            return scan.was_read
         finally:
             self._scans.discard(scan)
 
