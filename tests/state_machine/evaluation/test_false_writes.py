@@ -278,6 +278,18 @@ def test_a_call_sees_no_context_of_its_caller_or_of_an_earlier_call(desk, method
     assert (seen, decimal.getcontext().prec) == ("('unset', 28)", 28)
 
 
+@pytest.mark.parametrize("method", ["run", "ask"])
+def test_a_call_that_runs_again_sees_no_context_of_its_first_run(method):
+    desk = Desk()
+    desk.fill(600)
+    code = """
+result = VARIABLE.get(), decimal.getcontext().prec
+VARIABLE.set("call"); decimal.getcontext().prec = 3; self.line.sort()
+"""
+    with decimal.localcontext(prec=9):
+        assert getattr(desk, method)(code) == "('unset', 9)"
+
+
 ROUND = "result = decimal.Decimal('2.665').quantize(decimal.Decimal('0.01'))"
 
 

@@ -78,7 +78,7 @@ class Evaluator:
         self._blueprint = blueprint
         self._cls = blueprint.cls
         self._has_others = bool(blueprint.others)
-        self._new_decimal_context = blueprint.decimal_context.copy
+        self.new_decimal_context = blueprint.decimal_context.copy
         self._leaf_bytes = leaf_bytes
         self._layout: Layout | None = None
         self._kept_by_commands = blueprint.kept_by_commands
@@ -108,7 +108,7 @@ class Evaluator:
     def _evaluate(self, root: Root, context: Context, task: Function) -> Evaluation:
         try:
             run = Variables().run
-            run(setcontext, self._new_decimal_context())
+            run(setcontext, self.new_decimal_context())
             return run(self.run_command, root, context, task)
         except BaseException as error:  # noqa: BLE001 - the caller sorts them out
             return Evaluation(error=error)
@@ -117,7 +117,7 @@ class Evaluator:
         """Run a command. This raises nothing, not even a `BaseException`."""
         try:
             run = Variables().run  # decoding an argument runs its `__post_init__`
-            run(setcontext, self._new_decimal_context())
+            run(setcontext, self.new_decimal_context())
             task = run(Invocation, self._cls, "command", payload, context.active_version)
             return run(self.run_command, root, context, task)
         except BaseException as error:  # noqa: BLE001 - the caller sorts them out
@@ -128,7 +128,7 @@ class Evaluator:
     ) -> bytes:
         """Run a query, and add the paths that it reads to `reads`. Raises what the query raises."""
         run = Variables().run
-        run(setcontext, self._new_decimal_context())
+        run(setcontext, self.new_decimal_context())
         task = run(Query, self._cls, "query", payload, context.active_version)
         if reads is not None:
             reads.add((SCHEMA,))
@@ -209,6 +209,7 @@ class Evaluator:
         task: Task,
         seen: Seen | None,
         reads: set[Path] | None,
+        plan: Plan = _USUAL,
     ) -> Any:
         """Run with views. If code refuses one, run again with a real container, and remember.
 
@@ -221,30 +222,40 @@ class Evaluator:
         if additions:
             root = root | additions
         cache = self._blueprint.cache if seen is None else None
-        plan = self._plan_for(task.method) if self._plans else _USUAL
-        while True:
-            call = Execution(root, layout, context, plan, cache, reads)
-            machine = _new(self._blueprint.running_class)
-            call.state = _vars_of(machine)
-            _assign(machine, RUNNING, call)
-            try:
-                if seen is None:
-                    result = task.run(call, machine)
-                else:
-                    result = self._commit(task, call, machine, additions, seen)
-            except (Exception, NeedsViews) as error:
-                if self._is_final(error, call):
-                    raise
+        if self._plans and plan is _USUAL:
+            plan = self._plan_for(task.method)
+        call = Execution(root, layout, context, plan, cache, reads)
+        machine = _new(self._blueprint.running_class)
+        call.state = _vars_of(machine)
+        _assign(machine, RUNNING, call)
+        try:
+            if seen is None:
+                result = task.run(call, machine)
             else:
-                if not call.refused and not call.needs_views:
-                    return result
-            finally:
-                call.close()
-                if getrefcount(machine) > _UNUSED:
-                    call.state.clear()
-                    _assign(machine, RUNNING, None)
-                    _assign(machine, "__class__", self._blueprint.ended_class)
-            plan = self._next_plan(task, call)
+                result = self._commit(task, call, machine, additions, seen)
+        except (Exception, NeedsViews) as error:
+            if self._is_final(error, call):
+                raise
+        else:
+            if not call.refused and not call.needs_views:
+                return result
+        finally:
+            call.close()
+            if getrefcount(machine) > _UNUSED:
+                call.state.clear()
+                _assign(machine, RUNNING, None)
+                _assign(machine, "__class__", self._blueprint.ended_class)
+        again = partial(self._run, root, context, task, seen, reads, self._next_plan(task, call))
+        del call, machine  # they may hold a copy of a large container
+        is_read = seen is None and task.method is None  # it uses the variables of its caller
+        return again() if is_read else self._new_variables().run(again)
+
+    def _new_variables(self) -> Variables:
+        """Return the context variables as the call began, because a run may have changed them."""
+        variables = Variables()
+        variables.run(setcontext, self.new_decimal_context())
+        variables.run(IN_COMMAND.set, IN_COMMAND.get())
+        return variables
 
     def _next_plan(self, task: Task, call: Execution) -> Plan:
         plan = call.next_plan()

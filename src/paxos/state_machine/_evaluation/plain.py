@@ -120,6 +120,7 @@ class PlainInstance:
             self._check_outside_command()
             try:
                 self._store_edits(machine)
+                self._evaluator.new_decimal_context = getcontext().copy  # for a second run
                 if method.kind == "query":
                     return self._query(machine, _DirectQuery(method, arguments))
                 return self._command(machine, _DirectCommand(method, arguments))
