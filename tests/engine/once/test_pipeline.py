@@ -50,7 +50,8 @@ class Raffle(TypedStateMachine):
 
     @command
     def echo(self, size: int) -> bytes:
-        self.tickets["echo"] = size
+        runs.append(size)
+        self.tickets["echo"] = next(draws)
         return bytes(size)
 
     @command
@@ -243,3 +244,21 @@ def test_each_node_counts_the_calls_that_share_a_record(cluster):
     cluster.give("A", CallBatch(calls))
     cluster.run(1)
     assert [cluster[name].stats.commands - before for name in "ABC"] == [10, 10, 10]
+
+
+@pytest.mark.long
+def test_the_calls_beyond_a_burst_of_large_results_are_refused_without_a_run():
+    cluster = Cluster("A", Raffle, origin=Origin(7, 0), segment_bytes=1 << 22).elect("A")
+    session = open_session(cluster)
+    cluster.run(1)  # the leader switches formats
+    runs.clear()
+    echo = Raffle.echo.call(1_000_000)
+    numbers = range(100, 160)
+    calls = [
+        Called(f"client {n}", replace_number(submit(echo, session, n - 100), n)) for n in numbers
+    ]
+    cluster.give("A", CallBatch(calls))
+    cluster.run(1)
+    verdicts = [cluster.replies[number].outcome.verdict for number in numbers]
+    assert verdicts == [Verdict.ANSWERED] * 17 + [Verdict.TOO_FAR_AHEAD] * 43
+    assert len(runs) < 30

@@ -302,6 +302,7 @@ class Pipeline:
         if route is Route.EVALUATE and recorded is not None:
             _require_fitting_class(recorded)
             self._runner.begin(recorded, self._machine.node.log.ballot)
+            self._forward_calls_too_far()
         while route is Route.PROPOSE and self._runner.waiting:
             self._forward(self._runner.waiting.popleft().request)
         if route is Route.REFUSE:
@@ -309,6 +310,17 @@ class Pipeline:
             requests = [task.request for task in self._take_calls()]
             self._clients.give_up(requests, partial(Declined, reason=self._routing.refusal))
             self._answered += len(requests)
+
+    def _forward_calls_too_far(self) -> None:
+        """Let the log refuse calls beyond their session's window. Each run would void a chain."""
+        waiting = self._runner.waiting
+        is_too_far = self._executor.sessions.is_too_far
+        for task in [waiting.popleft() for _ in range(len(waiting))]:
+            match task.cause:
+                case ClientCall(session, sequence, below) if is_too_far(session, sequence, below):
+                    self._forward(task.request)
+                case _:
+                    waiting.append(task)
 
     def _start_job(self, chain: Chain, now: float) -> None:
         recorded = chain.recorded

@@ -590,7 +590,7 @@ class Sessions:
         if sequence in session.answers:
             cached = self._detailed.get(session_id, {}).get(sequence, session.answers[sequence])
             return replace(cached, repeated=True)
-        if sequence >= session.first + self._sure_window and self._is_too_far(session, sequence):
+        if sequence >= session.first + self._sure_window and self.is_too_far(session_id, sequence):
             return Outcome(session_id, sequence, Verdict.TOO_FAR_AHEAD)
         outcome = answered(
             session_id, sequence, run, request.command, self._result_limits, is_exempt
@@ -614,6 +614,13 @@ class Sessions:
             return False
         session = self._sessions.get(id)
         return session is None or sequence < session.first or sequence in session.answers
+
+    def is_too_far(self, id: SessionID | None, sequence: int, acknowledged_below: int = 0) -> bool:
+        """Whether this request is beyond the window that its session has now."""
+        session = None if id is None else self._sessions.get(id)
+        if session is None:
+            return False
+        return sequence >= max(session.first, acknowledged_below) + self._window_of(session)
 
     def has_result(self, request: ClientRequest) -> bool:
         """Whether this request has been applied, and its result is still cached."""
@@ -657,15 +664,14 @@ class Sessions:
         self._may_have_large.add(id)
         self._sure_window = 1  # only large results can exceed a share
 
-    def _is_too_far(self, session: _Session, sequence: int) -> bool:
+    def _window_of(self, session: _Session) -> int:
         """Beyond its share, a session gets a window whose largest results fit in another share.
 
         Otherwise, one client's burst of large results would displace its own.
         """
-        window = self.limits.window
-        if session.kept > self._share:
-            window = min(window, max(1, int(self._share) // MAX_VALUE_BYTES))
-        return sequence >= session.first + window
+        if session.kept <= self._share:
+            return self.limits.window
+        return min(self.limits.window, max(1, int(self._share) // MAX_VALUE_BYTES))
 
     def _cache_detailed(self, session: _Session, outcome: DetailedOutcome) -> None:
         session.answers[outcome.sequence] = outcome.replicated
