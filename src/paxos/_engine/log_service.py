@@ -13,7 +13,7 @@ from typing import Any, Generic, NamedTuple, TypeVar, assert_never
 from msgspec.structs import replace
 
 from paxos._engine.boundary.crossing import Crossing, Saving
-from paxos._engine.calls.admission import Admission
+from paxos._engine.calls.admission import INITIAL_WINDOW, Admission
 from paxos._engine.calls.long_poll import Query
 from paxos._engine.calls.query_job import RunQueries
 from paxos._engine.calls.read_rounds import ReadRounds
@@ -35,8 +35,8 @@ from paxos._engine.events import (
     HostFailed,
     HostInput,
     JobDone,
-    LowOnMemory,
     LinkEvent,
+    LowOnMemory,
     Measured,
     Note,
     Outputs,
@@ -240,6 +240,12 @@ class LogService(Generic[M]):
 
     _leaderless_since = NEVER
     """When the last leader was lost, or the first request arrived."""
+
+    _inherits_much = False
+    """Whether this leader has taken over more than its first window. Calls then wait for that.
+
+    Behind those entries, `Admission` would mistake their transfer time for a long round trip.
+    """
 
     _election_paused_until = -NEVER
     """A large promise may take longer than any timeout. While it moves, its election must last."""
@@ -716,6 +722,7 @@ class LogService(Generic[M]):
             self._take_over(log.ballot)
         if log.leads and (not before.log.leads or log.proposer.next_slot > next_slot):
             self.quota.inherit()
+            self._inherits_much |= sum(log.proposer.open_weights) > INITIAL_WINDOW
             # Waiting commands were admitted without counting those entries. Their clients retry.
             if self.quota.is_full():
                 self._admission.refuse_all()
@@ -1005,6 +1012,7 @@ class LogService(Generic[M]):
         if ballot != self._led_ballot:
             self._led_ballot = ballot
             self._is_taking_over = True
+            self._inherits_much = False
 
     def _activate_objects(self) -> None:
         """As a new leader, activate their newest version, once it is clear that the log has them.
@@ -1015,9 +1023,12 @@ class LogService(Generic[M]):
         replica = self.replica
         knows_end = log.proposer.has_all_reports(log.slots)
         is_behind = not knows_end or replica.applied_below < log.slots.end
-        self._is_taking_over = log.leads and is_behind and may_have_unseen_objects(replica)
+        must_wait = self._inherits_much or may_have_unseen_objects(replica)
+        self._is_taking_over = log.leads and is_behind and must_wait
         if self._is_taking_over or not log.leads or replica.is_blank:
             return
+        if self._inherits_much:
+            self._admission.drop_answered()
         if requests := activation(replica, self._may_activate):
             self._out.orders.append(Append(tuple(requests)))
 

@@ -81,6 +81,16 @@ def test_a_leader_proposes_one_window_and_then_only_one_command_from_its_queue()
     assert Leader().offer_all([SMALL] * 100) == [[SMALL] * PER_WINDOW, [SMALL]]
 
 
+def test_a_retry_that_an_inherited_entry_has_answered_is_not_proposed():
+    leader = Leader()
+    for cost in HUGE, 2 * HUGE, SMALL:
+        leader.offer(cost)
+    leader.requests.give_up([(1).to_bytes(HUGE - REQUEST_COST)], Done)  # it was admitted
+    leader.requests.give_up([(2).to_bytes(2 * HUGE - REQUEST_COST)], Done)  # it was queued
+    leader.admission.drop_answered()
+    assert leader.propose() == [[SMALL]]
+
+
 def test_a_fast_commit_doubles_the_window_and_a_batch_gets_half_of_it():
     leader = Leader()
     leader.offer_all([SMALL] * 100)

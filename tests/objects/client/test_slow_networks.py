@@ -64,11 +64,11 @@ def links(monkeypatch):
     return made
 
 
-def run(scenario, nodes="ABC"):
+def run(scenario, nodes="ABC", seed=1):
     """Run a scenario with a cluster, and a client that has no node of its own."""
 
     async def main():
-        cluster = AsyncLocalCluster(nodes=nodes, seed=1)
+        cluster = AsyncLocalCluster(nodes=nodes, seed=seed)
         async with cluster, cluster.connect("client") as client:
             await scenario(cluster, client)
 
@@ -270,6 +270,20 @@ def test_writes_resume_soon_after_a_change_of_the_leader_under_overload(links, c
 
     links.rate = MBIT
     run(scenario)
+
+
+@pytest.mark.long
+def test_a_lock_is_kept_if_the_new_leader_must_fetch_and_resend_a_large_value(links):
+    async def scenario(cluster, client):
+        async with client.lock("report"):  # it raises an error if the lock is lost
+            await asyncio.sleep(1)
+            async with overloaded(cluster) as served_at:
+                await asyncio.sleep(10.74)  # only one follower has received the latest value
+                stall = await longest_stall_after("crash", cluster, served_at)
+        assert stall < 3 * len(LARGEST) / MBIT + 1
+
+    links.rate = MBIT
+    run(scenario, seed=2)
 
 
 @pytest.mark.long

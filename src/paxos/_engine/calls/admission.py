@@ -140,6 +140,9 @@ class Admission:
             self.expire(now)
         # A client's admitted commands are older than its queued ones, so they go first.
         while self._queue.cost and not self.batcher.waiting:
+            if not self._requests.is_pending(self._queue.peek().item):
+                self._queue.pop()  # a retry, which the entry of an earlier leader has answered
+                continue
             batch = self._dequeue_small()
             if batch:
                 yield self._track(batch, now, is_ahead_of_turn=True)
@@ -178,6 +181,12 @@ class Admission:
     def expire(self, now: float) -> None:
         """Refuse the commands that have waited too long."""
         self._requests.give_up(self._queue.expire(now), self._refusal)
+
+    def drop_answered(self) -> None:
+        """Drop the admitted retries that the entries of an earlier leader have answered."""
+        pending = [*filter(self._requests.is_pending, self.batcher.waiting)]
+        self.batcher.clear()
+        self.batcher.waiting += pending
 
     def refuse_all(self) -> None:
         """Refuse all commands that have not been proposed."""
