@@ -380,3 +380,21 @@ def test_a_result_that_a_cluster_refuses_for_its_size_fails_on_a_plain_instance(
     for method in (desk.run, desk.ask):
         with pytest.raises(MisuseError, match="but the limit is"):
             method("result = 'x' * (2 << 20)")
+
+
+def test_a_query_gets_one_object_for_one_frozen_record():
+    @dataclass(frozen=True)
+    class Bid:
+        cents: int
+
+    class Auction(TypedStateMachine):
+        bids: list[Bid]
+
+        @query
+        def losing(self) -> int:
+            best = max(self.bids, key=lambda bid: bid.cents)
+            return sum(bid is not best for bid in self.bids)
+
+    auction = Auction()
+    auction.bids = [Bid(-cents) for cents in range(300)]
+    assert auction.losing() == 299

@@ -220,8 +220,8 @@ class Execution:
             raise _unreadable(shape, error) from error
 
     def tracks(self, shape: Shape) -> bool:
-        """Whether a decoded value must be kept until the call ends, because it may change."""
-        return shape.is_mutable or (shape.has_records and self._cache is None)
+        """Whether to keep a decoded value until the call ends: it may change, or meet `is`."""
+        return shape.is_mutable or shape.has_records
 
     def next_plan(self) -> Plan:
         """Return the plan for another run, which is needed after `refused` or `needs_views`."""

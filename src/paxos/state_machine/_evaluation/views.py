@@ -61,7 +61,7 @@ class Reader(Protocol):
         """Return the values of many nodes, or None if they are mutable, and may be views."""
 
     def tracks(self, shape: Shape) -> bool:
-        """Whether a decoded value must be kept until the call ends, because it may change."""
+        """Whether to keep a decoded value until the call ends: it may change, or meet `is`."""
         ...
 
 
