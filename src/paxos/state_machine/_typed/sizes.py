@@ -5,10 +5,11 @@ it crashes the process.
 """
 
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import fields, is_dataclass
 from functools import lru_cache
 from itertools import batched, chain, compress, repeat
+from math import inf
 from operator import is_
 from typing import Any, Final
 
@@ -36,28 +37,30 @@ _values_of: Final[Callable[[Any], Iterable[Any]]] = vars(dict)["values"]
 
 def is_far_larger(value: object, limit: int) -> bool:
     """Whether a value has far more items, characters and bytes than this, with all its parts."""
-    room = limit + max(limit, _MARGIN)
-    levels: list[Iterator[tuple[Any, ...]]] = [iter([(value,)])]
-    while 0 < len(levels) <= _MAX_DEPTH:  # the loops over items run in C
-        batch = next(levels[-1], None)
-        if batch is None:
-            levels.pop()
-            continue
-        kinds = list(map(type, batch))
+    return _room_after((value,), limit + max(limit, _MARGIN), 0) < 0
+
+
+def _room_after(batch: tuple[Any, ...], room: float, depth: int) -> float:
+    """Subtract the size of some values. The loops over items run in C."""
+    kinds = list(map(type, batch))
+    if not _SIZED.isdisjoint(kinds):
         room -= sum(map(len, compress(batch, map(_SIZED.__contains__, kinds))))
-        if room < 0:
-            return True
-        if SCALARS.issuperset(kinds):
-            continue
-        parts: list[Iterable[Any]] = list(compress(batch, map(CONTAINERS.__contains__, kinds)))
+    if room < 0 or SCALARS.issuperset(kinds):
+        return room
+    if depth == _MAX_DEPTH:
+        return inf  # ends the estimate
+    parts: list[Iterable[Any]] = [*compress(batch, map(CONTAINERS.__contains__, kinds))]
+    if not _DICTS.isdisjoint(kinds):
         parts += map(_values_of, compress(batch, map(_DICTS.__contains__, kinds)))
-        for kind in filter(_fields_of, set(kinds)):
-            records = list(compress(batch, map(is_, kinds, repeat(kind))))
-            room -= len(records)
-            parts += [map(getattr, records, repeat(it), repeat(None)) for it in _fields_of(kind)]
-        if parts:
-            levels.append(batched(chain.from_iterable(parts), _BATCH, strict=False))
-    return False
+    for kind in filter(_fields_of, set(kinds)):
+        records = list(compress(batch, map(is_, kinds, repeat(kind))))
+        room -= len(records)
+        parts += [map(getattr, records, repeat(it), repeat(None)) for it in _fields_of(kind)]
+    for inner in batched(chain.from_iterable(parts), _BATCH, strict=False):
+        room = _room_after(inner, room, depth + 1)
+        if not 0 <= room < inf:
+            break
+    return room
 
 
 @lru_cache(maxsize=1024)
