@@ -3,6 +3,7 @@
 import pytest
 
 from engine.client.test_client import answer_to, caller, command, in_session, sent_by
+from paxos._engine.client.caller import WINDOW_RECOVERY
 from paxos._engine.client.operations import PendingOperation, Priority
 from paxos._wire.rpc import Overloaded, Submit, Unclear
 from paxos.state_machine._calls.sessions import Verdict, decode_request
@@ -66,3 +67,18 @@ def test_commands_that_were_too_far_ahead_are_retried_in_order_within_the_window
     requests = [decode_request(call.request) for call in sent_by(after_a_burst(8), 1.0)]
     assert [request.command[0] for request in requests] == [8, 9, 10, 11]
     assert all(request.sequence < request.acknowledged_below + 8 for request in requests)
+
+
+def test_a_window_that_large_results_have_narrowed_grows_again():
+    client = after_a_burst(16)
+    for call in sent_by(client, 1.0):
+        client.heard(answer_to(call), 1.0)
+    in_flight = []
+    for step in range(1, 4):
+        for _ in range(100):
+            client.begin(command())
+        calls = sent_by(client, step * WINDOW_RECOVERY)
+        in_flight.append(len(calls))
+        for call in calls:
+            client.heard(answer_to(call), step * WINDOW_RECOVERY)
+    assert in_flight == [28, 60, 124]

@@ -83,6 +83,9 @@ SHORT_SESSION = 1.0
 RESERVED_FOR_RENEWALS = 4
 """How many sequence numbers are reserved for renewals, up to half of `_max_in_flight`."""
 
+WINDOW_RECOVERY = 5.0
+"""Seconds without a refusal after which a lowered `_max_in_flight` doubles."""
+
 BYPASS_DELAY = 0.25
 """How many seconds a renewal waits behind transfers before it gets a connection of its own."""
 
@@ -131,7 +134,10 @@ class Caller:
     """The reason given to `abandon`, or an empty string."""
 
     _max_in_flight = DEFAULT_LIMITS.window
-    """The cluster's `SessionLimits.window`, as far as refused commands have revealed it."""
+    """The window of a session, as far as refused commands have revealed it."""
+
+    _doubles_at = NEVER
+    """When to try a larger one, because large results narrow a window only while they last."""
 
     _question: PendingOperation | None = None
     """What the current node has yet to tell `_memory`."""
@@ -398,7 +404,7 @@ class Caller:
             lane.answered(operation, now)
             self._is_served = True
         if isinstance(reply, Answered) and reply.outcome.verdict is Verdict.TOO_FAR_AHEAD:
-            self._lower_max_in_flight(operation.call)
+            self._lower_max_in_flight(operation.call, now)
         if operation in self._pending:  # otherwise it was given up while in flight
             self._handle(operation, reply, now)
 
@@ -611,6 +617,8 @@ class Caller:
             elif self._prepare(operation, lane):
                 del lane.unsent[operation]
                 calls.append(self._send(operation, lane, now))
+            elif now >= self._doubles_at:
+                self._set_max_in_flight(2 * self._max_in_flight, now)
             else:
                 return
 
@@ -898,7 +906,7 @@ class Caller:
         if isinstance(reply, Answered) and reply.outcome.session is not None:
             slot.session = SessionClient(reply.outcome.session, window=self._max_in_flight)
 
-    def _lower_max_in_flight(self, refused: LogCall) -> None:
+    def _lower_max_in_flight(self, refused: LogCall, now: float) -> None:
         """Allow fewer requests in flight, after a command was refused as too far ahead.
 
         Each refusal uses a log slot. If refused commands time out, the next ones get even higher
@@ -910,7 +918,11 @@ class Caller:
         if not isinstance(request, ClientRequest):
             return
         distance = max(1, request.sequence - request.acknowledged_below)
-        self._max_in_flight = min(self._max_in_flight, distance)
+        self._set_max_in_flight(min(self._max_in_flight, distance), now)
+
+    def _set_max_in_flight(self, count: int, now: float) -> None:
+        self._max_in_flight = min(count, DEFAULT_LIMITS.window)
+        self._doubles_at = now + WINDOW_RECOVERY if count < DEFAULT_LIMITS.window else NEVER
         for slot in self._main, self._slow:
             if slot.session is not None:
                 slot.session.window = self._max_in_flight
