@@ -145,6 +145,7 @@ def test_an_entry_that_is_applied_in_parts_gives_the_same_state(read):
     assert applied(slow) < 100
     states = [[*getattr(it.service.replica, read)()] for it in (slow, fast)]
     slow.wait()
+    fast.wait()  # a leader logs the switch of formats once time passes
     assert states[0] == states[1]
     assert slow.service.replica.digest == fast.service.replica.digest
     assert slow.replies == fast.replies

@@ -85,7 +85,7 @@ class Blueprint:
 
 def initial_values_of(own: Any) -> dict[str, Any]:
     """Return a copy of each attribute that is state."""
-    return {name: _initial_value(own, name) for name in state_hints(type(own))}
+    return {name: _initial_value(own, name) for name in state_hints(own.__class__)}
 
 
 def others_of(own: Any) -> dict[str, Any]:
@@ -117,7 +117,7 @@ def blueprint_of(own: Any) -> Blueprint:
     """Return the blueprint of an instance that no command has changed yet."""
     initial = initial_values_of(own)
     vars(own)  # if `__init__` has called a command, this restores the instance's class
-    return Blueprint(type(own), initial, others_of(own), is_thorough=IN_TEST.get())
+    return Blueprint(own.__class__, initial, others_of(own), is_thorough=IN_TEST.get())
 
 
 def schema_of(blueprint: Blueprint) -> bytes:

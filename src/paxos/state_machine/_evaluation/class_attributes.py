@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.descriptions import cached_properties
-from paxos.state_machine._typed.contents import SCALARS, Contents, is_mutable
+from paxos.state_machine._typed.contents import SCALARS, Contents, class_of, is_mutable
 
 FREE_ITEMS: Final = 1000
 """A value of at most this size is compared in every command."""
@@ -41,7 +41,7 @@ _NAMESPACES: Final = (ChainMap, SimpleNamespace, UserDict, UserList)
 """The `vars` of these hold nothing but the user's data."""
 
 _MISSING: Final = object()
-_items_of: Final[Any] = dict.items
+_items_of: Final[Any] = vars(dict)["items"]
 
 
 class _SavedValue:
@@ -60,14 +60,14 @@ class _SavedValue:
 
     def _save(self, value: Any) -> list[Any]:
         """Save one object, and return those in it."""
-        kind: type = type(value)
+        kind = class_of(value)
         if kind is MethodWrapperType:  # as in `count().__next__`
             return [value.__self__]
         if _is_iterator(value):
             self.iterators.append((value, _position_of(value)))
             return []
         if cached := cached_properties(kind):  # reading one changes the object
-            attributes = vars(value) if self._is_users(kind) else {}
+            attributes: dict[str, Any] = value.__dict__ if self._is_users(kind) else {}
             return [item for name, item in attributes.items() if name not in cached]
         if self._is_users(kind):
             return [vars(value)]

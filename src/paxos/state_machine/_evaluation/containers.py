@@ -124,7 +124,7 @@ class DictShape(Keyed):
     def inspect(self, value: Any, seen: Seen) -> None:
         self.claim(value, seen)
         is_view = isinstance(value, View)
-        if (value._kind if is_view else value.__class__) is not dict:
+        if (value._kind if is_view else value.__class__) is not dict:  # pyright: ignore[reportPrivateUsage] - hidden from users
             self._check_kind(value)
         if self.min_length or self.max_length is not None:
             self._check_length(value)
@@ -132,7 +132,7 @@ class DictShape(Keyed):
             self._inspect_keys(value, seen)
             self.item.inspect_all(value.values(), seen)
         elif self.item.is_inspected:
-            self.item.inspect_all(value._touched(), seen)
+            self.item.inspect_all(value._touched(), seen)  # pyright: ignore[reportPrivateUsage] - hidden from users
 
     def _check_kind(self, value: Any) -> None:
         kind: type = value.__class__

@@ -134,7 +134,8 @@ class Evaluator:
             reads.add((SCHEMA,))
         if context.rows is None:
             return run(self.run_query, root, context, task, reads)
-        return context.rows.read(partial(run, self.run_query, root, context, task, reads))
+        query: Callable[[], bytes] = partial(self.run_query, root, context, task, reads)
+        return context.rows.read(partial(run, query))
 
     def run_query(
         self, root: Root, context: Context, query: Query, reads: set[Path] | None

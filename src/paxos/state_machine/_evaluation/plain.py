@@ -97,7 +97,7 @@ class PlainInstance:
     def __init__(self, machine: Any) -> None:
         self._lock = RLock()
         self._is_in_command = False
-        self._use(type(machine), initial_values_of(machine), others_of(machine))
+        self._use(machine.__class__, initial_values_of(machine), others_of(machine))
         layout = self._blueprint.layout({})
         self._attributes = layout.attributes
         self._tree = Tree({SCHEMA: layout.schema})

@@ -7,7 +7,7 @@ in a unit test, just accumulates them.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from operator import attrgetter
@@ -142,8 +142,8 @@ class EffectAttribute:
 
 def effect_attributes(cls: type) -> list[EffectAttribute]:
     """Return the `Timers` and `Outbox` attributes of a class. Each subclass has its own copies."""
-    members = vars(vars(cls).get(DISGUISED_AS, cls)).values()
-    return [member for member in members if isinstance(member, EffectAttribute)]
+    members: Mapping[str, object] = vars(vars(cls).get(DISGUISED_AS) or cls)
+    return [member for member in members.values() if isinstance(member, EffectAttribute)]
 
 
 def check_needs_no_objects(cls: type) -> None:
