@@ -101,8 +101,10 @@ def test_an_unusual_secret_is_taken_whole(secret, monkeypatch):
         f'{{"name":"shop-production-secret","value":"{OURS}"}}',
         f"The secret of the production cluster: {OURS}",
         f"{OURS}  # replaces {OURS_TOO}",
+        f"SHOP_PRODUCTION_CLUSTER_PAXOS_SECRET={OURS}",
+        f"shop.production.cluster.paxos-secret: {OURS}",
     ],
-    ids=range(3),
+    ids=range(5),
 )
 def test_the_text_around_a_generated_secret_is_no_second_secret(secret, monkeypatch):
     monkeypatch.setenv("PAXOS_SECRET", secret)

@@ -27,6 +27,9 @@ _COMMENT: Final = re.compile(r"\ufeff?#(#*\s|[\W_]*$)")
 _JOINED: Final = re.compile(rf"\S+(\s*{SECRET_PREFIX}[\w-]++)+")
 """A word, and then generated secrets. Splitting other text, such as JSON, makes labels secrets."""
 
+_LABEL: Final = re.compile(r"([A-Z\d_]+|[a-z\d_.-]+)[=:]")
+"""The name of a setting. Base64 can also end with `=`, but it has both cases."""
+
 WHERE_TO_PUT_IT: Final = (
     f"name its file as secret_file in cluster.toml or in the URL, or set ${SECRET_VARIABLE}"
 )
@@ -103,7 +106,7 @@ def _parse(text: str, source: str) -> tuple[str, ...]:
 
 def _split(line: str) -> list[str]:
     """Separate the secrets that were joined by a space, or by a missing final newline."""
-    if not _JOINED.fullmatch(line):
+    if not _JOINED.fullmatch(line) or _LABEL.match(line):
         return [line]
     secrets: list[str] = []
     # What is too short to be a secret is a part of the one that follows it.
