@@ -21,7 +21,7 @@ RELEASES = {
     "0.9.0": "aae50a3e",
     "0.10.0": "967e0c75",
     "0.11.0": "01db4da3",
-    "0.12.0": "3af78f9d",
+    "0.12.0": "cc1288f8",
 }
 """The commit of each release, oldest first."""
 

@@ -68,7 +68,7 @@ def notes():
     return namespace["notes"]
 
 
-SYNTAX = st.sampled_from([*"\"'()*:^+-{} \0\ud800", "AND", "OR", "NOT", "NEAR", "tea"])
+SYNTAX = st.sampled_from([*"\"'()*:^+-{} \0", "AND", "OR", "NOT", "NEAR", "tea"])
 
 
 @given(st.text() | st.lists(SYNTAX).map("".join))

@@ -128,10 +128,11 @@ def check_verdict(reader, number, setup):
         return
     hint = reader.hint.removeprefix(reader.state.get("note", "")).lstrip()
     run = Page(**reader.state).recording
-    has_setup = run.steps_until(run.last)[: len(setup)] == setup
-    assert ("You have changed the setup" in hint) == (not has_setup)
+    steps = run.steps_until(run.last)
+    has_changed_setup = steps[: len(setup)] != setup[: len(steps)]
+    assert ("You have changed the setup" in hint) == has_changed_setup
     if "data-solved" in reader.html or "Which rule is missing?" in hint:
-        assert has_setup
+        assert steps[: len(setup)] == setup
         assert MORALS[number](run)
     reason, has_failed, _ = hint.partition(", so this attempt failed.")
     if has_failed:
@@ -170,6 +171,12 @@ def test_random_play_gets_only_true_verdicts(number):
             except AssertionError as error:
                 error.add_note(f"PAXOS_SEED={SEED}, after {clicks}: {reader.hint}")
                 raise
+
+
+def test_a_run_that_ends_within_the_setup_has_not_changed_it():
+    lesson = LESSONS[1]
+    opening, first, *_ = played(lesson.start).steps_until(played(lesson.start).last)
+    assert "ends before the setup" in lesson.why_not_set_up_in(played(f"{opening}\n{first}\n"))
 
 
 def after(link, *lines):

@@ -26,6 +26,7 @@ from paxos._engine.access.client_gate import ClientGate
 from paxos._engine.access.connection_limit import ConnectionLimit
 from paxos._engine.access.policy import AccessPolicy
 from paxos._engine.client.caller import Caller
+from paxos._engine.client.memory import Memory
 from paxos._engine.cluster.bootstrap import Bootstrapper
 from paxos._engine.cluster.identity import ClusterPin
 from paxos._engine.cluster.rollback_detection import PeerDisks
@@ -42,6 +43,7 @@ from paxos.log.proposer import LogProposer
 from paxos.log.reads import ReadLeases, Reads
 from paxos.machine import Machine
 from paxos.node import Acceptor, Learner, Node, Proposer
+from paxos.objects._client.fences import Fencing
 from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.effect_host import EffectHost
@@ -60,7 +62,7 @@ REAL: tuple[type[Any], ...] = (
     Log, LogProposer, LogNode, LogMachine, ReadLeases, Replica, KeyValueMachine, Changes,
     PeerDisks, Caller, LeaseClient, Ticker, Objects, Bootstrapper, Thrifty, LogService,
     AccessPolicy, Authenticator, ClientGate, ClusterPin, ConnectionLimit, PeerGate, EffectHost,
-    MajorityClock,
+    MajorityClock, Memory, Fencing,
 )  # fmt: skip
 
 BREAKAGES = {**LOG_MUTANTS, **MUTANTS}

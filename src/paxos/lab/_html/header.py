@@ -262,8 +262,7 @@ def _lesson_hint(run: Recording, state: PageState) -> tuple[Child, str]:
     opening_beat = state.home
     is_at_end = state.at == run.last
     if not lesson.is_set_up_in(run):
-        changed = "You have changed the setup of this lesson, so this run does not count. "
-        return [changed, _try_again(state)], "trouble"
+        return [lesson.why_not_set_up_in(run), _try_again(state)], "trouble"
     if is_at_end and is_solved(run, state):
         must_name_missing_rule = is_secret(run, state)
         if must_name_missing_rule:

@@ -67,6 +67,14 @@ class Exercise(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         setup = _steps_of_setup(self.start, opening)
         return setup is not None and steps[: len(setup)] == setup
 
+    def why_not_set_up_in(self, run: Recording) -> str:
+        """Say why a run without this lesson's setup does not count."""
+        opening, *steps = run.steps_until(run.last)
+        setup = _steps_of_setup(self.start, opening)
+        if setup is not None and setup[: len(steps)] == steps:  # as in a link to an early step
+            return "This run ends before the setup of this lesson is complete. "
+        return "You have changed the setup of this lesson, so this run does not count. "
+
     def is_solved_by(self, run: Recording) -> bool:
         """Whether a run has reached the goal from this lesson's setup."""
         return self.is_set_up_in(run) and not self._accident(run) and bool(GOALS[self.goal](run))
