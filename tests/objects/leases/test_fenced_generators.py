@@ -293,22 +293,21 @@ async def test_a_generator_costs_other_writes_no_request(local):
 
 
 def test_a_release_never_fails_a_write_from_outside():
-    async def churn(local, lock):
-        for _ in range(5):
-            async for _ in hold_async(local, lock):
-                await asyncio.sleep(0.001)
-
-    async def write(local):
-        for _ in range(10):
-            await local.call(Tally.add.call(1))  # a release can overtake this
-            await local.counter("hits").add()
-
     async def run():
         async with AsyncLocalCluster(Tally) as local:
-            await asyncio.gather(*(churn(local, lock) for lock in "xyz"), write(local))
+            writes = []
+            for steps in range(10):
+                async for _ in hold_async(local):
+                    # The calls of a class wait for their turn, so the release overtakes some.
+                    calls = [local.call(Tally.add.call(1)) for _ in range(9)]
+                    calls.append(local.counter("hits").add())
+                    writes += [asyncio.create_task(call, context=Context()) for call in calls]
+                    for _ in range(steps):
+                        await asyncio.sleep(0)
+            await asyncio.gather(*writes)
             return await local.ask(Tally.get.call()), await local.counter("hits").get()
 
-    assert run_in_virtual_time(run()) == (10, 10)
+    assert run_in_virtual_time(run()) == (90, 10)
 
 
 @pytest.mark.long

@@ -31,8 +31,11 @@ def _check_sessions(node):
     """A snapshot must restore even the totals and indexes, which matter only at a distant limit."""
     sessions = node.server.replica._executor.sessions
     loaded = sessions.of_parts(sessions.parts(), sessions.limits)
+    loaded.raise_level(sessions.level)  # a snapshot has it in its description
+    # The details of errors are not replicated. The other two are bounds that only save work.
+    local = {"_detailed", "_may_have_large", "_sure_window"}
     for name, value in vars(sessions).items():
-        if name != "_detailed":  # the details of errors are not replicated
+        if name not in local:
             assert getattr(loaded, name) == value, f"wrong replica: a snapshot changes {name}"
 
 

@@ -5,6 +5,7 @@
 import contextvars
 import decimal
 import itertools
+import json
 import logging
 import threading
 from collections import ChainMap, Counter, OrderedDict, defaultdict, deque
@@ -14,11 +15,13 @@ from functools import cached_property
 from typing import ClassVar, NotRequired, TypedDict
 
 import pytest
+from msgspec.msgpack import encode
 
 from paxos import PaxosError
 from paxos.errors import MisuseError
 from paxos.state_machine import CommandError, TypedStateMachine, command, query
 from paxos.testing import LocalCluster
+from state_machine.evaluation.tree_kit import Leader
 
 KEPT = {}
 VARIABLE = contextvars.ContextVar("variable", default="unset")
@@ -398,3 +401,17 @@ def test_a_query_gets_one_object_for_one_frozen_record():
     auction = Auction()
     auction.bids = [Bid(-cents) for cents in range(300)]
     assert auction.losing() == 299
+
+
+def test_a_first_command_that_runs_again_still_stores_the_initial_values():
+    class Line(TypedStateMachine):
+        first: list[int] = list(range(600))
+        second: int = 7
+
+        @command
+        def export(self) -> str:
+            return json.dumps(self.first)
+
+    leader = Leader(Line)
+    leader.call(Line.export.call())
+    assert {encode("first"), encode("second")} <= leader.tree.root.keys()

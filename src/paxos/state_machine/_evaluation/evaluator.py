@@ -220,12 +220,12 @@ class Evaluator:
         if layout is None or layout.stored != root.get(SCHEMA):
             layout = self._new_layout(root)
         additions = layout.additions(root, self._leaf_bytes)
-        if additions:
-            root = root | additions
         cache = self._blueprint.cache if seen is None else None
         if self._plans and plan is _USUAL:
             plan = self._plan_for(task.method)
-        call = Execution(root, layout, context, plan, cache, reads)
+        call = Execution(
+            root | additions if additions else root, layout, context, plan, cache, reads
+        )
         machine = _new(self._blueprint.running_class)
         call.state = _vars_of(machine)
         _assign(machine, RUNNING, call)
