@@ -295,10 +295,30 @@ async def test_a_generator_costs_other_writes_no_request(local):
 def test_a_release_never_fails_a_write_from_outside():
     async def run():
         async with AsyncLocalCluster(Tally) as local:
+            is_released = asyncio.Event()
+            guards = []
+
+            async def send_late(guard):
+                guards.append(bool(guard))
+                await is_released.wait()  # as a call may wait behind a slow command
+                await local.call(Tally.add.call(1), holding=guard)
+
+            async for _ in hold_async(local):
+                write = asyncio.create_task(local.locks.send_fenced(send_late), context=Context())
+                await asyncio.sleep(0)
+            is_released.set()
+            await write
+            return guards, await local.ask(Tally.get.call())
+
+    assert run_in_virtual_time(run()) == ([True, False], 1)
+
+
+def test_writes_from_outside_succeed_while_generators_come_and_go():
+    async def run():
+        async with AsyncLocalCluster(Tally) as local:
             writes = []
             for steps in range(10):
                 async for _ in hold_async(local):
-                    # The calls of a class wait for their turn, so the release overtakes some.
                     calls = [local.call(Tally.add.call(1)) for _ in range(9)]
                     calls.append(local.counter("hits").add())
                     writes += [asyncio.create_task(call, context=Context()) for call in calls]
