@@ -2,17 +2,20 @@
 
 import asyncio
 from contextlib import contextmanager, suppress
+from contextvars import Context, copy_context
 from functools import partial
 from itertools import chain
 from unittest.mock import patch
 
-from operations.swarm.app import BREAK
+from operations.disks import DISKS
+from operations.swarm.app import BREAK, ENVIRONMENT
 from operations.swarm.threads import PausingThread
 from paxos._engine.once.evaluate_on_rows import EvaluateOnRows
 from paxos._engine.once.rows_upkeep import CommitRows
 from paxos.runtime._driver import code_thread
 from paxos.runtime._driver.abandoning import Abandoned, forget_thread
-from paxos.testing._virtual_network import current_host
+from paxos.state_machine._evaluation import evaluator
+from paxos.testing._virtual_network import CURRENT_HOST, current_host
 
 DELAYS = (0, 0, 0.001, 0.01, 0.15)
 """Seconds that an ordinary job takes on a slow host."""
@@ -22,6 +25,15 @@ BREAKS = (0, 0, 0, 0, 0, 0.001, 0.004, 0.06)
 
 LAGS = (0, 0, 0.01, 0.1, 0.4)
 """Seconds that a slow database needs to run the chosen steps."""
+
+
+def _variables_of_process():
+    """A call gets an empty context. But these variables stand for what its whole process has."""
+    variables = Context()
+    for variable, value in copy_context().items():
+        if variable in {BREAK, CURRENT_HOST, DISKS, ENVIRONMENT}:
+            variables.run(variable.set, value)
+    return variables
 
 
 class CodeJobs:
@@ -35,8 +47,13 @@ class CodeJobs:
         self._is_slow = "slow_code" in switches
         self._has_slow_rows = "slow_rows" in switches
 
+    @contextmanager
     def in_virtual_time(self):
-        return patch.object(code_thread, "CodeThread", partial(_Thread, self))
+        with (
+            patch.object(code_thread, "CodeThread", partial(_Thread, self)),
+            patch.object(evaluator, "Variables", _variables_of_process),
+        ):
+            yield
 
     @contextmanager
     def taking(self, call, seconds):

@@ -1,6 +1,6 @@
 """Runs the jobs that have the user's code. A real node gives each a thread."""
 
-from contextvars import ContextVar
+import threading
 from random import Random
 from typing import TypeAlias
 
@@ -13,8 +13,15 @@ UserJob: TypeAlias = Evaluate | RunQueries
 ABANDONED = "abandoned"
 """The thread of the latest job that has run out of time. It may still end."""
 
-DRAWS = ContextVar[Random | None]("DRAWS", default=None)
-"""What a simulated class uses in place of `uuid4` or the clock. Only a job has it."""
+
+class _Draws(threading.local):
+    """What a simulated class uses in place of `uuid4` or the clock. A call sees no `ContextVar`."""
+
+    source: Random | None = None
+    """Only a job has one."""
+
+
+DRAWS = _Draws()
 
 
 class CodeBegan(AtNode, gc=True):
@@ -43,6 +50,9 @@ def perform_job(job: UserJob, count: int, seed: str) -> bool:
         return ended >= count
 
     if count:
-        with DRAWS.set(Random(seed)):  # noqa: S311 - it must be reproducible
+        DRAWS.source = Random(seed)  # noqa: S311 - it must be reproducible
+        try:
             job.perform(must_stop)
+        finally:
+            DRAWS.source = None
     return ended == count < size_of(job)

@@ -96,7 +96,7 @@ class Shop(TypedStateMachine):
         return self.sales[-1].token if self.sales else 0
 
     def _record(self, number: int, kind: str, key: int = 0) -> int:
-        draws = DRAWS.get()  # a classic release must be deterministic
+        draws = DRAWS.source  # a classic release must be deterministic
         token = number if draws is None else draws.getrandbits(33)
         self._append(Sale(number, kind, key, token, self._last_token(), self.price))
         self.total += self.price
