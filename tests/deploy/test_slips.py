@@ -39,7 +39,9 @@ also_shared = pytest.mark.parametrize("empty", ["node", "shared"], indirect=True
 def empty(request, tmp_path):
     with MixedHosts.of_kind(tmp_path, getattr(request, "param", "node")) as hosts:
         yield hosts
-        assert "paxos init" not in hosts.all_logs()
+        # Only the refusal of a renamed cluster may suggest an empty one.
+        lines = [line for line in hosts.all_logs().splitlines() if "paxos init" in line]
+        assert [line for line in lines if "change the name back" not in line] == []
 
 
 @pytest.fixture
@@ -53,6 +55,14 @@ def restart(hosts, *nodes):
     hosts.stop(*(node for node in nodes if node in hosts.processes))
     for node in nodes:
         hosts.start(node)
+
+
+def stop_refused(hosts, *nodes):
+    """`paxos node` exits after a refusal, but a shared node keeps trying."""
+    for node in nodes:
+        process = hosts.processes.pop(node)
+        process.kill()
+        process.wait(TIMEOUT)
 
 
 def change(hosts, options):
@@ -117,12 +127,10 @@ def test_the_cluster_is_renamed(hosts):
     original = hosts.settings
     hosts.stop(*"ABC")
     hosts.configure(replace(original, name="shop-production"))
-    hosts.start("A")
-    hosts.wait_for("A", "is waiting for B and C", "/shop-A", "change the name back")
-    hosts.start_all()
     for node in "ABC":
-        hosts.wait_for(node, "bootstrapping a new cluster", f"/shop-{node}.")
-    hosts.stop(*"ABC")
+        hosts.start(node)
+        hosts.wait_for(node, f"/shop-{node} holds", "change the name back")
+    stop_refused(hosts, *"ABC")
     hosts.configure(original)
     hosts.start_all()
     hosts.check()
@@ -290,9 +298,9 @@ def test_the_command_for_the_first_host_is_pasted_on_all(hosts):
     for node in "ABC":
         hosts.run(RESTORE, node)
     restart(hosts, *"ABC")
-    advice = "run `paxos restore` on all initial members"
-    hosts.wait_for("ABC", advice)
-    hosts.stop(*"ABC")
+    for node in "BC":
+        hosts.wait_for(node, "run `paxos restore` on all initial members")
+    stop_refused(hosts, *"ABC")
     for node in "BC":
         hosts.run(for_node(node, RESTORE), node)
     hosts.start_all()
@@ -318,11 +326,12 @@ def test_one_host_restores_an_older_backup(hosts):
 
 def test_the_restore_is_skipped_on_all_hosts(hosts):
     prepare_restore(hosts)
-    hosts.start_all()
-    hosts.wait_for("A", "The new cluster is empty", "/shop-A", "a restore")
-    hosts.stop(*"ABC")
     for node in "ABC":
-        restore_again(hosts, node)
+        hosts.start(node)
+        hosts.wait_for(node, f"/shop-{node} holds", "run `paxos restore` on all initial members")
+    stop_refused(hosts, *"ABC")
+    for node in "ABC":
+        hosts.run(for_node(node, RESTORE), node)
     hosts.start_all()
     hosts.check()
 

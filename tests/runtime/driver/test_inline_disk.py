@@ -187,7 +187,8 @@ def test_a_signal_ends_a_node_whose_sync_never_returns(tmp_path, number):
         name, _ = asyncio.run(asyncio.wait_for(freeze_the_leader(cluster, tmp_path), 90))
         nodes[name].send_signal(number)
         assert nodes[name].wait(30) == 1
-    assert f"saving to {name} has hung for" in (tmp_path / f"{name}.log").read_text()
+    log = (tmp_path / f"{name}.log").read_text()
+    assert f"saving to {tmp_path.resolve() / name} has hung for" in log
 
 
 @pytest.mark.long
@@ -207,7 +208,7 @@ async def freeze_the_leader(cluster, root):
         await client.call(KeyValues.put.call("tea", "cold"))
         await until_equal(cluster)  # a follower turns clients away until it knows the cluster ID
         frozen.touch()
-        while f"event loop of {name} blocked" not in log.read_text():
+        while f"event loop of {root.resolve() / name} blocked" not in log.read_text():
             started = time.monotonic()
             await client.call(KeyValues.put.call("tea", "hot"))
             longest = max(longest, time.monotonic() - started)

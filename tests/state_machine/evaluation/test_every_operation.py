@@ -126,6 +126,9 @@ NOT_OPERATIONS = {
 }
 """These describe the class, or the object's memory. They are the view's own."""
 
+TAKES_A_DICT_FOR_A_LIST = "result = bisect.insort(it, 3)"
+"""A real dict raises `TypeError`, and a view `AttributeError`."""
+
 HOOKS = ["None", "str", "list", "vars", "lambda _: None", "lambda o: type(o).__name__"]
 SERIALIZERS = [
     "json.dumps({}, default={})",
@@ -207,7 +210,9 @@ def operations(name):
         yield from methods(subject, type(value))
         yield from operators(subject)
         yield from loops(subject)
-    yield from libraries()
+    for code in libraries():
+        if code != TAKES_A_DICT_FOR_A_LIST or not isinstance(example, dict):
+            yield code
 
 
 @contextmanager

@@ -288,9 +288,10 @@ def _refuse_rename(cluster: Cluster, node_id: str, data_dir: Path) -> None:
         if old_name and not _is_initialized_beside(cluster, data_dir):
             raise MisuseError(
                 f"{node_id} has no data in {data_dir}, but {directory} holds cluster "
-                f'"{old_name}", with the same members and addresses. If you have renamed it, '
-                "change the name back: only a backup and a restore rename a cluster. For an empty "
-                f"one that has never run, use: paxos init --node {node_id} {data_dir}"
+                f'"{old_name}", with the same members and addresses. Only a restore renames a '
+                "cluster: change the name back, or stop all nodes and run `paxos restore` on all "
+                "initial members. For an empty cluster that has never run, use: "
+                f"paxos init --node {node_id} {data_dir}"
             )
 
 

@@ -284,8 +284,9 @@ class Evaluator:
 
     def _plan_for(self, method: object) -> Plan:
         plan, calls = self._plans.pop(method, (_USUAL, 0))
-        if calls:
-            self._plans[method] = plan, calls - 1
+        if not calls:
+            return _USUAL
+        self._plans[method] = plan, calls - 1
         return plan
 
     def _commit(
