@@ -502,7 +502,7 @@ class Changes:
             self.others |= names
 
     def stop_tracking(self) -> None:
-        """Forget all values. If a command runs here again, it checks and copies them anew."""
+        """Forget all values. The next command that runs here checks and copies them again."""
         self.journal.unsettled.clear()
         self.journal.close()
         self.accept({})
