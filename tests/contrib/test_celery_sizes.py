@@ -53,13 +53,18 @@ def crash():
 @every_queue
 def test_a_large_message_keeps_its_place_and_leaves_no_parts(paxos_cluster, connect, queue):
     reader = connect("reader")
+    queue(reader).declare()
+    get_all(reader, queue)  # only a reader gets a broadcast
     publish(reader, 1, LARGE, 3, queue=queue)
     assert get_all(reader, queue) == [1, LARGE, 3]
     assert not any(bodies(paxos_cluster).values())
 
 
 @every_queue
-def test_a_message_beyond_the_limit_is_refused(paxos_cluster, queue):
+def test_a_message_beyond_the_limit_is_refused(paxos_cluster, connect, queue):
+    reader = connect("reader")
+    queue(reader).declare()
+    get_all(reader, queue)  # only a reader gets a broadcast
     with (
         connection_with(paxos_cluster, max_bytes="300000") as sender,
         pytest.raises(MisuseError, match="max_bytes"),
