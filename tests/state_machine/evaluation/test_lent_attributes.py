@@ -5,12 +5,13 @@ import json
 import pickle  # noqa: TID251 - a user's test may pickle an instance
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from typing import Annotated
 from unittest.mock import patch
 
 import pytest
 
 from paxos.errors import MisuseError
-from paxos.state_machine import Outbox, TypedStateMachine, command, query
+from paxos.state_machine import Outbox, Since, TypedStateMachine, command, query
 
 
 @dataclass
@@ -160,6 +161,22 @@ def test_a_copy_has_the_state_and_goes_its_own_way(shop, clone):
     assert type(other) is type(shop)
     other.put("tea")
     assert (shop.count("tea"), other.count("tea")) == (1, 2)
+
+
+def test_an_argument_needs_its_version(cls):
+    class Newer(cls):
+        version = 2
+
+        @command
+        def put_many(self, count: Annotated[int, Since(2)] = 1) -> int:
+            return count
+
+    shop = Newer()
+    assert shop.put_many() == 1
+    with pytest.raises(MisuseError, match="needs version 2"):
+        shop.put_many(5)
+    shop.active_version = 2
+    assert shop.put_many(5) == 5
 
 
 def test_vars_has_the_present_state(shop):

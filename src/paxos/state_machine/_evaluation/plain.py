@@ -118,6 +118,7 @@ class PlainInstance:
         """Run a command or query, and return its encoded result. Raises what it raises."""
         with self._lock:
             self._check_outside_command()
+            _check_version(machine, method, arguments)
             try:
                 self._store_edits(machine)
                 self._evaluator.new_decimal_context = getcontext().copy  # for a second run
@@ -267,6 +268,19 @@ def _in_new_context[R](call: Callable[[], R]) -> R:
     variables = Variables()
     variables.run(setcontext, getcontext().copy())
     return variables.run(call)
+
+
+def _check_version(machine: Any, method: AnyMethod, arguments: bytes) -> None:
+    """Like a cluster, refuse an argument with a `Since` whose version is not active."""
+    parameters = parameters_of(method)
+    if parameters.newest <= machine.active_version:
+        return
+    needed = parameters.version_needed_by(parameters.decode(arguments))
+    if needed > machine.active_version:
+        raise MisuseError(
+            f"this call of {method.name} needs version {needed}: first set "
+            f"`instance.active_version = {needed}`"
+        )
 
 
 def _context_of(machine: Any, check_effect: Callable[[Effect], None]) -> Context:
