@@ -132,7 +132,7 @@ print("stopped" in events)
 
 BLOCKED_QUERY = """
 from paxos.runtime._process.native_threads import unpatched
-from paxos.sqlite._timer import NativeTimer
+from paxos.sqlite._disk.timer import NativeTimer
 
 query = unpatched("allocate_lock")()
 query.acquire()

@@ -31,7 +31,7 @@ from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.runtime._recovery.earlier_database import EARLIER_DATABASE
 from paxos.runtime._recovery.own_copy import is_own_copy, record_own_copy
 from paxos.runtime._recovery.repair import repair
-from paxos.sqlite._files import Files
+from paxos.sqlite._disk.files import Files
 from paxos.state_machine import Outbox, command
 from paxos.state_machine._calls.composite import OWN
 from paxos.state_machine._disk.stored import is_ahead

@@ -33,9 +33,9 @@ SPEAKING = (
 """The modules whose errors end in a node's log, or end the node. Others may warn, too."""
 
 ROOMS = (
-    "sqlite/_index_origin.py",
-    "sqlite/_migrations.py",
-    "sqlite/_storage.py",
+    "sqlite/_disk/index_origin.py",
+    "sqlite/_writing/migrations.py",
+    "sqlite/_node/storage.py",
     "runtime/**/*.py",
     "_engine/**/*.py",
     "_wire/*.py",

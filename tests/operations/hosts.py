@@ -42,7 +42,7 @@ from paxos.runtime._message_network import network as message_network
 from paxos.runtime._message_network.settings import on_network
 from paxos.runtime._recovery import recover
 from paxos.runtime._server import log_server
-from paxos.sqlite import _files as sqlite_files
+from paxos.sqlite._disk import files as sqlite_files
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, SessionLimits
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.store import create_log_store

@@ -5,7 +5,7 @@ from contextlib import closing
 from functools import partial
 
 from paxos.objects import with_objects
-from paxos.sqlite._files import current_in
+from paxos.sqlite._disk.files import current_in
 from paxos.state_machine import Replica
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.storage import Place

@@ -7,14 +7,14 @@ from contextlib import closing
 from datetime import UTC, datetime
 
 from paxos.sqlite import SQLiteStateMachine
-from paxos.sqlite._changes import is_migration
-from paxos.sqlite._context import Context
-from paxos.sqlite._current import current
-from paxos.sqlite._files import connect
-from paxos.sqlite._guard import Guard
-from paxos.sqlite._reader import Reader
-from paxos.sqlite._recording import Recording
-from paxos.sqlite._replay import replay
+from paxos.sqlite._calls.context import Context
+from paxos.sqlite._calls.guard import Guard
+from paxos.sqlite._dbapi.current import current
+from paxos.sqlite._disk.files import connect
+from paxos.sqlite._reading.reader import Reader
+from paxos.sqlite._steps.changes import is_migration
+from paxos.sqlite._writing.recording import Recording
+from paxos.sqlite._writing.replay import replay
 
 NOW = datetime(2001, 9, 9, 1, 46, 40, 250_000, UTC)
 

@@ -13,7 +13,7 @@ from threading import get_ident
 import pytest
 
 from paxos.runtime._driver.abandoning import Abandoned, forget_thread
-from paxos.sqlite._current import current
+from paxos.sqlite._dbapi.current import current
 from paxos.state_machine._evaluation.limits import release_memory
 from sqlite.test_writer import NOW, Node, insert
 

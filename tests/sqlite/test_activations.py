@@ -9,7 +9,7 @@ import pytest
 from paxos import FaultError
 from paxos._wire import rpc
 from paxos.runtime import RefusedError
-from paxos.sqlite._scripts import checksum_of
+from paxos.sqlite._writing.scripts import checksum_of
 from paxos.state_machine._disk.migrations import scripted_storage_of
 from paxos.testing import LocalCluster
 from runtime.event_loop import in_event_loop, until

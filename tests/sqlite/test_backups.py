@@ -15,7 +15,8 @@ from paxos.objects import with_objects
 from paxos.runtime import BackupError, RefusedError, create_backup, restore
 from paxos.runtime._backup import create
 from paxos.runtime._data_dir.verdict import VerdictFile
-from paxos.sqlite import SQLiteStateMachine, _rows, export_backup
+from paxos.sqlite import SQLiteStateMachine, export_backup
+from paxos.sqlite._disk import rows as _rows
 from paxos.state_machine import command
 from paxos.store import create_log_store
 from runtime.event_loop import in_event_loop, until, with_threads

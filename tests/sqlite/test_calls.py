@@ -13,9 +13,9 @@ from unittest.mock import Mock
 import pytest
 
 from paxos import MisuseError
-from paxos.sqlite import _reader
-from paxos.sqlite._current import current
-from paxos.sqlite._scripts import ScriptError
+from paxos.sqlite._dbapi.current import current
+from paxos.sqlite._reading import reader as _reader
+from paxos.sqlite._writing.scripts import ScriptError
 from paxos.state_machine import CommandError
 from sqlite.recorder import Pair
 

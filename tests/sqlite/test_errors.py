@@ -4,7 +4,7 @@ import sqlite3
 
 import pytest
 
-from paxos.sqlite._constraints import record_violation, violation_in
+from paxos.sqlite._language.constraints import record_violation, violation_in
 from paxos.state_machine import CommandError
 from sqlite.solo import Solo, app
 

@@ -9,8 +9,9 @@ import pytest
 from paxos._wire.reports import ClassReport
 from paxos.runtime._monitors.class_report import describe_mixed_sqlite
 from paxos.runtime._recovery.repair import repair
-from paxos.sqlite import _index_origin, export_backup, import_database
-from paxos.sqlite._files import current_in
+from paxos.sqlite import export_backup, import_database
+from paxos.sqlite._disk import index_origin as _index_origin
+from paxos.sqlite._disk.files import current_in
 from paxos.state_machine import MachineError
 from paxos.state_machine._inspection.checksums import checksums_of
 from runtime.event_loop import in_real_time

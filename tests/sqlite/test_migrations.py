@@ -4,8 +4,9 @@
 
 import pytest
 
-from paxos.sqlite import _fork_delay, _trials
-from paxos.sqlite._scripts import checksum_of
+from paxos.sqlite._disk import fork_delay as _fork_delay
+from paxos.sqlite._writing import trials as _trials
+from paxos.sqlite._writing.scripts import checksum_of
 from paxos.state_machine import ActivateVersion, CommandError, MachineError, Replica
 from paxos.state_machine._calls.sessions import NO_REQUEST, Migrate, decode_request
 from paxos.state_machine._disk.migrations import (

@@ -16,9 +16,10 @@ from weakref import ref
 import pytest
 
 from paxos import MisuseError
-from paxos.sqlite import _classic_guard, _guard
-from paxos.sqlite._clock import at_time, reads_clock
-from paxos.sqlite._rules import why_refuse_call
+from paxos.sqlite._calls import classic_guard as _classic_guard
+from paxos.sqlite._calls import guard as _guard
+from paxos.sqlite._language.clock import at_time, reads_clock
+from paxos.sqlite._language.rules import why_refuse_call
 from paxos.state_machine import CommandError, MachineError
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.migrations import scripted_storage_of

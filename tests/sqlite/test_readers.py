@@ -5,8 +5,8 @@ import sqlite3
 import pytest
 
 from paxos.errors import MisuseError
-from paxos.sqlite._current import current
-from paxos.sqlite._readers import Readers
+from paxos.sqlite._dbapi.current import current
+from paxos.sqlite._reading.readers import Readers
 from sqlite.recorder import Node
 
 SECONDS = 10

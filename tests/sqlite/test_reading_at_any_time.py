@@ -10,7 +10,7 @@ import pytest
 from paxos._engine import log_service
 from paxos.runtime import RefusedError
 from paxos.runtime._recovery import recover
-from paxos.sqlite import _transaction
+from paxos.sqlite._writing import transaction as _transaction
 from paxos.state_machine import query
 from paxos.state_machine._disk.stored import rows_of
 from paxos.state_machine._once.reading import read_machine

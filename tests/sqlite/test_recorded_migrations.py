@@ -118,7 +118,7 @@ async def test_a_failure_undoes_its_batch_and_costs_one_call(tmp_path):
 
 @in_event_loop
 async def test_a_migration_that_records_too_many_results_costs_one_call(tmp_path, monkeypatch):
-    monkeypatch.setattr("paxos.sqlite._recording.MAX_CHANGE_BYTES", 10_000)
+    monkeypatch.setattr("paxos.sqlite._writing.recording.MAX_CHANGE_BYTES", 10_000)
     async with deployed(tmp_path, "update t set x = datetime(x, 'unixepoch', 'localtime')") as shop:
         await run(shop, f"insert into t {COUNTING} limit 999")
         with pytest.raises(RefusedError, match=r"migration 2 would fail.*'localtime'.*the limit"):

@@ -17,13 +17,14 @@ from types import SimpleNamespace
 import pytest
 
 from paxos import MisuseError
-from paxos.sqlite import _guard, _recording
-from paxos.sqlite._changes import decode
-from paxos.sqlite._classic_guard import ClassicGuard
-from paxos.sqlite._connection_state import can_probe_keys
-from paxos.sqlite._constraints import violation_in
-from paxos.sqlite._files import connect
-from paxos.sqlite._scripts import ScriptError
+from paxos.sqlite._calls import guard as _guard
+from paxos.sqlite._calls.classic_guard import ClassicGuard
+from paxos.sqlite._disk.connection_state import can_probe_keys
+from paxos.sqlite._disk.files import connect
+from paxos.sqlite._language.constraints import violation_in
+from paxos.sqlite._steps.changes import decode
+from paxos.sqlite._writing import recording as _recording
+from paxos.sqlite._writing.scripts import ScriptError
 from paxos.state_machine import MachineError
 from sqlite.recorder import Pair
 

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from paxos.sqlite._changes import is_migration
-from paxos.sqlite._replay import MismatchError, count_of
+from paxos.sqlite._steps.changes import is_migration
+from paxos.sqlite._writing.replay import MismatchError, count_of
 from paxos.state_machine import MachineError
 from sqlite.recorder import Node, Pair
 

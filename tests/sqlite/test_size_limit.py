@@ -9,7 +9,7 @@ from itertools import count, repeat
 import pytest
 
 from paxos import MisuseError
-from paxos.sqlite import _recording
+from paxos.sqlite._writing import recording as _recording
 from sqlite.recorder import Pair
 
 LIMIT = 100_000

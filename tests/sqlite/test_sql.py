@@ -13,10 +13,10 @@ from msgspec import msgpack
 from paxos import MisuseError
 from paxos.log.entries import Commands
 from paxos.sqlite import SQLiteStateMachine
-from paxos.sqlite._rows import ROWS_BYTES
-from paxos.sqlite._rules import CHECKED_FUNCTIONS, REFUSED_FUNCTIONS
-from paxos.sqlite._sql import may_count_table
-from paxos.sqlite._timer import NativeTimer
+from paxos.sqlite._disk.rows import ROWS_BYTES
+from paxos.sqlite._disk.timer import NativeTimer
+from paxos.sqlite._language.rules import CHECKED_FUNCTIONS, REFUSED_FUNCTIONS
+from paxos.sqlite._language.sql import may_count_table
 from paxos.state_machine import (
     ActivateVersion,
     ClientRequest,
@@ -319,7 +319,7 @@ def test_a_slow_query_fails_and_leaves_uncommitted_commands_alone():
 @pytest.mark.parametrize("count", ["select count(*) from t", "select COUNT ( ) from t"])
 def test_a_count_of_a_whole_table_is_interrupted_at_the_time_limit(replica, monkeypatch, count):
     timer = Mock()
-    monkeypatch.setattr("paxos.sqlite._classic_guard.NativeTimer", timer)
+    monkeypatch.setattr("paxos.sqlite._calls.classic_guard.NativeTimer", timer)
 
     def expire():
         for (_, callback), _ in timer.call_args_list:

@@ -12,7 +12,7 @@ import pytest
 
 from paxos import PaxosError, blocking
 from paxos.runtime._recovery.repair import repair
-from paxos.sqlite import _file_check
+from paxos.sqlite._disk import file_check as _file_check
 from paxos.state_machine import CommandError, MachineError, command
 from paxos.state_machine._disk.migrations import scripted_storage_of
 from paxos.state_machine._trust import Doubt

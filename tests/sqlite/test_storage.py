@@ -16,7 +16,10 @@ from paxos._engine.divergence.scanner import Scanner
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
 from paxos.runtime._process import large_files as _large_files
-from paxos.sqlite import _copies, _guard, _storage, export_backup
+from paxos.sqlite import export_backup
+from paxos.sqlite._calls import guard as _guard
+from paxos.sqlite._node import copies as _copies
+from paxos.sqlite._node import storage as _storage
 from paxos.state_machine import (
     ActivateVersion,
     ClientRequest,

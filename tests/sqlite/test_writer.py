@@ -11,7 +11,7 @@ import pytest
 
 from paxos import MisuseError
 from paxos.sqlite import SQLiteStateMachine
-from paxos.sqlite._current import current
+from paxos.sqlite._dbapi.current import current
 from paxos.state_machine._disk.machine import receipts_of
 from paxos.state_machine._disk.storage import Place
 from paxos.state_machine._disk.stored import made_at
@@ -104,7 +104,7 @@ def test_a_brief_commit_works_after_one_whose_thread_could_not_start(nodes, monk
         patch.setattr("threading.Thread.start", refuse)
         leader.rows.commit_briefly()
     assert leader.rows.uncommitted
-    monkeypatch.setattr("paxos.sqlite._writer.BRIEF", 10.0)
+    monkeypatch.setattr("paxos.sqlite._writing.writer.BRIEF", 10.0)
     leader.rows.commit_briefly()
     assert not leader.rows.uncommitted
 

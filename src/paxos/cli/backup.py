@@ -196,6 +196,6 @@ def machine_named(
         return make
     if not has_database:
         return with_objects(missing_class(name))
-    from paxos.sqlite._missing_class import MissingDatabaseClass  # noqa: PLC0415 - some builds of Python lack SQLite
+    from paxos.sqlite._node.missing_class import MissingDatabaseClass  # noqa: PLC0415 - some builds of Python lack SQLite
 
     return with_objects(missing_class(name, MissingDatabaseClass))

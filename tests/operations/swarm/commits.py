@@ -4,8 +4,8 @@ from typing import NamedTuple
 from unittest.mock import patch
 from weakref import WeakKeyDictionary
 
-from paxos.sqlite._guard import Guard
-from paxos.sqlite._own_tables import RECORDS_FORMAT
+from paxos.sqlite._calls.guard import Guard
+from paxos.sqlite._disk.own_tables import RECORDS_FORMAT
 from paxos.state_machine._disk.storage import STORAGE_DIR
 
 _execute = Guard.execute

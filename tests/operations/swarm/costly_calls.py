@@ -15,8 +15,8 @@ from operations.swarm.sqlite_syncs import temporary_files_only_in
 from operations.swarm.stalls import Stalls
 from paxos.runtime._driver.interrupts import QueryTimeout
 from paxos.runtime._monitors import slow_queries
-from paxos.sqlite._classic_guard import ClassicGuard
-from paxos.sqlite._readers import Readers
+from paxos.sqlite._calls.classic_guard import ClassicGuard
+from paxos.sqlite._reading.readers import Readers
 from paxos.state_machine._typed import containers, item_index, undo
 from paxos.testing._virtual_network import current_host
 

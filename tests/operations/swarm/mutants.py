@@ -32,13 +32,19 @@ from paxos.runtime._monitors.slow_queries import SlowQueries
 from paxos.runtime._net.outbound import Link
 from paxos.runtime._sockets import dial
 from paxos.runtime._try_deploy import trial
-from paxos.sqlite import _classic_guard, _copies, _files, _lint, _replay, _rows, _storage
-from paxos.sqlite._changes import is_migration
-from paxos.sqlite._classic_guard import ClassicGuard
-from paxos.sqlite._inputs import RecordedInputs
-from paxos.sqlite._recording import Recording
-from paxos.sqlite._transaction import OpenSteps
-from paxos.sqlite._writer import Writer
+from paxos.sqlite._calls import classic_guard as _classic_guard
+from paxos.sqlite._calls.classic_guard import ClassicGuard
+from paxos.sqlite._disk import files as _files
+from paxos.sqlite._disk import rows as _rows
+from paxos.sqlite._language import lint as _lint
+from paxos.sqlite._node import copies as _copies
+from paxos.sqlite._node import storage as _storage
+from paxos.sqlite._steps.changes import is_migration
+from paxos.sqlite._steps.inputs import RecordedInputs
+from paxos.sqlite._writing import replay as _replay
+from paxos.sqlite._writing.recording import Recording
+from paxos.sqlite._writing.transaction import OpenSteps
+from paxos.sqlite._writing.writer import Writer
 from paxos.state_machine._disk.receipts import Receipts
 from paxos.state_machine._evaluation.evaluator import Evaluator
 from paxos.state_machine._inspection import checksums as _checksums

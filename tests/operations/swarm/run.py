@@ -53,7 +53,8 @@ from operations.swarm.upgrades import older_library_simulated, remove_flag, upgr
 from paxos.objects._machine.state import ObjectState
 from paxos.proof.rules.breakage import UNBROKEN
 from paxos.runtime._recovery import recover
-from paxos.sqlite import _fork, _writer
+from paxos.sqlite._writing import fork as _fork
+from paxos.sqlite._writing import writer as _writer
 
 ACTIONS_PER_SEED = (1, 1, 2, 2, 3)
 MAX_SECONDS = 1000

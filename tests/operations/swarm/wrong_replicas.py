@@ -10,7 +10,7 @@ from operations.swarm.faults import ORDERS_TO_TRIM, add_member, join, start_new_
 from operations.swarm.features import action
 from operations.swarm.operator import COMPARISON_SECONDS, VERDICT_SECONDS
 from paxos.runtime import RefusedError
-from paxos.sqlite._files import current_in
+from paxos.sqlite._disk.files import current_in
 from paxos.state_machine._disk.storage import STORAGE_DIR
 
 FOREIGN_ID = 1_000_000

@@ -13,13 +13,13 @@ from types import new_class
 from typing import Any, Self, cast
 
 from paxos.errors import MisuseError
-from paxos.sqlite._call import RowFactory
-from paxos.sqlite._current import adapt_orms, require_scope, running_scope
-from paxos.sqlite._database import Database
+from paxos.sqlite._calls.call import RowFactory
+from paxos.sqlite._calls.database import Database
 from paxos.sqlite._dbapi.converters import converting, without_types
+from paxos.sqlite._dbapi.current import adapt_orms, require_scope, running_scope
 from paxos.sqlite._dbapi.scope import Scope
 from paxos.sqlite._dbapi.statements import Kind, in_place_of_setting, kind_of
-from paxos.sqlite._sql import folded, routines_in, statements_in
+from paxos.sqlite._language.sql import folded, routines_in, statements_in
 
 
 def connect(*_: object, **options: Any) -> Connection:

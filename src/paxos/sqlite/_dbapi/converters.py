@@ -11,9 +11,9 @@ from contextlib import closing, suppress
 from functools import lru_cache
 from typing import Any, Final, TypeAlias
 
-from paxos.sqlite._call import RowFactory
-from paxos.sqlite._schema import Schema
-from paxos.sqlite._sql import CACHED_STATEMENTS, all_names_in, find_tokens, folded
+from paxos.sqlite._calls.call import RowFactory
+from paxos.sqlite._language.schema import Schema
+from paxos.sqlite._language.sql import CACHED_STATEMENTS, all_names_in, find_tokens, folded
 
 _Description: TypeAlias = tuple[tuple[Any, ...], ...]
 

@@ -12,8 +12,8 @@ from django.db.backends.signals import connection_created
 from django.db.backends.sqlite3.base import DatabaseWrapper
 
 from paxos.errors import MisuseError
-from paxos.sqlite._current import refuses_event_loop
 from paxos.sqlite._dbapi.connection import ScopedConnection
+from paxos.sqlite._dbapi.current import refuses_event_loop
 
 _django_on_commit: Final = DatabaseWrapper.on_commit
 

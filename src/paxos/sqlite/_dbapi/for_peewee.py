@@ -10,8 +10,8 @@ from typing import Any, Final
 from peewee import SqliteDatabase
 
 from paxos.errors import MisuseError
-from paxos.sqlite._current import running_scope
 from paxos.sqlite._dbapi.connection import ScopedConnection
+from paxos.sqlite._dbapi.current import running_scope
 
 _peewee_connect: Final = SqliteDatabase.connect
 _peewee_after_commit: Final[Any] = getattr(SqliteDatabase, "after_commit", None)

@@ -9,8 +9,8 @@ from sqlalchemy import event
 from sqlalchemy.orm import Session
 from sqlalchemy.pool import Pool
 
-from paxos.sqlite._current import running_scope
 from paxos.sqlite._dbapi.connection import ScopedConnection, connect
+from paxos.sqlite._dbapi.current import running_scope
 
 if TYPE_CHECKING:  # a program that never calls `connect` may have a release without these
     from sqlalchemy.engine import Connection as EngineConnection

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from paxos.errors import MisuseError
-from paxos.sqlite._database import Database
-from paxos.sqlite._schema import Schema
+from paxos.sqlite._calls.database import Database
+from paxos.sqlite._language.schema import Schema
 
 _OVERLAP: Final = (
     "an ORM's transaction overlaps another one, a `with self.db:` block or an inner command, so "

@@ -4,7 +4,7 @@ from enum import Enum, auto
 from functools import lru_cache
 from typing import Final
 
-from paxos.sqlite._sql import CACHED_STATEMENTS, names_in, words_in
+from paxos.sqlite._language.sql import CACHED_STATEMENTS, names_in, words_in
 
 _SETTINGS: Final = {
     "busy_timeout": "0",

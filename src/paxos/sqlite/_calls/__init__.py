@@ -1,0 +1,1 @@
+"""The connection as one command or query sees it, with the rules enforced."""

@@ -1,0 +1,1 @@
+"""The files of a database, their contents as chunks, and the raw connections to them."""

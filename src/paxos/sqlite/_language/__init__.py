@@ -1,0 +1,1 @@
+"""The text of SQL, the schema, and the rules for both."""

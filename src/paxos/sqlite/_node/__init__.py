@@ -1,0 +1,1 @@
+"""`SQLiteStateMachine`, and its database as the storage of a node."""

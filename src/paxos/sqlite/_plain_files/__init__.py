@@ -1,0 +1,1 @@
+"""Conversions between backups and plain SQLite files."""

@@ -1,0 +1,1 @@
+"""The connection that writes: commands and migrations on the leader, and their replay."""
