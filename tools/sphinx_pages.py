@@ -17,7 +17,7 @@ from typing import Any, cast
 from sphinx.addnodes import pending_xref
 from sphinx.application import Sphinx
 
-from paxos.cli.arguments import program
+from paxos.cli._arguments import program
 
 ROOT = Path(__file__).parents[1]
 API = ROOT / "docs/reference/api"

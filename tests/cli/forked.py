@@ -9,11 +9,11 @@ import os
 import sys
 from multiprocessing.process import BaseProcess
 from pathlib import Path
-from pkgutil import iter_modules
+from pkgutil import walk_packages
 
 from paxos import cli
 
-PRELOADED = [module.name for module in iter_modules(cli.__path__, "paxos.cli.")]
+PRELOADED = [module.name for module in walk_packages(cli.__path__, "paxos.cli.")]
 
 
 def start(words: list[str], cwd: Path, stdin: Path | str = os.devnull) -> BaseProcess:

@@ -94,7 +94,9 @@ def test_reaching_the_time_limit_exits_with_three(
     file: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     times = iter(range(0, 1000, 10))
-    monkeypatch.setattr("paxos.cli.check.time", SimpleNamespace(monotonic=lambda: next(times)))
+    monkeypatch.setattr(
+        "paxos.cli._teaching.check.time", SimpleNamespace(monotonic=lambda: next(times))
+    )
     file.write_text(FINE)
     assert main(["check", str(file), "--model", "register", "--seconds", "5"]) == 3
     assert "limit of 5 seconds" in capsys.readouterr().err

@@ -19,7 +19,7 @@ from cli.test_tokens import PATIENT, URL, secured
 from paxos._wire.reports import IDS_PER_PAGE, TrustStatus
 from paxos.cli import main
 from paxos.cli._status import watch as status_watch
-from paxos.cli.status import Details, problems_in_details
+from paxos.cli._status.replies import Details, problems_in_details
 from paxos.runtime import NodeInfo, create_backup_from_dir, find_cluster, write_cluster_file
 from runtime.access_kit import paxos
 from runtime.event_loop import until, with_threads

@@ -14,8 +14,10 @@ import pytest
 
 from cli.test_objects import Point, cluster, node, paxos
 from paxos import MisuseError
-from paxos.cli import _export, dump, main
-from paxos.cli._dump_format import Line, encode_lines, read_lines
+from paxos.cli import main
+from paxos.cli._objects import dump
+from paxos.cli._objects import export as _export
+from paxos.cli._objects.dump_format import Line, encode_lines, read_lines
 from paxos.objects._machine.machine import Objects
 
 __all__ = ["cluster", "node", "paxos"]

@@ -12,10 +12,11 @@ import pytest
 from rich.console import Console
 
 from paxos import MisuseError
-from paxos.cli import explore, main
-from paxos.cli.arguments import program
-from paxos.cli.explore_bounds import decision_bounds
-from paxos.cli.progress import GIB, ProgressLine, usable_memory, watch_search
+from paxos.cli import main
+from paxos.cli._arguments import program
+from paxos.cli._shell.progress import GIB, ProgressLine, usable_memory, watch_search
+from paxos.cli._teaching import explore
+from paxos.cli._teaching.explore_bounds import decision_bounds
 from paxos.proof import verify
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.cluster import Kind
@@ -363,7 +364,7 @@ def test_each_limit_is_reported_when_it_is_reached() -> None:
 
 def test_memory_has_a_limit_even_if_none_is_given(monkeypatch: pytest.MonkeyPatch) -> None:
     assert (usable_memory() or 0) > 0
-    monkeypatch.setattr("paxos.cli.progress.usable_memory", lambda: 1.5)
+    monkeypatch.setattr("paxos.cli._shell.progress.usable_memory", lambda: 1.5)
     assert "1.5 GiB" in str(watching())
 
 

@@ -7,8 +7,8 @@ import json
 import pytest
 
 from paxos.cli import main
-from paxos.cli.arguments import program
-from paxos.cli.explore_bounds import log_bounds
+from paxos.cli._arguments import program
+from paxos.cli._teaching.explore_bounds import log_bounds
 from paxos.errors import MisuseError
 from paxos.proof.verify.log_bounds import LogBounds
 

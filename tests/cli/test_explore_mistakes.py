@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from paxos.cli import main
-from paxos.cli.explore import MAX_STATES_PER_SEARCH
-from paxos.cli.explore_bounds import standard_searches
+from paxos.cli._teaching.explore import MAX_STATES_PER_SEARCH
+from paxos.cli._teaching.explore_bounds import standard_searches
 from paxos.node import Acceptor
 from paxos.proof.rules.rule import FoundBy, Rule
 from paxos.proof.rules.table import RULES

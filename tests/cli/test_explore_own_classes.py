@@ -5,7 +5,8 @@ import re
 
 import pytest
 
-from paxos.cli import explore, explore_bounds, main
+from paxos.cli import main
+from paxos.cli._teaching import explore, explore_bounds
 from paxos.proof.rules.own_code import adopt
 
 MIXES_UP_BALLOTS = """\

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos.cli.node import file_system_of
+from paxos.cli._host.node import file_system_of
 
 MOUNTS = """\
 22 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw

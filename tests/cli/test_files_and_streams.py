@@ -19,7 +19,8 @@ from urllib.request import urlopen
 import pytest
 
 from cli import forked
-from paxos.cli import arguments, main
+from paxos.cli import _arguments as arguments
+from paxos.cli import main
 from paxos.runtime import read_backup
 from runtime.loopback import free_addresses
 from support.hosts import poll

@@ -11,8 +11,8 @@ from docs.pages import ROOT
 from paxos import blocking
 from paxos._printable import LOGGERS, escape_record
 from paxos.cli import main
-from paxos.cli.logs import JSONLines
-from paxos.cli.terminal import PrintableFormatter, with_indented_lines
+from paxos.cli._shell.logs import JSONLines
+from paxos.cli._shell.terminal import PrintableFormatter, with_indented_lines
 from support.hosts import Hosts, poll
 
 FORGED = "x\nforged\rforged\u2028forged\x0bforged\x85forged"

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from paxos.cli import main
-from paxos.cli.key_values import all_keys
+from paxos.cli._cluster.key_values import all_keys
 from paxos.runtime import serve_log, write_cluster_file
 from paxos.state_machine import Call
 from paxos.state_machine._classes import key_values

@@ -11,7 +11,7 @@ from cli.test_dump import contents, reload
 from cli.test_objects import cluster, node, paxos
 from paxos import MisuseError, blocking
 from paxos.cli import main
-from paxos.cli._dump_format import MAX_LINE_BYTES, for_terminal, read_lines
+from paxos.cli._objects.dump_format import MAX_LINE_BYTES, for_terminal, read_lines
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._machine.machine import Objects
 

@@ -17,8 +17,8 @@ import pytest
 
 from cli.test_locks import PAXOS, url
 from paxos import blocking
-from paxos.cli.processes import process_table, read_process
-from paxos.cli.supervisor import FATAL_SIGNALS
+from paxos.cli._locks.processes import process_table, read_process
+from paxos.cli._locks.supervisor import FATAL_SIGNALS
 from support.hosts import poll
 
 __all__ = ["url"]

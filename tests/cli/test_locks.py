@@ -21,7 +21,7 @@ import pytest
 
 from paxos import Quorums, blocking, objects
 from paxos.cli import main
-from paxos.cli.arguments import program
+from paxos.cli._arguments import program
 from paxos.objects._leases.lease_client import MARGIN
 from paxos.runtime import Cluster
 from runtime.loopback import free_addresses

@@ -52,7 +52,7 @@ def test_a_startup_failure_is_logged_as_json(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_a_traceback_stays_within_one_json_line() -> None:
-    program = "from paxos.cli.logs import begin_log; begin_log('json'); 1 / 0"
+    program = "from paxos.cli._shell.logs import begin_log; begin_log('json'); 1 / 0"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=False)
     (line,) = done.stderr.splitlines()
     assert json.loads(line)["traceback"].endswith("ZeroDivisionError: division by zero")

@@ -17,8 +17,8 @@ import pytest
 import paxos
 from paxos import MisuseError, cli
 from paxos.cli import main
-from paxos.cli.arguments import program
-from paxos.cli.demo import decision
+from paxos.cli._arguments import program
+from paxos.cli._demo import decision
 from paxos.runtime._decision import server
 
 Capture = pytest.CaptureFixture[str]
@@ -27,7 +27,7 @@ COMMANDS = (
     *("demo", "init", "node", "decide", "activate", "status", "inspect"),
     *("rules", "replay", "sim", "explore"),
 )
-WORLDS = ("paxos.runtime", "paxos.proof.sim", "paxos.proof.verify", "paxos.cli.demo", "asyncio")
+WORLDS = ("paxos.runtime", "paxos.proof.sim", "paxos.proof.verify", "paxos.cli._demo", "asyncio")
 
 
 def test_the_cli_prints_its_version(capsys: Capture) -> None:

@@ -10,7 +10,7 @@ import pytest
 from paxos import FaultError, MisuseError, Quorums
 from paxos._wire.rpc import AskForMembers, Declined, Done, LogCall, LogReply
 from paxos.cli import main
-from paxos.cli.client import change_members, wanted_members
+from paxos.cli._client.commands import change_members, wanted_members
 from paxos.log.entries import Member
 from paxos.runtime import (
     Address,

@@ -5,8 +5,8 @@ from argparse import Namespace
 import pytest
 
 from objects.direct import DirectCluster, without_nodes
-from paxos.cli.locks import _lock_once_per_period
-from paxos.cli.supervisor import Supervisor
+from paxos.cli._locks.commands import _lock_once_per_period
+from paxos.cli._locks.supervisor import Supervisor
 from paxos.objects import UnavailableError
 
 

@@ -30,7 +30,7 @@ class Shop(TypedStateMachine):
 
 PROGRAM = """
 import sys
-from paxos.cli._machine_class import load_class
+from paxos.cli._cluster.machine_class import load_class
 
 Shop = load_class("app/queue.py:Shop")
 print(Shop.__module__, Shop().compute(sys.argv[1]))

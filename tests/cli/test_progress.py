@@ -6,7 +6,7 @@ from io import StringIO
 
 from rich.console import Console
 
-from paxos.cli.progress import SECONDS_A_LINE, ProgressLine
+from paxos.cli._shell.progress import SECONDS_A_LINE, ProgressLine
 
 
 def shown(*, terminal: bool, quiet: bool = False) -> str:

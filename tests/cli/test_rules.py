@@ -138,7 +138,7 @@ def test_an_ambiguous_partial_name_suggests_all_matches(capsys: Capture) -> None
 def test_an_error_in_a_rule_file_is_reported_in_one_line(
     capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delitem(sys.modules, "paxos.cli.rules")
+    monkeypatch.delitem(sys.modules, "paxos.cli._teaching.rules")
     monkeypatch.delitem(sys.modules, "paxos.proof.rules.table")
     monkeypatch.setattr(reading, "read", lambda name: reading.parse("### no-chapter\n", name))
     assert main(["rules"]) == 1

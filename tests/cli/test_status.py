@@ -15,8 +15,8 @@ import pytest
 from paxos import Quorums
 from paxos._wire.rpc import LogStatus
 from paxos.cli import main
-from paxos.cli import status as command
 from paxos.cli._status import command as status_command
+from paxos.cli._status import replies as command
 from paxos.runtime import Address, Cluster, RefusedError, UnreachableError, write_cluster_file
 from paxos.testing._virtual_loop import VirtualLoop
 from runtime.event_loop import in_event_loop, until, with_threads

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from paxos import blocking
 from paxos._wire.reports import Load
 from paxos.cli import main
+from paxos.cli._shell.output import Output
+from paxos.cli._status.replies import Details
 from paxos.cli._status.table import limit_width, print_table
-from paxos.cli.output import Output
-from paxos.cli.status import Details
 from paxos.runtime import find_cluster, log_status
 from runtime.log_samples import METRICS
 from runtime.loopback import free_addresses

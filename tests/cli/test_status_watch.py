@@ -19,8 +19,8 @@ from cli.test_status import status
 from paxos._wire.reports import Load
 from paxos.cli import main
 from paxos.cli._status import watch as status_watch
+from paxos.cli._status.replies import NoStatus
 from paxos.cli._status.watch import Comparison, Sample, as_json, compare, table_of
-from paxos.cli.status import NoStatus
 from paxos.runtime import write_cluster_file
 from paxos.runtime._sockets.listen import free_addresses
 from runtime.event_loop import with_threads

@@ -13,8 +13,8 @@ import pytest
 
 from paxos._printable import printable
 from paxos.cli import main
-from paxos.cli.output import encode_json
-from paxos.cli.terminal import PrintableFormatter
+from paxos.cli._shell.output import encode_json
+from paxos.cli._shell.terminal import PrintableFormatter
 from paxos.runtime import serve_log, write_cluster_file
 from paxos.state_machine._classes.key_values import KeyValues
 from runtime.event_loop import with_threads

@@ -13,9 +13,9 @@ import pytest
 from cli.test_locks import PAXOS, url
 from paxos import MisuseError, blocking
 from paxos.cli import main
-from paxos.cli.argument_types import gibibytes
-from paxos.cli.arguments import program
-from paxos.cli.values import MAX_INPUT_BYTES, parse_json
+from paxos.cli._arguments import program
+from paxos.cli._shell.argument_types import gibibytes
+from paxos.cli._shell.values import MAX_INPUT_BYTES, parse_json
 from paxos.runtime import Address, find_cluster
 from support.command_line import told_error
 

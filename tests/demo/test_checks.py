@@ -10,8 +10,8 @@ import pytest
 
 from paxos import DurableState, FaultError, Proposal, ProposalID, durable
 from paxos._engine.decision_service import ChosenOutcome, Status
-from paxos.cli.demo.decision import DecisionDemo, RestartedNode
-from paxos.cli.output import Output
+from paxos.cli._demo.decision import DecisionDemo, RestartedNode
+from paxos.cli._shell.output import Output
 from paxos.codec import encode_state
 
 CHOSEN = ChosenOutcome(1, "A", b"tea")

@@ -176,7 +176,7 @@ WRITE_KEYS = """
 import asyncio, pathlib, sys
 from paxos.runtime import LogClient, read_cluster_file
 try:
-    from paxos.cli.key_values import KeyValues
+    from paxos.cli._cluster.key_values import KeyValues
 except ImportError:  # in the first release
     from paxos.demo.key_values import KeyValues
 

@@ -7,8 +7,8 @@ from typing import NamedTuple
 from unittest.mock import patch
 
 from operations.swarm import threads
+from paxos.cli._shell.output import Output
 from paxos.cli._status import command
-from paxos.cli.output import Output
 
 
 class Status(NamedTuple):

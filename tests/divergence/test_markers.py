@@ -17,8 +17,8 @@ from paxos._engine.divergence.markers import Next, next_for
 from paxos._engine.log_service import controls_of
 from paxos._engine.storage.snapshot_taking import _Wait
 from paxos._wire.rpc import AskToCompare
+from paxos.cli._shell.output import FAILED, OK, UNKNOWN
 from paxos.cli._status import comparison
-from paxos.cli.output import FAILED, OK, UNKNOWN
 from paxos.log import Commands
 from paxos.state_machine import Replica, command
 from paxos.state_machine._calls.markers import COMPARISON

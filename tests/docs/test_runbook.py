@@ -42,7 +42,7 @@ ROOMS = (
     "_history/*.py",
     "state_machine/**/*.py",
     "objects/**/*.py",
-    "cli/logs.py",
+    "cli/_shell/logs.py",
 )
 LOGGING = {"warning", "error", "critical", "_warn"}
 FEWEST_WORDS = 3

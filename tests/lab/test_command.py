@@ -40,8 +40,8 @@ def test_the_lab_imports_no_package_that_the_static_site_omits() -> None:
 def test_an_exercise_opens_at_its_step(monkeypatch: pytest.MonkeyPatch) -> None:
     reader = Reader().do("act propose A tea").do("act crash B").do("go 1").do("share")
     opened: list[str] = []
-    monkeypatch.setattr("paxos.cli.lab.LabServer.serve_forever", lambda _: None)
-    monkeypatch.setattr("paxos.cli.lab._has_screen", lambda: True)
+    monkeypatch.setattr("paxos.cli._teaching.lab.LabServer.serve_forever", lambda _: None)
+    monkeypatch.setattr("paxos.cli._teaching.lab._has_screen", lambda: True)
     monkeypatch.setattr("webbrowser.open", opened.append)
     assert main(reader.copy.split()[1:]) == 0
     student = Reader().do("link", opened[0].partition("#")[2])
@@ -62,7 +62,7 @@ def test_a_bad_argument_gets_a_clear_error(
     def refuse(_: int) -> None:
         raise PermissionError(13, "Permission denied")
 
-    monkeypatch.setattr("paxos.cli.lab.LabServer", refuse)
+    monkeypatch.setattr("paxos.cli._teaching.lab.LabServer", refuse)
     assert main(["lab", "--no-browser", *words]) == 1
     assert told in capsys.readouterr().err
 

@@ -11,7 +11,7 @@ from lab.log_course import WRONG_LOGS
 from lab.reader import Reader
 from lab.test_finding import found
 from paxos.cli import main
-from paxos.cli.explore_bounds import standard_searches
+from paxos.cli._teaching.explore_bounds import standard_searches
 from paxos.lab._model.log_search import SMALL_LOGS
 from paxos.lab.state import pack
 from paxos.proof.rules.table import RULES
@@ -37,7 +37,7 @@ def own(tmp_path):
 @pytest.fixture
 def open_lab(monkeypatch, capsys):
     """Run `paxos lab`, and follow the link that it prints."""
-    monkeypatch.setattr("paxos.cli.lab.LabServer.serve_forever", lambda _: None)
+    monkeypatch.setattr("paxos.cli._teaching.lab.LabServer.serve_forever", lambda _: None)
 
     def run(*arguments):
         assert main(["lab", "--no-browser", *arguments]) == 0

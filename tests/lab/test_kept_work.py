@@ -3,8 +3,8 @@
 import pytest
 
 from lab.reader import Reader
-from paxos.cli.lab import _link_to_failure
-from paxos.cli.output import Output
+from paxos.cli._shell.output import Output
+from paxos.cli._teaching.lab import _link_to_failure
 from paxos.lab._model.recording import OWN_STEP
 
 

@@ -23,8 +23,8 @@ def student_of(teacher: Reader, question: str = "") -> Reader:
     command = teacher.do("share", question).copy
     opened: list[str] = []
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("paxos.cli.lab.LabServer.serve_forever", lambda _: None)
-        patch.setattr("paxos.cli.lab._has_screen", lambda: True)
+        patch.setattr("paxos.cli._teaching.lab.LabServer.serve_forever", lambda _: None)
+        patch.setattr("paxos.cli._teaching.lab._has_screen", lambda: True)
         patch.setattr("webbrowser.open", opened.append)
         assert main(shlex.split(command)[1:]) == 0
     return Reader().do("link", opened[0].partition("#")[2])

@@ -258,7 +258,7 @@ def dump_and_load(cluster, rng, object_count):
 
 
 def run_dumps(seed, address):
-    if find_spec("paxos.cli.dump") is None:  # before 0.5.0
+    if find_spec("paxos.cli._objects.dump") is None:  # before 0.5.0
         return []
     file = Path("cluster.toml")
     file.write_text(f'cluster = "shop"\nmode = "log"\nnodes.A.address = "{address}"\n')

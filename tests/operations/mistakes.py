@@ -31,7 +31,7 @@ from operations.ambiguity import may_have_lost_its_disk, may_mistake
 from operations.deployments import Deployment, Logs
 from operations.hosts import TIMEOUT, Site
 from operations.sequences import run_procedure, sweep, sweep_parser
-from paxos.cli.client import change_members
+from paxos.cli._client.commands import change_members
 from paxos.errors import FaultError, MisuseError
 from paxos.proof.rules.breakage import UNBROKEN
 from paxos.runtime import LogClient, create_backup_from_dir, create_store, restore

@@ -62,7 +62,7 @@ from paxos import state_machine
 from paxos._engine.cluster.identity import SLOTS_A_SECOND
 from paxos._engine.divergence.monitor import CHECK_DELAY
 from paxos._engine.peers.standing import Condition
-from paxos.cli.client import change_members
+from paxos.cli._client.commands import change_members
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import Member
 from paxos.objects._machine.machine import Objects

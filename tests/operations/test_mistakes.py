@@ -14,7 +14,7 @@ from paxos._engine.peers.cluster_guard import ClusterGuard, Survey
 from paxos._engine.peers.gate import PeerGate
 from paxos._engine.peers.rules import PEER_RULES, RELATION_RULES, Passes, Relation
 from paxos._engine.peers.standing import Condition
-from paxos.cli.client import change_members
+from paxos.cli._client.commands import change_members
 from paxos.errors import FaultError
 from paxos.proof.rules.breakage import Breakage
 from paxos.proof.rules.connections import peer_rules_without

@@ -7,7 +7,7 @@ from inspect import unwrap
 
 import pytest
 
-from paxos.cli import node
+from paxos.cli._host import node
 from paxos.runtime import serve_log
 from paxos.runtime._decision import server
 from paxos.runtime._driver import disk_thread

@@ -224,7 +224,7 @@ def test_the_command_finds_shrinks_and_saves_a_mutant(capsys: Capture, tmp_path:
 
 @pytest.mark.long
 def test_a_failure_is_not_shrunk_if_no_output_has_its_scenario(capsys, monkeypatch) -> None:
-    monkeypatch.delattr("paxos.cli.simulate.find")
+    monkeypatch.delattr("paxos.cli._teaching.simulate.find")
     assert main(["sim", "--seeds", "10", "--break", "quorum-of-votes", "--until-failure"]) == 0
     assert "run it again:" in capsys.readouterr().out
 

@@ -131,7 +131,7 @@ def test_a_failure_shrinks_to_a_short_scenario_that_reproduces_it(monkeypatch) -
     assert "BROKEN exactly-once" in finding.text
     assert play(finding.text).text == finding.text
     # The command only has to reproduce the failure. Shrinking it again would take a minute.
-    monkeypatch.setattr("paxos.cli.simulate.find", partial(find, replays=0))
+    monkeypatch.setattr("paxos.cli._teaching.simulate.find", partial(find, replays=0))
     assert main(finding.replay.split()[1:]) == 0
 
 

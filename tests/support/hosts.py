@@ -18,8 +18,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from paxos import PaxosError
-from paxos.cli.key_values import all_keys
-from paxos.cli.status import members_in, problems_in, survey
+from paxos.cli._cluster.key_values import all_keys
+from paxos.cli._status.replies import members_in, problems_in, survey
 from paxos.runtime import Address, LogClient, find_cluster
 from paxos.state_machine._classes.key_values import KeyValues
 from runtime.loopback import free_addresses

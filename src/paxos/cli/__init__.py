@@ -1,6 +1,6 @@
 """The `paxos` command.
 
-`arguments.py` lists the commands, and names the module that implements each.
+`_arguments.py` lists the commands, and names the module that implements each.
 
 With `--json`, a command prints one JSON document to standard output, and no text. Its `ok` field is
 true if the exit code is 0. (`rules` prints a list, and the commands that watch print one document
@@ -27,9 +27,9 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from paxos._redaction import MISPLACED_CREDENTIAL, contains_credential
-from paxos.cli.argument_types import files_on_stdout
-from paxos.cli.arguments import program
-from paxos.cli.output import (
+from paxos.cli._arguments import program
+from paxos.cli._shell.argument_types import files_on_stdout
+from paxos.cli._shell.output import (
     FAILED,
     MISUSED,
     OK,
@@ -40,7 +40,7 @@ from paxos.cli.output import (
     encode_json,
     write_line,
 )
-from paxos.cli.terminal import PrintableFormatter, discard_output, with_indented_lines
+from paxos.cli._shell.terminal import PrintableFormatter, discard_output, with_indented_lines
 from paxos.errors import PaxosError
 
 if TYPE_CHECKING:
@@ -48,18 +48,8 @@ if TYPE_CHECKING:
 
 __all__ = ["main"]
 
-_TEACHING = {
-    "_grade",
-    "check",
-    "demo.command",
-    "explore",
-    "lab",
-    "prove",
-    "replay",
-    "rules",
-    "simulate",
-}
-"""The modules whose commands print paragraphs. Others print lines that quote a cluster's data."""
+_TEACHING = ("_demo.", "_teaching.")
+"""The rooms whose commands print paragraphs. Others print lines that quote a cluster's data."""
 
 _OBJECTS_PER_COLLECTION = 100_000
 """More objects than the imports of a command create."""
@@ -116,10 +106,10 @@ def _run_node(options: argparse.Namespace) -> int:
     # no handler. So this must precede the slow import.
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(OK))
     try:
-        from paxos.cli._hangup import survive_hangups  # noqa: PLC0415 - keeps startup fast
+        from paxos.cli._host.hangup import survive_hangups  # noqa: PLC0415 - keeps startup fast
 
         survive_hangups()
-        from paxos.cli.logs import node_output  # noqa: PLC0415 - keeps startup fast
+        from paxos.cli._shell.logs import node_output  # noqa: PLC0415 - keeps startup fast
     except KeyboardInterrupt:
         Output(stderr=True).print("paxos: interrupted")
         return UNKNOWN
@@ -130,7 +120,7 @@ def _run_node(options: argparse.Namespace) -> int:
 def _run(options: argparse.Namespace, error_output: Output) -> int:
     """Run the command, print its result, and return its exit code."""
     text_stream = sys.stderr if files_on_stdout(options) else sys.stdout
-    is_teaching = options.function.partition(":")[0] in _TEACHING
+    is_teaching = options.function.startswith(_TEACHING)
     try:
         with redirect_stdout(text_stream):
             out = Output(quiet=options.json, keeps_newlines=is_teaching)

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from paxos import Quorums, Timing
-from paxos.cli import node as paxos_node
-from paxos.cli.logs import LoggedOutput
+from paxos.cli._host import node as paxos_node
+from paxos.cli._shell.logs import LoggedOutput
 from paxos.errors import PaxosError
 from paxos.log.entries import Member
 from paxos.objects import connect, join, ticking, with_objects

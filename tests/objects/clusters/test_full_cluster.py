@@ -10,7 +10,7 @@ import pytest
 
 from paxos._engine.client.caller import Caller
 from paxos._wire.rpc import Unclear
-from paxos.cli.periods import Period
+from paxos.cli._locks.periods import Period
 from paxos.objects import ClusterFullError
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node import memory as _memory

@@ -13,7 +13,7 @@ import pytest
 
 from objects.local import on_local_nodes, programs, until
 from paxos import MisuseError
-from paxos.cli.demo.processes import NodeProcess
+from paxos.cli._demo.processes import NodeProcess
 from paxos.objects import Changed, LockLostError, ObjectCluster, Queue, connect
 from paxos.objects._leases import locks
 from paxos.runtime import write_cluster_file

@@ -4,7 +4,7 @@ from operations.swarm.backups import back_up_running_node, take_snapshots
 from operations.swarm.faults import replace_member, restart, some_members
 from operations.swarm.features import action
 from operations.swarm.site import Acknowledgment, machine_of
-from paxos.cli._divergence import _acknowledge
+from paxos.cli._host.divergence import _acknowledge
 from paxos.runtime._try_deploy.trial import try_deploy
 
 

@@ -7,7 +7,7 @@ from operations.swarm.backups import take_backup
 from operations.swarm.features import action
 from operations.swarm.operator import COMPARISON_SECONDS
 from paxos._engine.storage.storage_upkeep import COPY_LIFETIME
-from paxos.cli.client import change_members
+from paxos.cli._client.commands import change_members
 
 ORDERS_TO_TRIM = 9
 """After this many orders and a snapshot, a short log has lost the entries before them."""

@@ -23,7 +23,7 @@ from paxos._engine.leadership.host_health import HostHealth
 from paxos._engine.once.runner import Runner
 from paxos._engine.storage.storage_upkeep import StorageUpkeep
 from paxos._history import rules
-from paxos.cli import _timers
+from paxos.cli._client import timers as _timers
 from paxos.objects._machine import downtime
 from paxos.objects._machine.machine import Objects
 from paxos.runtime._backup.create import Rescue

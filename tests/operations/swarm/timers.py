@@ -10,8 +10,8 @@ from operations.swarm.clients import ENDINGS, error_of
 from operations.swarm.faults import disturb, restart
 from operations.swarm.features import action
 from operations.swarm.operator import COMPARISON_SECONDS
-from paxos.cli import _timers
-from paxos.cli.output import Output
+from paxos.cli._client import timers as _timers
+from paxos.cli._shell.output import Output
 from paxos.state_machine import CommandError
 
 KEYS = (1, 2, 3, 4)

@@ -12,7 +12,7 @@ import pytest
 
 from paxos import MisuseError
 from paxos._engine.peers import standing
-from paxos.cli._init_requests import find_running, initialize, require_unknown
+from paxos.cli._host.init_requests import find_running, initialize, require_unknown
 from paxos.objects import join
 from paxos.runtime import (
     Address,

@@ -6,7 +6,7 @@ import pytest
 
 from operations.sequences import run_procedure
 from paxos import Quorums
-from paxos.cli.client import change_members
+from paxos.cli._client.commands import change_members
 from paxos.runtime import Cluster, create_store, serve_log
 from paxos.runtime._peers.standing_driver import StandingDriver
 from paxos.state_machine._classes.key_values import KeyValues

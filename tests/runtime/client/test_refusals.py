@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from paxos import Timing
-from paxos.cli.client import change_members
-from paxos.cli.transfer import transfer_and_wait
+from paxos.cli._client.commands import change_members
+from paxos.cli._client.transfer import transfer_and_wait
 from paxos.log.entries import Member
 from paxos.runtime import LogClient, RefusedError, find_cluster
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time

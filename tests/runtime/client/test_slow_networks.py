@@ -19,13 +19,13 @@ from msgspec import msgpack
 
 from paxos import FaultError, cli
 from paxos._engine.pacing.timeouts import stretched
-from paxos.cli import client as client_commands
-from paxos.cli import locks
-from paxos.cli import objects as object_commands
+from paxos.cli._arguments import program
+from paxos.cli._client import commands as client_commands
+from paxos.cli._locks import commands as locks
+from paxos.cli._locks.periods import AlreadyClaimedError, Period
+from paxos.cli._locks.supervisor import Supervisor
+from paxos.cli._objects import commands as object_commands
 from paxos.cli._status import watch as status_watch
-from paxos.cli.arguments import program
-from paxos.cli.periods import AlreadyClaimedError, Period
-from paxos.cli.supervisor import Supervisor
 from paxos.objects import connect, join
 from paxos.objects._machine.machine import Objects
 from paxos.runtime import LogClient, create_store, log_status, read_cluster_file, serve

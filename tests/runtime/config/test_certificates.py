@@ -20,8 +20,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-from paxos.cli import certs, main
-from paxos.cli.certs import make_certificate
+from paxos.cli import main
+from paxos.cli._access import certs
+from paxos.cli._access.certs import make_certificate
 from paxos.errors import MisuseError
 from paxos.runtime import (
     TLS,

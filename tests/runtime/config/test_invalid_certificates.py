@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 
 from paxos import FaultError
-from paxos.cli.certs import make_certificate
+from paxos.cli._access.certs import make_certificate
 from paxos.runtime._config import tls
 from paxos.runtime._decision import client
 from runtime.config.test_certificates import certified, demand_reason, renew

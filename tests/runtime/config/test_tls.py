@@ -17,7 +17,7 @@ from cryptography import x509
 
 from paxos._engine.decision_service import Watch
 from paxos._wire.handshakes import ClientHandshake
-from paxos.cli.certs import make_certificate
+from paxos.cli._access.certs import make_certificate
 from paxos.runtime import TLS, UnreachableError
 from paxos.runtime._decision import client
 from paxos.runtime._sockets import listen as listening

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 from msgspec import msgpack
 
-from paxos.cli import _entries, main
+from paxos.cli import main
+from paxos.cli._host import entries as _entries
 from paxos.log.entries import Commands
 from paxos.runtime import serve_log
 from paxos.runtime._data_dir import running

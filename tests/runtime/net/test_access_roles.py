@@ -22,7 +22,7 @@ from paxos._wire.handshakes import (
     LogRelayHandshake,
 )
 from paxos._wire.protocol import Refused
-from paxos.cli.client import change_members
+from paxos.cli._client.commands import change_members
 from paxos.codec._decision import MalformedError
 from paxos.errors import FaultError
 from paxos.log import Member

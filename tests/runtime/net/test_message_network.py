@@ -15,7 +15,7 @@ import pytest
 
 from paxos import MisuseError, blocking, cli
 from paxos._engine.replication.streams import SILENCE_TIMEOUT, WINDOW_BYTES, Stall
-from paxos.cli.client import change_members
+from paxos.cli._client.commands import change_members
 from paxos.objects import ObjectCluster, connect, join
 from paxos.runtime import (
     AddressTakenError,

@@ -12,9 +12,9 @@ import pytest
 from paxos._engine.cluster.membership import MemberChanges
 from paxos._engine.events import Outputs
 from paxos._wire import rpc
-from paxos.cli.client import change_members
-from paxos.cli.output import InconclusiveError
-from paxos.cli.transfer import transfer_and_wait
+from paxos.cli._client.commands import change_members
+from paxos.cli._client.transfer import transfer_and_wait
+from paxos.cli._shell.output import InconclusiveError
 from paxos.durable import Owner
 from paxos.heartbeat import Heartbeats, Timing
 from paxos.log.entries import Configuration, Configurations, Member

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from paxos.cli.client import change_members
-from paxos.cli.status import survey
+from paxos.cli._client.commands import change_members
+from paxos.cli._status.replies import survey
 from paxos.runtime import LogClient, UnreachableError, create_backup, find_cluster, log_status
 from paxos.runtime._decision import client
 from runtime.event_loop import in_event_loop

@@ -5,7 +5,7 @@ import pytest
 from operations.sequences import run_procedure
 from operations.test_procedures import found
 from paxos import Quorums
-from paxos.cli.client import change_members
+from paxos.cli._client.commands import change_members
 from paxos.durable import LostError
 from paxos.runtime import (
     Cluster,

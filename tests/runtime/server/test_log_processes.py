@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from paxos import Quorums, Timing
-from paxos.cli.demo.processes import NodeProcess
+from paxos.cli._demo.processes import NodeProcess
 from paxos.errors import FaultError
 from paxos.runtime import (
     Address,

@@ -1,1 +1,1 @@
-"""`paxos status`: what it shows about the replies that `cli.status` collects."""
+"""`paxos status`: asks the nodes for their status, and shows their replies and problems."""

@@ -13,7 +13,9 @@ from paxos._engine.decision_service import Status
 from paxos._engine.divergence.findings import Findings
 from paxos._wire.reports import ClassReport, NodeMetrics
 from paxos._wire.rpc import LogStatus
-from paxos.cli._requests import cluster_of
+from paxos.cli._cluster.requests import cluster_of
+from paxos.cli._shell.output import FAILED, OK, UNKNOWN, Answer, Output
+from paxos.cli._shell.progress import ProgressLine
 from paxos.cli._status.comparison import (
     Members,
     StalledError,
@@ -23,13 +25,7 @@ from paxos.cli._status.comparison import (
     doubts_in,
 )
 from paxos.cli._status.load import describe_load, load_as_json
-from paxos.cli._status.table import limit_width, print_table
-from paxos.cli._status.upgrade import upgrade_findings
-from paxos.cli._status.user_class import class_findings
-from paxos.cli._status.watch import watch
-from paxos.cli.output import FAILED, OK, UNKNOWN, Answer, Output
-from paxos.cli.progress import ProgressLine
-from paxos.cli.status import (
+from paxos.cli._status.replies import (
     Described,
     Details,
     NoStatus,
@@ -48,6 +44,10 @@ from paxos.cli.status import (
     wait_for_leader,
     with_node_ids,
 )
+from paxos.cli._status.table import limit_width, print_table
+from paxos.cli._status.upgrade import upgrade_findings
+from paxos.cli._status.user_class import class_findings
+from paxos.cli._status.watch import watch
 from paxos.errors import MisuseError
 from paxos.runtime import Cluster
 from paxos.runtime._capacity.memory_report import describe_memory

@@ -10,7 +10,7 @@ from paxos._engine.capacity.quota import mebibytes
 from paxos._engine.divergence.findings import MANUAL, Findings, Reading, Stage, unique
 from paxos._engine.divergence.markers import Backoff, Next, next_for
 from paxos._wire import rpc
-from paxos.cli.status import ask_each, read_findings
+from paxos.cli._status.replies import ask_each, read_findings
 from paxos.errors import FaultError
 from paxos.runtime import Cluster, LogClient
 from paxos.runtime._errors import AccessDeniedError, RefusedError

@@ -6,9 +6,9 @@ from typing import Final
 from rich.table import Table
 
 from paxos._wire.rpc import LogStatus
+from paxos.cli._shell.output import Output
 from paxos.cli._status.load import duration
-from paxos.cli.output import Output
-from paxos.cli.status import Details, member_ids
+from paxos.cli._status.replies import Details, member_ids
 from paxos.state_machine._typed.versions import version_text
 
 MAX_WIDTH: Final = 100

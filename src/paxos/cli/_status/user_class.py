@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping
 
 from paxos._wire.rpc import LogStatus
 from paxos.cli._status.boundary import boundary_findings
-from paxos.cli.status import Described, Details
+from paxos.cli._status.replies import Described, Details
 from paxos.runtime._monitors.class_report import (
     describe_frozen_time,
     describe_gap,

@@ -15,10 +15,18 @@ from paxos._engine.pacing.timeouts import NetworkTimeout
 from paxos._printable import one_line
 from paxos._wire.reports import Load, NodeMetrics
 from paxos._wire.rpc import LogStatus
+from paxos.cli._shell.output import (
+    FAILED,
+    OK,
+    Answer,
+    Output,
+    encode_json,
+    stop_if_killed,
+    write_line,
+)
 from paxos.cli._status.access import AccessSummary
 from paxos.cli._status.load import describe_round_trips, duration, load_as_json
-from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, stop_if_killed, write_line
-from paxos.cli.status import (
+from paxos.cli._status.replies import (
     Described,
     NoStatus,
     access_in,

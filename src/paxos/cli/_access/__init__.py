@@ -1,0 +1,1 @@
+"""The commands that make certificates, secrets and tokens."""

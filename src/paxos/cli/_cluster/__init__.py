@@ -1,0 +1,1 @@
+"""What the commands for a cluster share: requests, and the user's class."""

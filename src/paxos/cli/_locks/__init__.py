@@ -1,0 +1,1 @@
+"""`paxos lock` and `paxos locks`."""

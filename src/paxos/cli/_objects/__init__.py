@@ -1,0 +1,1 @@
+"""`paxos objects`, with its dumps."""

@@ -1,0 +1,1 @@
+"""What all commands share: output, files, and the values of arguments."""

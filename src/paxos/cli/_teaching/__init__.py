@@ -1,0 +1,1 @@
+"""The commands that explain and check the algorithm: `lab`, `sim`, `explore` and others."""
