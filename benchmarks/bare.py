@@ -8,8 +8,6 @@ checksum, and every process keeps the values in a dict, as a replica would.
 Usage: python benchmarks/bare.py NUMBER DIRECTORY PORT PORT PORT, where NUMBER is 0, 1 or 2.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import struct

@@ -1,7 +1,5 @@
 """Plot the results of benchmarks as self-contained SVG files."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple

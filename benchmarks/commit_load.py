@@ -8,8 +8,6 @@ seconds, its own CPU seconds, and the latency of each request in microseconds. A
 their load from the same code. Only the wire format differs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -5,8 +5,6 @@ Usage: python benchmarks/commit_node.py DATA_DIR CLUSTER_FILE
 It syncs on the event loop, like `paxos node`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import cProfile
 import os

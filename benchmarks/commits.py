@@ -14,8 +14,6 @@ The speed of a shared machine can double within a second, so the systems take tu
 is the median over all rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import shutil

@@ -7,8 +7,6 @@ are set to expire in the same second, while a client measures the latency of wri
 status is 1 if the leader changes, or if there is more than one idle entry per ten seconds.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -4,8 +4,6 @@
 standard output is the result. The clients are those that users get, with default settings.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -7,8 +7,6 @@ elections during each measurement.
 Usage: python benchmarks/idle_clients.py [--clients 1000] [--seconds 30] [--only watchers]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import resource

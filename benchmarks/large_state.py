@@ -6,8 +6,6 @@ While one client writes, the nodes take snapshots, and other processes copy the 
 take a backup and add a member. The exit status is 1 if any of these causes a leader change.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

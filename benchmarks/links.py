@@ -5,8 +5,6 @@ and its FIFO buffer, whichever connection it is on. So a second connection canno
 first, just as behind a real router. Connections from other processes, such as clients, are fast.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

@@ -3,8 +3,6 @@
 Usage: python benchmarks/object_node.py DATA_DIR CLUSTER_FILE
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

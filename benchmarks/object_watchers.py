@@ -3,8 +3,6 @@
 Usage: python benchmarks/object_watchers.py CLUSTER_FILE COUNT
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

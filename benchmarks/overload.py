@@ -9,8 +9,6 @@ lock, and so does a quiet client that makes small writes. If etcd and `aetcd` ar
 gets the same load over the same links. The exit status is 1 if a goal is missed. This needs Linux.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import math

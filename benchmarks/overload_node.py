@@ -3,8 +3,6 @@
 Usage: python benchmarks/overload_node.py [--disk BYTES_PER_SECOND] --cluster FILE --node ID DIR
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

@@ -12,8 +12,6 @@ of the rounds' ratios. Ratios are rounded down. The exit status is 1 if a goal i
 This needs Linux. `make bench` installs PySyncObj, and Debian's go-dqlite has `dqlite-benchmark`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools
@@ -31,7 +29,6 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 from statistics import mean, median
-from typing import TypeVar
 
 import uvloop
 from commits import HERE, cpu_seconds
@@ -43,8 +40,6 @@ from typed_node import Rows
 from paxos import Quorums
 from paxos.runtime import Cluster, LogClient, write_cluster_file
 from paxos.runtime._sockets.listen import free_addresses
-
-R = TypeVar("R")
 
 VALUE = "v" * 100
 SECONDS = 3
@@ -175,7 +170,7 @@ def dqlite_rate(callers: int, seconds: int) -> float:
     return sum(map(int, counts)) / seconds
 
 
-def take_turns(
+def take_turns[R](
     machine: type[Rows | Table],
     peer_rate: Callable[[int, int], R],
     loads: Sequence[int],

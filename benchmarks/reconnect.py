@@ -8,8 +8,6 @@ measures the latency of status requests. The exit status is 1 if any node starts
 write fails.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import multiprocessing

@@ -12,8 +12,6 @@ operations per run. `wanted` and `wanted_rate` are goals for the ratio and the r
 Goals appear only in the terminal, never in the page. A missed goal is not a failure.
 """
 
-from __future__ import annotations
-
 import json
 import platform
 import re

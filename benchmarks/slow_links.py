@@ -8,8 +8,6 @@ writes once a second at a round trip of 400 ms. The nodes are `paxos node` proce
 proxy in `links.py`. The exit status is 1 if a write fails or the leader changes. This needs Linux.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -4,8 +4,6 @@ Values are 100 bytes. Each client has one connection and one request in flight. 
 acknowledged when two of three nodes have synced it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -4,8 +4,6 @@ Each decision starts from scratch, with three new acceptors, one proposer and on
 acceptors promise and vote. There is no disk or network I/O.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

@@ -5,8 +5,6 @@ classes, checks all invariants after each step, and stores full states. Many of 
 one state of the specification.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

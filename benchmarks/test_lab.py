@@ -1,7 +1,5 @@
 """The lab's response time to a click in a run of 1,000 steps. It must stay below 50 ms."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

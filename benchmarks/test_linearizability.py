@@ -3,8 +3,6 @@
 The search without hints gets a short history, because its running time is quadratic.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

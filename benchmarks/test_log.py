@@ -3,8 +3,6 @@
 Followers vote immediately, and writes to disk complete immediately. Each command is 16 bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

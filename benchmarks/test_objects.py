@@ -1,7 +1,5 @@
 """The cost of shared objects on a three-node cluster: writes, held locks and watchers."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """The tools of `overload.py`: the links, what counts as goodput, and the report."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from concurrent.futures import ThreadPoolExecutor

@@ -4,8 +4,6 @@ Untyped commands are eight bytes, and their results two. The time includes decod
 and computing the digests of outcomes and entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

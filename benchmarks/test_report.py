@@ -1,7 +1,5 @@
 """The report of `make bench`: tables, goals, the page and its chart."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

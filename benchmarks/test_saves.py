@@ -1,7 +1,5 @@
 """Durable saves per second, compared with a bare loop that overwrites and syncs the same size."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys

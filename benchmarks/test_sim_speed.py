@@ -1,7 +1,5 @@
 """Effects simulated per second on one core, with random scheduling, faults and all invariants."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -4,8 +4,6 @@ A save persists everything that one `Ready` requires. Here, that is one vote for
 `chosen_below` mark.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys

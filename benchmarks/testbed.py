@@ -1,7 +1,5 @@
 """Clusters of real processes with default settings, optionally behind slow links."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

@@ -4,8 +4,6 @@ pytest loads this plugin on every run. To keep that fast, it lives outside the `
 imports the package only for tests that use the fixture.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, cast
 

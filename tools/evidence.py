@@ -9,8 +9,6 @@ A chapter's results are discarded when any file that its commands have loaded ch
 Its section stays on the page, with the commit that it ran on, until it is measured again.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -49,11 +49,9 @@ the election timeout. Before it asks, a node waits for a `delay` that differs by
 each failed ballot. Safety depends on none of them.
 """
 
-from __future__ import annotations
-
 import enum
-from collections.abc import Mapping
-from typing import Any, Generic, NamedTuple, Protocol, Self, TypeAlias, TypeVar
+from collections.abc import Hashable, Mapping
+from typing import Any, NamedTuple, Protocol, Self, TypeAlias
 
 from msgspec.structs import replace
 
@@ -465,7 +463,6 @@ class _Contender(Protocol):
     def to_members(self, message: Any, /) -> Envelopes: ...
 
 
-Contending = TypeVar("Contending", bound=_Contender)
 LeadershipEvent: TypeAlias = LeadershipLost | LeadershipAcquired | LeaderChanged
 
 
@@ -482,7 +479,7 @@ def consequence(
     return heartbeats.end_ballot("a quorum refuses it", now)
 
 
-def carry_out(
+def carry_out[Contending: _Contender](
     reaction: Reaction, contender: Contending
 ) -> tuple[Contending, Heartbeats, Envelopes]:
     """Apply a `Reaction` to a node. Return the next node and election states, and the messages."""
@@ -519,7 +516,7 @@ def changes(
     return events
 
 
-class HeartbeatNode(Immutable, Generic[V]):
+class HeartbeatNode[V: Hashable](Immutable):
     """A `Node` with leader election, so that it makes progress by itself.
 
     Once it knows the decision, it has no timers, and only replies to other nodes.

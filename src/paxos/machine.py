@@ -20,14 +20,12 @@ from collections.abc import Hashable, Iterable, Iterator, Sequence
 from math import inf
 from typing import (
     Any,
-    Generic,
     NamedTuple,
     Never,
     NoReturn,
     Protocol,
     Self,
     TypeAlias,
-    TypeVar,
 )
 
 from msgspec.structs import astuple
@@ -45,7 +43,7 @@ uncollected. Waiting messages differ only by ballot and peer, so a healthy node 
 """
 
 
-class Propose(Immutable, Generic[V]):
+class Propose[V: Hashable](Immutable):
     """Input: the application wants this value to be chosen."""
 
     value: V
@@ -88,9 +86,6 @@ Input: TypeAlias = (
 )
 
 # `V` is the type of the value that nodes agree on.
-D = TypeVar("D", bound=Hashable)  # a durable state
-M = TypeVar("M")  # a message
-S = TypeVar("S")  # the node that a step returns
 
 
 def refuse_input(input: Never) -> NoReturn:
@@ -101,7 +96,7 @@ def refuse_input(input: Never) -> NoReturn:
     )
 
 
-class Step(NamedTuple, Generic[S, V]):
+class Step[S, V: Hashable](NamedTuple):
     """The result of one input: the node's next state, its messages and its events."""
 
     node: S
@@ -109,7 +104,7 @@ class Step(NamedTuple, Generic[S, V]):
     events: tuple[Event[V], ...] = ()
 
 
-class Steps(Protocol[D, V]):
+class Steps[D: Hashable, V: Hashable](Protocol):
     """The interface that `Machine` needs: a node is an immutable value with a pure `step`."""
 
     @property
@@ -131,10 +126,7 @@ class Steps(Protocol[D, V]):
         ...
 
 
-N = TypeVar("N", bound=Steps[Any, Any])  # the node that a machine runs
-
-
-class Ready(Immutable, Generic[D, V], gc=True):
+class Ready[D: Hashable, V: Hashable](Immutable, gc=True):
     """The effects that a world must perform now. The machine returns each of them once."""
 
     persist: D | None
@@ -177,7 +169,7 @@ class Ready(Immutable, Generic[D, V], gc=True):
         return not (self.send_after_persist or self.parts or self.events or self.notes or self.jobs)
 
 
-class Snapshot(NamedTuple, Generic[N, D]):
+class Snapshot[N: Steps[Any, Any], D: Hashable](NamedTuple):
     """The whole state of a machine, as one hashable value."""
 
     node: N
@@ -190,7 +182,7 @@ class Snapshot(NamedTuple, Generic[N, D]):
     stopped: FaultError | None
 
 
-class Machine(Generic[N, D, V]):
+class Machine[N: Steps[Any, Any], D: Hashable, V: Hashable]:
     """One node, and the order of its effects. It is not thread-safe."""
 
     __slots__ = (
@@ -413,7 +405,7 @@ class Machine(Generic[N, D, V]):
             ) from None
 
 
-def waits_for_persist(message: Message[V]) -> bool:
+def waits_for_persist[V: Hashable](message: Message[V]) -> bool:
     """Whether a message may be sent only after a persist."""
     return isinstance(message, Binding)
 
@@ -430,7 +422,7 @@ def check_possible(value: object) -> None:
         raise MisuseError(f"{value!r} cannot be a value, because it does not equal itself")
 
 
-def _newest(envelopes: tuple[Envelope[M], ...]) -> tuple[Envelope[M], ...]:
+def _newest[M](envelopes: tuple[Envelope[M], ...]) -> tuple[Envelope[M], ...]:
     """Return the newer half of a full queue, plus all messages that the node sent to itself."""
     half = MAX_QUEUED // 2
     older = envelopes[:half]

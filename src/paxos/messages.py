@@ -8,8 +8,6 @@ value must be immutable and hashable, too. It is only compared for equality, so 
 are values like any other.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Hashable, Iterable
 from dataclasses import fields
@@ -18,7 +16,6 @@ from typing import (
     Annotated,
     Any,
     Final,
-    Generic,
     Literal,
     NamedTuple,
     TypeAlias,
@@ -76,7 +73,7 @@ IDOrNone = Annotated[ProposalID, "or NO_PROPOSAL"]
 """A real ID or `NO_PROPOSAL`. If a field is a plain `ProposalID`, `codec` accepts only real IDs."""
 
 
-class Proposal(Encodable, Generic[V]):
+class Proposal[V: Hashable](Encodable):
     """A value, and the ID under which it is proposed."""
 
     id: ProposalID
@@ -120,7 +117,7 @@ class Prepare(Binding, tag="prepare"):
     id: ProposalID
 
 
-class Promise(Binding, Generic[V]):
+class Promise[V: Hashable](Binding):
     """Phase 1b: the promise, with the highest-numbered proposal that the sender has accepted.
 
     It has no tag, because `codec` encodes it in another form, with null for "nothing accepted".
@@ -130,13 +127,13 @@ class Promise(Binding, Generic[V]):
     accepted: Proposal[V] | NothingAccepted
 
 
-class Accept(Encodable, Generic[V], tag="accept"):
+class Accept[V: Hashable](Encodable, tag="accept"):
     """Phase 2a: "accept this proposal". Goes to every acceptor, not only to those that promised."""
 
     proposal: Proposal[V]
 
 
-class Accepted(Binding, Generic[V], tag="accepted"):
+class Accepted[V: Hashable](Binding, tag="accepted"):
     """Phase 2b: a vote. A value is chosen once a quorum has voted for it in one ballot."""
 
     proposal: Proposal[V]
@@ -152,7 +149,7 @@ class Nack(Encodable, tag="nack"):
     promised: ProposalID
 
 
-class Chosen(Encodable, Generic[V], tag="chosen"):
+class Chosen[V: Hashable](Encodable, tag="chosen"):
     """Announces the chosen value (*Paxos Made Simple*, 2.3: a distinguished learner)."""
 
     proposal: Proposal[V]
@@ -161,7 +158,7 @@ class Chosen(Encodable, Generic[V], tag="chosen"):
 # Progress: see `heartbeat`.
 
 
-class Request(Encodable, Generic[V], tag="request"):
+class Request[V: Hashable](Encodable, tag="request"):
     """A value for the leader to propose. A node that has no value adopts and forwards it."""
 
     value: V
@@ -231,26 +228,23 @@ class Identity(Immutable):
     """
 
 
-M_co = TypeVar("M_co", covariant=True)
-
-
-class Envelope(Immutable, Generic[M_co]):
+class Envelope[M](Immutable):
     """A message on its way from one node to another, or to itself."""
 
     sender: Identity
     recipient: str
-    message: M_co
+    message: M
     version: int = FORMAT_VERSION
 
 
-class CheckedEnvelope(Envelope[M_co]):
+class CheckedEnvelope[M](Envelope[M]):
     """An envelope whose message a codec has validated, so that the node need not do it again."""
 
 
 # Events: what a node reports to its application.
 
 
-class ValueChosen(Immutable, Generic[V]):
+class ValueChosen[V: Hashable](Immutable):
     """This node has learned that the proposal is chosen. The decision is final."""
 
     proposal: Proposal[V]

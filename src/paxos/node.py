@@ -35,7 +35,8 @@ ID. `NO_VALUE`, `NOTHING_ACCEPTED` and `NOTHING_CHOSEN` stand in for None, which
 """
 
 import enum
-from typing import Generic, Self
+from collections.abc import Hashable
+from typing import Self
 
 from msgspec.structs import replace
 
@@ -73,7 +74,7 @@ from paxos.messages import (
 from paxos.quorum import Quorums
 
 
-class Acceptor(Immutable, Generic[V]):
+class Acceptor[V: Hashable](Immutable):
     """The acceptor role: a node's promise, and its latest vote.
 
     The two are separate: an acceptor may have promised 7 and still hold what it accepted under 3.
@@ -126,7 +127,7 @@ class Phase(enum.Enum):
     """Phase 2: a quorum has promised. The ballot's proposal is sent as soon as it has a value."""
 
 
-class Proposer(Immutable, Generic[V]):
+class Proposer[V: Hashable](Immutable):
     """The proposer role: it runs one ballot at a time, each with its own ID."""
 
     node_id: str
@@ -254,7 +255,7 @@ class Proposer(Immutable, Generic[V]):
         return Accept(self.proposal)
 
 
-class Learner(Immutable, Generic[V]):
+class Learner[V: Hashable](Immutable):
     """The learner role: it finds out which value is chosen. Its state need not be durable."""
 
     quorums: Quorums
@@ -312,7 +313,7 @@ class Learner(Immutable, Generic[V]):
         return type(self)(self.quorums, chosen=chosen)
 
 
-class DurableState(Immutable, Generic[V]):
+class DurableState[V: Hashable](Immutable):
     """The state that must survive a crash (PMS 2.5).
 
     A crash during a persist may leave any mixture, field by field, of the last acknowledged state
@@ -327,7 +328,7 @@ class DurableState(Immutable, Generic[V]):
     accepted: Proposal[V] | NothingAccepted = NOTHING_ACCEPTED
 
 
-class Node(Immutable, Generic[V]):
+class Node[V: Hashable](Immutable):
     """Proposer, acceptor and learner in one, with one identity and one durable state.
 
     A node that is not a member of `quorums` has no vote: it only proposes and learns. A node that
@@ -646,19 +647,19 @@ class Node(Immutable, Generic[V]):
         return replace(self, incarnations=tuple(incarnations))
 
 
-def _check_same_value(one: Proposal[V], other: Proposal[V]) -> None:
+def _check_same_value[V: Hashable](one: Proposal[V], other: Proposal[V]) -> None:
     """Raise `ConflictError` if the values differ. Only corrupted or lost data can cause that."""
     if one.value != other.value:
         raise ConflictError(f"two values where there can be one: {one} and {other}")
 
 
-def _check_no_conflict(chosen: Proposal[V], accepted: Proposal[V]) -> None:
+def _check_no_conflict[V: Hashable](chosen: Proposal[V], accepted: Proposal[V]) -> None:
     """P2a: every proposal accepted at or above a chosen ID must have the chosen value."""
     if accepted.id >= chosen.id:
         _check_same_value(chosen, accepted)
 
 
-def _higher(
+def _higher[V: Hashable](
     one: Proposal[V] | NothingAccepted, other: Proposal[V] | NothingAccepted
 ) -> Proposal[V] | NothingAccepted:
     """Return the proposal with the higher ID. Two proposals with one ID must have one value."""
@@ -678,9 +679,9 @@ def _with_member(members: tuple[str, ...], member: str) -> tuple[str, ...]:
     return tuple(sorted((*members, member)))
 
 
-def _member_of(vote: tuple[str, Proposal[V]]) -> str:
+def _member_of[V: Hashable](vote: tuple[str, Proposal[V]]) -> str:
     return vote[0]
 
 
-def _id_of(proposal: Proposal[V]) -> ProposalID:
+def _id_of[V: Hashable](proposal: Proposal[V]) -> ProposalID:
     return proposal.id

@@ -8,7 +8,7 @@ follow the same order.
 
 from collections import deque
 from collections.abc import Hashable, Sequence
-from typing import Any, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from paxos.errors import FaultError, MisuseError
 from paxos.machine import Ready
@@ -26,14 +26,11 @@ NO_EFFECTS = Ready[Any, Any](None, (), (), ())
 
 Envelopes: TypeAlias = Sequence[Envelope[Any]]
 
-D = TypeVar("D", bound=Hashable)
-I_contra = TypeVar("I_contra", contravariant=True)
 
-
-class Service(Protocol[I_contra, D]):
+class Service[Input, D: Hashable](Protocol):
     """A sans-I/O node: a `Machine`, or a service on top of one."""
 
-    def receive(self, input: I_contra, now: float) -> None:
+    def receive(self, input: Input, now: float) -> None:
         """Handle one input at this instant (seconds, monotonic)."""
         ...
 
@@ -65,7 +62,7 @@ class Service(Protocol[I_contra, D]):
         ...
 
 
-class ClientService(Service[I_contra, D], Protocol[I_contra, D]):
+class ClientService[Input, D: Hashable](Service[Input, D], Protocol):
     """A service with clients. To shut it down, send it `Stop`, and drive it until `may_stop`."""
 
     @property
@@ -78,14 +75,14 @@ class ClientService(Service[I_contra, D], Protocol[I_contra, D]):
         ...
 
 
-class Save(NamedTuple, Generic[D]):
+class Save[D: Hashable](NamedTuple):
     """A state that is being written to stable storage, and the messages that wait for it."""
 
     state: D
     then_send: Envelopes
 
 
-class World(Protocol[D]):
+class World[D: Hashable](Protocol):
     """The I/O layer of a node: a clock, a network, a disk, and the consumers of its events.
 
     Subclass it. For a bare `Machine`, you need to implement only the methods without a default.
@@ -147,7 +144,9 @@ class World(Protocol[D]):
         return
 
 
-def perform(service: Service[Any, D], world: World[D], saved: Save[D] | None = None) -> None:
+def perform[D: Hashable](
+    service: Service[Any, D], world: World[D], saved: Save[D] | None = None
+) -> None:
     """Perform the effects of a service until none are left. Call it after each input.
 
     It does not wait for the disk.
@@ -178,7 +177,7 @@ def perform(service: Service[Any, D], world: World[D], saved: Save[D] | None = N
         _perform_local_effects(world, ready)
 
 
-def _save(service: Service[Any, D], world: World[D], save: Save[D]) -> Save[D] | None:
+def _save[D: Hashable](service: Service[Any, D], world: World[D], save: Save[D]) -> Save[D] | None:
     """Start a save. Return it if it has already finished."""
     try:
         return save if world.save(save) else None

@@ -165,8 +165,10 @@ def drawn(
         type_of(PromiseFrom, "accepted"): pages.map(tuple),
         type_of(Decisions, "proposals"): st.lists(proposals, max_size=4).map(tuple),
     }
+    # Each class has its own type parameter, so only their names are equal.
+    by_name = {repr(kind).replace("~", ""): strategy for kind, strategy in by_type.items()}
     return st.one_of(
-        [st.builds(kind, *[by_type[each.type] for each in fields(kind)]) for kind in kinds]
+        [st.builds(kind, *[by_name[repr(each.type)] for each in fields(kind)]) for kind in kinds]
     )
 
 

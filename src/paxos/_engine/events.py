@@ -1,11 +1,9 @@
 """The inputs and outputs of a service."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol, TypeAlias
 
 import paxos.state_machine
 from paxos._engine.capacity.headroom import Free
@@ -26,14 +24,12 @@ if TYPE_CHECKING:  # clients import this module, too. At runtime, the package lo
     import paxos.state_machine._replica.replica
     import paxos.state_machine._replica.snapshots
 
-M = TypeVar("M", bound=StateMachine)
-C = TypeVar("C")
 
 Client: TypeAlias = Any
 """The driver's own handle for a client. The service returns it with each reply."""
 
 
-class Called(Immutable, Generic[C], gc=True):
+class Called[C](Immutable, gc=True):
     """Input: a client sent a request."""
 
     client: Client
@@ -137,7 +133,7 @@ class SnapshotWanted(Immutable):
     """Input: take a snapshot now, because it replaces a file that was deleted."""
 
 
-class Restore(Immutable, Generic[M], gc=True):
+class Restore[M: StateMachine](Immutable, gc=True):
     """A long-running task that changes neither the log nor the replica.
 
     It can run concurrently with everything else, preferably on its own thread.

@@ -8,7 +8,7 @@ nodes catch up.
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, Generic, NamedTuple, TypeVar, assert_never
+from typing import Any, NamedTuple, assert_never
 
 from msgspec.structs import replace
 
@@ -177,9 +177,6 @@ HUNG_READ_TIMEOUTS = 10
 """A disk read for a lagging peer counts as hung after this many configured election timeouts."""
 
 
-M = TypeVar("M", bound=StateMachine)
-
-
 class Controls(NamedTuple):
     """What the library's own server needs from a service, but other worlds do not."""
 
@@ -191,7 +188,7 @@ class Controls(NamedTuple):
     candidacy: Candidacy
 
 
-class LogService(Generic[M]):
+class LogService[M: StateMachine]:
     """A log node with its replica and its pending client requests. Not thread-safe.
 
     Args:

@@ -6,15 +6,13 @@ they do on a member that runs 0.6.0, and are reported as `AmbiguousCommandError`
 """
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from paxos._history.rules import objects_version_of
 from paxos.state_machine._calls.sessions import Origin
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._typed.undo import Changes, Journal
-
-M = TypeVar("M", bound=StateMachine)
 
 CHECKS_HEAPS: Final = 5
 """The shared objects version from which heaps are checked."""
@@ -40,7 +38,7 @@ def is_ambiguous(machine: StateMachine, origin: Origin | None) -> bool:
     return objects_version_of(machine, origin) < CHECKS_HEAPS
 
 
-def without_heap_checks(make: Callable[[], M]) -> M:
+def without_heap_checks[M: StateMachine](make: Callable[[], M]) -> M:
     """Create a machine that checks heaps only once its log activates `CHECKS_HEAPS`."""
     machine = make()
     journal = _heap_journal_of(machine)

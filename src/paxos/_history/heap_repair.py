@@ -3,7 +3,6 @@
 import logging
 from collections.abc import Collection
 from functools import partial
-from typing import TypeVar
 
 from paxos._history.heap_checks import CHECKS_HEAPS, AmbiguousCommandError, without_heap_checks
 from paxos._history.rules import objects_version_of
@@ -31,12 +30,10 @@ from paxos.state_machine._replica.snapshots import (
 from paxos.store._archive import Archive
 from paxos.store._log_store import LogStore
 
-M = TypeVar("M", bound=StateMachine)
-
 log = logging.getLogger("paxos.runtime")
 
 
-def repair_or_warn(
+def repair_or_warn[M: StateMachine](
     replica: Replica[M], store: LogStore, make: Make[M], node_ids: Collection[str]
 ) -> None:
     """Handle the ambiguous commands of a replica that has just replayed its store."""
@@ -48,20 +45,20 @@ def repair_or_warn(
     warn_of_ambiguous_commands(replica, store.owner.node_id)
 
 
-def warn_of_ambiguous_commands(replica: Replica[M], node_id: str) -> None:
+def warn_of_ambiguous_commands[M: StateMachine](replica: Replica[M], node_id: str) -> None:
     """Log the replayed commands that an earlier release may have applied with another effect."""
     for error in _ambiguous_commands(replica):
         replica.mistakes.remove(error)
         log.error("%s may have lost acknowledged commands: %s", node_id, error)
 
 
-def require_unchecked_past(replica: Replica[M]) -> None:
+def require_unchecked_past[M: StateMachine](replica: Replica[M]) -> None:
     """Raise `MisuseError` if no release without heap checks can have applied this log."""
     if replica.origin is not None and replica.origin.objects >= CHECKS_HEAPS:
         raise MisuseError("this cluster has always checked heaps: omit --no-heap-checks")
 
 
-def checked_snapshot(replica: Replica[M]) -> tuple[Description, list[bytes]]:
+def checked_snapshot[M: StateMachine](replica: Replica[M]) -> tuple[Description, list[bytes]]:
     """Take a snapshot. Raises `SnapshotError` if a heap still contains an invalid value."""
     try:
         stream = on_the_loop(replica.snapshot)
@@ -75,7 +72,7 @@ def checked_snapshot(replica: Replica[M]) -> tuple[Description, list[bytes]]:
     return stream.description, chunks
 
 
-def _ambiguous_commands(replica: Replica[M]) -> list[AmbiguousCommandError]:
+def _ambiguous_commands[M: StateMachine](replica: Replica[M]) -> list[AmbiguousCommandError]:
     return [error for error in replica.mistakes if isinstance(error, AmbiguousCommandError)]
 
 
@@ -87,7 +84,7 @@ def _ran_once_alone(store: LogStore) -> bool:
     return voters == [(0, (node_id,))] and store.state.promised == ProposalID(1, node_id)
 
 
-def _repair(replica: Replica[M], store: LogStore, make: Make[M]) -> None:
+def _repair[M: StateMachine](replica: Replica[M], store: LogStore, make: Make[M]) -> None:
     """If an older release created the log, replace it with a snapshot of that release's state."""
     make_unchecked = made_on_the_loop(partial(without_heap_checks, make))
     earlier = Replica(make_unchecked, limits=replica.limits, window=store.window)

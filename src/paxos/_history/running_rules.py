@@ -7,15 +7,13 @@ from collections.abc import Callable
 from inspect import currentframe
 from traceback import walk_stack
 from types import CodeType
-from typing import Final, TypeVar
-
-F = TypeVar("F", bound=Callable[..., object])
+from typing import Final
 
 _RUNNERS: Final[list[CodeType]] = []
 _HOSTS: Final[list[CodeType]] = []
 
 
-def runs_commands(method: F) -> F:
+def runs_commands[F: Callable[..., object]](method: F) -> F:
     """Mark a method whose `self.has_revised_rules` applies to all code that it calls."""
     _RUNNERS.append(method.__code__)
     return method
@@ -39,7 +37,7 @@ def check_may_rebuild() -> None:
         )
 
 
-def hosts_machines(function: F) -> F:
+def hosts_machines[F: Callable[..., object]](function: F) -> F:
     """Mark a function in which the user's code may create a machine for a replica."""
     _HOSTS.append(function.__code__)
     return function

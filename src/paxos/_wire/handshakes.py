@@ -1,7 +1,5 @@
 """The first message of each kind of connection."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Annotated, Any, Self, TypeAlias
 

@@ -1,7 +1,5 @@
 """The messages between the nodes of a log, apart from the envelopes of Paxos itself."""
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 from msgspec import Meta, field

@@ -14,8 +14,6 @@ their calls. A child process reconnects on its first call, as a client with its 
 # Subclasses narrow the type of `_inner`, which is set only once.
 # pyright: reportIncompatibleVariableOverride=false
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Generator, Iterable
 from contextvars import Context
@@ -23,7 +21,6 @@ from datetime import timedelta
 from functools import partial
 from inspect import iscoroutine
 from pathlib import Path
-from typing import TypeVar
 
 from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT
 from paxos.blocking._base import Blocking, Connected
@@ -137,13 +134,8 @@ __all__ = [
     "join",
 ]
 
-R = TypeVar("R")
-M = TypeVar("M", bound=TypedStateMachine)
-V = TypeVar("V")
-N = TypeVar("N", bound=async_cluster.ObjectCluster | async_cluster.Transaction)
 
-
-class _Namespace(Blocking[N]):
+class _Namespace[N: async_cluster.ObjectCluster | async_cluster.Transaction](Blocking[N]):
     """Provides objects by name, for a cluster or a transaction."""
 
     @cached_property
@@ -177,15 +169,15 @@ class ObjectClient(Blocking[client.ObjectClient]):
 
     asynchronous = client.ObjectClient
 
-    def call(self, call: Call[R], *, timeout: float | None = None, holding: Holding = None) -> R:
+    def call[R](self, call: Call[R], *, timeout: float | None = None, holding: Holding = None) -> R:
         """Run a command of your own state machine, and return its result."""
         return self._wait(self._inner.call(call, timeout=timeout, holding=holding))
 
-    def ask(self, call: Call[R], *, stale: bool = False, timeout: float | None = None) -> R:
+    def ask[R](self, call: Call[R], *, stale: bool = False, timeout: float | None = None) -> R:
         """Run a query of your own state machine, and return its result."""
         return self._wait(self._inner.ask(call, stale=stale, timeout=timeout))
 
-    def read_local(
+    def read_local[M: TypedStateMachine, R](
         self,
         machine: type[M],
         function: Callable[[M], R],
@@ -196,7 +188,7 @@ class ObjectClient(Blocking[client.ObjectClient]):
         """Call a function with this process's replica of your state machine."""
         return self._wait(self._inner.read_local(machine, function, stale=stale, timeout=timeout))
 
-    def watch(self, call: Call[R], *, timeout: Timeout = None) -> Generator[R]:
+    def watch[R](self, call: Call[R], *, timeout: Timeout = None) -> Generator[R]:
         """Yield the result of a query on your state machine, and then each new result."""
         return self._iterate(self._inner.watch(call, timeout=timeout))
 
@@ -211,7 +203,7 @@ class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectClus
     asynchronous = async_cluster.ObjectCluster
     _inner: async_cluster.ObjectCluster
 
-    def transact(
+    def transact[R](
         self,
         function: Callable[[Transaction], R],
         *,
@@ -256,7 +248,7 @@ class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectClus
         request = partial(self._inner.acquire, name, note=note, timeout=timeout, on_lost=callback)
         return wait_for_lock(self._portal, request)
 
-    def receive(
+    def receive[V](
         self, queues: Iterable[Queue[V]], *, timeout: Timeout = None, ordered: bool = False
     ) -> ReceivedJob[V]:
         """Wait for an item of any of these queues, and return a job that you acknowledge later."""
@@ -265,7 +257,7 @@ class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectClus
         )
         return wait_for_job(self._portal, request)
 
-    def receive_many(
+    def receive_many[V](
         self,
         queues: Iterable[Queue[V]],
         limit: int,

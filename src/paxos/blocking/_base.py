@@ -1,14 +1,12 @@
 """The base classes of blocking objects, each of which wraps an asynchronous one."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from inspect import iscoroutinefunction, isfunction
 from types import TracebackType
-from typing import Any, Generic, Never, Self, TypeVar
+from typing import Any, Never, Self
 
 from paxos.blocking._children import Recipe, receive, recipe_of
 from paxos.blocking._loop_thread import CLOSED, ClosedError, LoopThread
@@ -23,14 +21,8 @@ from paxos.objects._leases.handles import OnLost
 from paxos.objects._leases.lock_handle import HeldLock
 from paxos.objects._leases.locks import check_on_lost
 
-T = TypeVar("T")
-A = TypeVar("A")
-"""The asynchronous class that a blocking class wraps."""
 
-M = TypeVar("M", bound=Maker)
-
-
-class Blocking(Generic[A]):
+class Blocking[A]:
     """The base of all blocking classes."""
 
     asynchronous: type[A]
@@ -100,7 +92,7 @@ class Blocking(Generic[A]):
         portal = receive(recipe).portal
         return cls.around(make(portal.cluster, *arguments, **options), portal)
 
-    def _wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def _wait[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         return self._portal.run(coroutine)
 
     def _block(
@@ -121,7 +113,7 @@ class Blocking(Generic[A]):
             return None
         return partial(self._portal.spawn, unfenced()(on_lost))
 
-    def _call(self, function: Callable[[], T]) -> T:
+    def _call[T](self, function: Callable[[], T]) -> T:
         """Run a function that is not thread-safe on the event loop's thread."""
 
         async def call() -> T:
@@ -129,11 +121,11 @@ class Blocking(Generic[A]):
 
         return self._portal.run(call())
 
-    def _iterate(self, inner: AsyncGenerator[T]) -> Generator[T]:
+    def _iterate[T](self, inner: AsyncGenerator[T]) -> Generator[T]:
         """Iterate over an asynchronous generator from the calling thread."""
         return Watch(self._portal, inner, lambda item: [item])
 
-    def _while_open(self, items: Iterable[T]) -> Generator[T]:
+    def _while_open[T](self, items: Iterable[T]) -> Generator[T]:
         """Yield items that have already arrived, and raise `ClosedError` after `close`."""
         for item in items:
             if self._portal.is_closing:
@@ -142,7 +134,7 @@ class Blocking(Generic[A]):
             yield item
 
 
-class BlockingMaker(Blocking[M]):
+class BlockingMaker[M: Maker](Blocking[M]):
     """Creates objects of one kind, as in `cluster.set[str]("seen")`."""
 
     __iter__ = None  # or `in` would try `__getitem__` forever
@@ -209,7 +201,7 @@ class Connected(Blocking[ObjectCluster]):
         """The asyncio API of this cluster. Await its calls only through `run_on_loop`."""
         return self._inner
 
-    def run_on_loop(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run_on_loop[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the cluster's own event loop, and return its result.
 
         It must not block, because that loop also renews locks. It gets no context variables, but
@@ -217,7 +209,7 @@ class Connected(Blocking[ObjectCluster]):
         """
         return context_with_fences().run(self._wait, coroutine)
 
-    async def await_on_loop(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def await_on_loop[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Like `run_on_loop`, for a task of another event loop."""
         return await self._portal.run_async(coroutine)
 

@@ -6,8 +6,6 @@ on its first call, as a client with its own session and lease.
 
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 import ssl
 from dataclasses import dataclass, field
 from typing import Final

@@ -6,18 +6,14 @@
 # A wrapper may use the private members of what it wraps.
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping
 from datetime import timedelta
 from functools import partial
 from typing import (
     TYPE_CHECKING,
     Any,
-    Generic,
     NoReturn,
     Protocol,
-    TypeVar,
     Unpack,
     cast,
     get_args,
@@ -47,10 +43,6 @@ from paxos.objects._values.decoding import DecodeError, OnError, report
 from paxos.state_machine._typed.cached import cached_property
 from paxos.state_machine._values.serializers import Timeout
 
-K = TypeVar("K")
-V = TypeVar("V")
-D = TypeVar("D")
-
 
 class HasName(Protocol):
     """An asynchronous object that a cluster provides by name."""
@@ -58,10 +50,7 @@ class HasName(Protocol):
     name: str
 
 
-N = TypeVar("N", bound=HasName)
-
-
-class Named(Blocking[N]):
+class Named[N: HasName](Blocking[N]):
     """The base class of everything that a cluster provides by name."""
 
     def __init__(self, cluster: Blocking[ObjectClient], name: str) -> None:
@@ -124,7 +113,7 @@ class SharedObject(NoOperators, Named[async_base.SharedObject]):
         batches = timed(self._inner._batches(prefix, timeout), timeout, self._inner._cluster)
         return Watch(self._portal, batches, readable)
 
-    def _copy(self, copy: Callable[..., Coroutine[Any, Any, D]], on_error: OnError) -> D:
+    def _copy[D](self, copy: Callable[..., Coroutine[Any, Any, D]], on_error: OnError) -> D:
         """Run `copy`. `on_error` runs in the calling thread, so it can use the cluster."""
         if on_error is None:
             return self._wait(copy())
@@ -174,7 +163,7 @@ class DictMaker(BlockingMaker[async_cluster.DictMaker]):
     asynchronous = async_cluster.DictMaker
     __iter__ = None  # or `in` would call `__getitem__` forever
 
-    def __getitem__(self, types: tuple[type[K], type[V]]) -> Callable[[str], Dict[K, V]]:
+    def __getitem__[K, V](self, types: tuple[type[K], type[V]]) -> Callable[[str], Dict[K, V]]:
         """Return a function that takes a name and returns the dict."""
         make_inner = self._inner[types]
 
@@ -184,7 +173,7 @@ class DictMaker(BlockingMaker[async_cluster.DictMaker]):
         return make
 
 
-class Dict(SharedObject, Generic[K, V]):
+class Dict[K, V](SharedObject):
     """A replicated dict. Get one with `cluster.dict[str, int]("stock")`."""
 
     asynchronous = dicts.Dict
@@ -194,9 +183,9 @@ class Dict(SharedObject, Generic[K, V]):
     def get(self, key: K, default: None = None, *, stale: bool = False) -> V | None: ...
 
     @overload
-    def get(self, key: K, default: D, *, stale: bool = False) -> V | D: ...
+    def get[D](self, key: K, default: D, *, stale: bool = False) -> V | D: ...
 
-    def get(self, key: K, default: D | None = None, *, stale: bool = False) -> V | D | None:
+    def get[D](self, key: K, default: D | None = None, *, stale: bool = False) -> V | D | None:
         """Return the value of a key."""
         return self._wait(self._inner.get(key, default, stale=stale))
 
@@ -306,9 +295,9 @@ class Dict(SharedObject, Generic[K, V]):
     def pop(self, key: K, default: None = None, *, holding: Holding = None) -> V | None: ...
 
     @overload
-    def pop(self, key: K, default: D, *, holding: Holding = None) -> V | D: ...
+    def pop[D](self, key: K, default: D, *, holding: Holding = None) -> V | D: ...
 
-    def pop(self, key: K, default: D | None = None, *, holding: Holding = None) -> V | D | None:
+    def pop[D](self, key: K, default: D | None = None, *, holding: Holding = None) -> V | D | None:
         """Remove a key, and return its value."""
         return self._wait(self._inner.pop(key, default, holding=holding))
 
@@ -359,7 +348,7 @@ class SetMaker(BlockingMaker[async_cluster.SetMaker]):
     asynchronous = async_cluster.SetMaker
     __iter__ = None  # or `in` would call `__getitem__` forever
 
-    def __getitem__(self, item: type[V]) -> Callable[[str], Set[V]]:
+    def __getitem__[V](self, item: type[V]) -> Callable[[str], Set[V]]:
         """Return a function that takes a name and returns the set."""
         make_inner = self._inner[item]
 
@@ -369,7 +358,7 @@ class SetMaker(BlockingMaker[async_cluster.SetMaker]):
         return make
 
 
-class Set(SharedObject, Generic[V]):
+class Set[V](SharedObject):
     """A replicated set. Get one with `cluster.set[str]("seen")`."""
 
     asynchronous = sets.Set
@@ -431,7 +420,7 @@ class QueueMaker(BlockingMaker[async_cluster.QueueMaker]):
     asynchronous = async_cluster.QueueMaker
     __iter__ = None  # or `in` would call `__getitem__` forever
 
-    def __getitem__(self, item: type[V]) -> async_cluster.QueueFactory[Queue[V]]:
+    def __getitem__[V](self, item: type[V]) -> async_cluster.QueueFactory[Queue[V]]:
         """Return a function that takes a name and options, and returns the queue."""
         make_inner = self._inner[item]
 
@@ -441,7 +430,7 @@ class QueueMaker(BlockingMaker[async_cluster.QueueMaker]):
         return make
 
 
-class Queue(SharedObject, Generic[V]):
+class Queue[V](SharedObject):
     """A replicated first-in, first-out queue. Get one with `cluster.queue[str]("jobs")`."""
 
     asynchronous = AsyncQueue
@@ -507,7 +496,7 @@ class Queue(SharedObject, Generic[V]):
         return self._wait(self._inner.delete_if_empty())
 
 
-def unwrap_queues(queues: Iterable[Queue[V]]) -> list[AsyncQueue[V]]:
+def unwrap_queues[V](queues: Iterable[Queue[V]]) -> list[AsyncQueue[V]]:
     """Return the asynchronous queues for `receive`. Raises `MisuseError` for anything else."""
     usage = '`receive` takes a list of queues, as in [cluster.queue[str]("jobs")]'
     given = cast("object", queues)

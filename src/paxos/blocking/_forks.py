@@ -12,8 +12,6 @@ exception is the data of the shared objects, which is plain bytes.
 
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Any

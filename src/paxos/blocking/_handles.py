@@ -4,8 +4,6 @@ Any thread may end a hold, even while the cluster is closing. A forked child can
 remains its parent's.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading
@@ -14,7 +12,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
 from inspect import currentframe
-from typing import Any, Generic, Never, TypeAlias, TypeVar
+from typing import Any, Never
 
 from paxos.blocking._loop_thread import ClosedError
 from paxos.blocking._portal import Portal
@@ -24,12 +22,7 @@ from paxos.objects._leases import handles
 from paxos.objects._leases.holds import CALLING_THREAD
 from paxos.objects._leases.lock_handle import HeldLock, LockLostError
 
-V = TypeVar("V")
-V_co = TypeVar("V_co", covariant=True)
-H = TypeVar("H")
-W = TypeVar("W")
-
-Request: TypeAlias = Callable[[], Coroutine[Any, Any, H]]
+type Request[H] = Callable[[], Coroutine[Any, Any, H]]
 """Starts `acquire` or `receive` of the asynchronous API."""
 
 
@@ -108,7 +101,7 @@ class AcquiredLock(HeldLock):
             raise self.lost()
 
 
-class ReceivedJob(Generic[V_co]):
+class ReceivedJob[V]:
     """An item that is held until you call `ack`, `release` or `fail`, as `receive` returns it.
 
     Any thread may call these methods. In a forked child, the job counts as lost.
@@ -121,7 +114,7 @@ class ReceivedJob(Generic[V_co]):
         redelivered: Whether a worker had taken the job before, so that it may have run already.
     """
 
-    def __init__(self, inner: handles.ReceivedJob[V_co], portal: Portal) -> None:
+    def __init__(self, inner: handles.ReceivedJob[V], portal: Portal) -> None:
         """Wrap an asynchronous job. Only `receive` calls this."""
         self.item = inner.item
         self.queue = inner.queue
@@ -204,7 +197,7 @@ def wait_for_lock(portal: Portal, request: Request[handles.AcquiredLock]) -> Acq
     return _wait_for_handle(portal, request, wrap, handles.AcquiredLock.release)
 
 
-def wait_for_job(portal: Portal, request: Request[handles.ReceivedJob[V]]) -> ReceivedJob[V]:
+def wait_for_job[V](portal: Portal, request: Request[handles.ReceivedJob[V]]) -> ReceivedJob[V]:
     """Run an asynchronous `receive`, and wrap its job."""
 
     def wrap(inner: handles.ReceivedJob[V]) -> ReceivedJob[V]:
@@ -213,7 +206,7 @@ def wait_for_job(portal: Portal, request: Request[handles.ReceivedJob[V]]) -> Re
     return _wait_for_handle(portal, request, wrap, lambda job: job.release())
 
 
-def wait_for_jobs(
+def wait_for_jobs[V](
     portal: Portal, request: Request[list[handles.ReceivedJob[V]]]
 ) -> list[ReceivedJob[V]]:
     """Run an asynchronous `receive_many`, and wrap its jobs."""
@@ -228,7 +221,7 @@ def wait_for_jobs(
     return _wait_for_handle(portal, request, wrap, release)
 
 
-def _wait_for_handle(
+def _wait_for_handle[H, W](
     portal: Portal,
     request: Request[H],
     wrap: Callable[[H], W],

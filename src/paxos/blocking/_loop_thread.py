@@ -10,15 +10,13 @@ import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from paxos._forks import delaying_forks
 from paxos.blocking._green import NativeThread, Wakeup
 from paxos.errors import MisuseError
 from paxos.objects._client.fences import context_with_fences
 from paxos.runtime._process.forks import private_loops
-
-T = TypeVar("T")
 
 CLOSED = "the cluster is closed: open it again"
 INTERRUPTED = "the cluster was closed during this call, which may have taken effect"
@@ -38,7 +36,7 @@ class Gate(Protocol):
     is_closing: bool
 
 
-class ThreadCall(Generic[T]):
+class ThreadCall[T]:
     """A coroutine that the loop runs for another thread, and its outcome."""
 
     value: T
@@ -114,7 +112,7 @@ class LoopThread:
         """Whether this is a forked child, in which the thread does not exist."""
         return os.getpid() != self._process
 
-    def run(self, coroutine: Coroutine[Any, Any, T], gate: Gate | None = None) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T], gate: Gate | None = None) -> T:
         """Return the result of a coroutine, or raise its error. An interrupt cancels it.
 
         Raises `ClosedError` once the gate is closing, or the thread has ended.
@@ -133,7 +131,7 @@ class LoopThread:
             raise
         return self._outcome(call)
 
-    async def run_async(self, coroutine: Coroutine[Any, Any, T], gate: Gate) -> T:
+    async def run_async[T](self, coroutine: Coroutine[Any, Any, T], gate: Gate) -> T:
         """Like `run`, for a task of another event loop. Only its fences are copied."""
         callers_loop = asyncio.get_running_loop()
         ended = asyncio.Event()
@@ -152,7 +150,7 @@ class LoopThread:
             raise
         return self._outcome(call)
 
-    def _outcome(self, call: ThreadCall[T]) -> T:
+    def _outcome[T](self, call: ThreadCall[T]) -> T:
         if self.is_forked:  # a waiting greenlet survives a fork, but the outcome is the parent's
             raise ClosedError(FORKED)
         if call.error is not None:
@@ -202,7 +200,7 @@ class LoopThread:
         call.task = task
         task.add_done_callback(interrupted)
 
-    async def _perform(self, call: ThreadCall[T]) -> T:
+    async def _perform[T](self, call: ThreadCall[T]) -> T:
         return await call.coroutine
 
     def _end(self, call: ThreadCall[Any], problem: str | None = None) -> None:

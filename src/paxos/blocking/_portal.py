@@ -10,8 +10,6 @@ before the fork remain the parent's, so leaving them does nothing.
 A client that the program no longer refers to closes itself, as soon as it holds nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import logging
@@ -26,7 +24,7 @@ from dataclasses import dataclass
 from functools import wraps
 from inspect import currentframe, isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, Never, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Never
 
 from paxos.blocking._forks import reconnected
 from paxos.blocking._loop_thread import CLOSED, ClosedError, LoopThread
@@ -39,10 +37,6 @@ from paxos.objects._client.signals import CALLERS_ERROR, recording_stop_signals
 from paxos.objects._leases.holds import CALLING_THREAD
 from paxos.objects._leases.lock_handle import HeldLock, LockLostError
 from paxos.runtime._process.forks import UWSGI_HOOKS, expects_unsafe_forks
-
-P = ParamSpec("P")
-R = TypeVar("R")
-T = TypeVar("T")
 
 IDLE_CHECK_INTERVAL: Final = 0.1
 """Seconds between checks of whether a client that is no longer referenced can be closed."""
@@ -129,7 +123,7 @@ class Portal:
         self._cluster = self.run(self.root.enter())
         return self._cluster
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Return the result of a coroutine. Raises `ClosedError` once the cluster is closing."""
         try:
             thread = self._thread_for(coroutine)
@@ -144,7 +138,7 @@ class Portal:
             self.end_thread_at_exit()
             raise
 
-    async def run_async(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def run_async[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Like `run`, for a task of another event loop."""
         return await self._thread_for(coroutine).run_async(coroutine, self)
 
@@ -192,7 +186,7 @@ class Portal:
         self._is_deferred = False
         atexit.register(self._exit)  # `multiprocessing` may have dropped the parent's handlers
 
-    def run_cleanup(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run_cleanup[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Like `run`, but this never reconnects, and still works while the cluster is closing."""
         return self._thread.run(coroutine)
 
@@ -206,11 +200,11 @@ class Portal:
 
     # Blocks.
 
-    def enter(self, block: TaskBlock[T]) -> T:
+    def enter[T](self, block: TaskBlock[T]) -> T:
         """Enter a `with` block for this thread. Always call `discard` later, even after errors."""
         return self.run(self._enter(block, threading.current_thread(), sys.exception()))
 
-    async def _enter(
+    async def _enter[T](
         self, block: TaskBlock[T], owner: threading.Thread, callers_error: BaseException | None
     ) -> T:
         CALLING_THREAD.set(owner)
@@ -376,7 +370,7 @@ class _OpenBlock:
     scope: Scope | None = None
 
 
-class ThreadBlock(AbstractContextManager[T], Generic[T]):
+class ThreadBlock[T](AbstractContextManager[T]):
     """The context manager that `lock`, `lead` and `take` return.
 
     It is reusable, and several threads can enter it concurrently. A thread cannot be cancelled when
@@ -419,7 +413,7 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
             )
         return self._remake, ()
 
-    def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
+    def __call__[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
         """Return a function that runs `function` inside this block."""
         if self._is_job:
             raise MisuseError("a decorator would drop the job: write `with queue.take() as job:`")

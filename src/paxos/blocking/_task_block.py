@@ -3,12 +3,9 @@
 import asyncio
 import os
 from contextlib import AbstractAsyncContextManager
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class TaskBlock(Generic[T]):
+class TaskBlock[T]:
     """Runs a context manager in a dedicated task, as task groups and timeouts require.
 
     So any task can enter the block, and any other can leave it. Only `leave` without an error is a

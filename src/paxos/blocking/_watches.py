@@ -5,20 +5,16 @@
 import asyncio
 import threading
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from paxos.blocking._loop_thread import CLOSED, ClosedError
 from paxos.blocking._portal import KeepAlive, Portal
 
-T = TypeVar("T")
-B = TypeVar("B")
-"""What one round trip to the event loop's thread returns: an item, or a batch of them."""
 
-
-class Watch(Generator[T]):
+class Watch[T](Generator[T]):
     """Iterates over an asynchronous generator from the calling thread."""
 
-    def __init__(
+    def __init__[B](
         self, portal: Portal, batches: AsyncGenerator[B], unpack: Callable[[B], Iterable[T]]
     ) -> None:
         """Yield the items of each batch. `unpack` runs in the calling thread."""
@@ -41,7 +37,7 @@ class Watch(Generator[T]):
         self._source.stop()
 
 
-class _Source(Generic[B]):
+class _Source[B]:
     """The state of a `Watch`. It is separate, so that no cycle delays freeing an abandoned one."""
 
     def __init__(self, portal: Portal, batches: AsyncGenerator[B]) -> None:
@@ -52,7 +48,7 @@ class _Source(Generic[B]):
         self._began_open = not portal.is_closing
         self._waiter: asyncio.Task[Any] | None = None
 
-    def items(self, unpack: Callable[[B], Iterable[T]]) -> Generator[T]:
+    def items[T](self, unpack: Callable[[B], Iterable[T]]) -> Generator[T]:
         try:
             while True:
                 batch = self._portal.run(self._next_batch())

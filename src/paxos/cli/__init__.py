@@ -11,8 +11,6 @@ Exit codes: 0 on success; 1 on failure, with the reason on standard error; 2 for
 3 if the outcome is unknown. `lock` exits with the status of its command.
 """
 
-from __future__ import annotations
-
 import argparse
 import atexit
 import gc

@@ -10,7 +10,7 @@ of its fields, so those fields must not change within a version.
 from collections.abc import Callable
 from dataclasses import fields
 from functools import cache
-from typing import Annotated, Any, Generic, TypeAlias, TypeVar
+from typing import Annotated, Any, TypeAlias
 
 import msgspec
 from msgspec import Meta, Struct
@@ -77,11 +77,7 @@ class _Promise(Wire, tag="promise", frozen=True):
     accepted: Proposal[Value] | None
 
 
-M = TypeVar("M")
-T = TypeVar("T")
-
-
-class WireEnvelope(Wire, Generic[M], frozen=True):
+class WireEnvelope[M](Wire, frozen=True):
     """An `Envelope` as one array, with the sender's identity flattened into it."""
 
     version: Number
@@ -92,13 +88,13 @@ class WireEnvelope(Wire, Generic[M], frozen=True):
     recipient: Name
     message: M
 
-    def opened(self, message: T, envelope_type: type[Envelope[Any]] = Envelope) -> Envelope[T]:
+    def opened[T](self, message: T, envelope_type: type[Envelope[Any]] = Envelope) -> Envelope[T]:
         """Return the envelope with this message."""
         sender = Identity(self.cluster, self.sender, self.incarnation, self.epoch)
         return envelope_type(sender, self.recipient, message, self.version)
 
 
-def wire_envelope(envelope: Envelope[object], message: M) -> WireEnvelope[M]:
+def wire_envelope[M](envelope: Envelope[object], message: M) -> WireEnvelope[M]:
     """Return the encodable form of an envelope, with this message."""
     sender = envelope.sender
     return WireEnvelope(
@@ -250,7 +246,7 @@ def encoded(
     return data
 
 
-def decoded(decode: Callable[[bytes], T], data: bytes) -> T:
+def decoded[T](decode: Callable[[bytes], T], data: bytes) -> T:
     """Decode, and raise only `MalformedError`."""
     try:
         return decode(data)

@@ -7,18 +7,16 @@ finished decoder is safe to share.
 `tools/check_source.py` rejects code that bypasses this module.
 """
 
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 import msgspec
 import msgspec.inspect
 
 from paxos._forks import decoder_lock
 
-T = TypeVar("T")
-
 
 @overload
-def msgpack_decoder(annotation: type[T], **options: Any) -> msgspec.msgpack.Decoder[T]: ...
+def msgpack_decoder[T](annotation: type[T], **options: Any) -> msgspec.msgpack.Decoder[T]: ...
 @overload
 def msgpack_decoder(annotation: Any, **options: Any) -> msgspec.msgpack.Decoder[Any]: ...
 def msgpack_decoder(annotation: Any, **options: Any) -> msgspec.msgpack.Decoder[Any]:
@@ -28,7 +26,7 @@ def msgpack_decoder(annotation: Any, **options: Any) -> msgspec.msgpack.Decoder[
 
 
 @overload
-def json_decoder(annotation: type[T], **options: Any) -> msgspec.json.Decoder[T]: ...
+def json_decoder[T](annotation: type[T], **options: Any) -> msgspec.json.Decoder[T]: ...
 @overload
 def json_decoder(annotation: Any, **options: Any) -> msgspec.json.Decoder[Any]: ...
 def json_decoder(annotation: Any, **options: Any) -> msgspec.json.Decoder[Any]:
@@ -43,13 +41,13 @@ def type_info(annotation: Any) -> msgspec.inspect.Type:
         return msgspec.inspect.type_info(annotation)
 
 
-def convert(value: object, annotation: type[T]) -> T:
+def convert[T](value: object, annotation: type[T]) -> T:
     """A thread-safe `msgspec.convert`."""
     with decoder_lock:
         return msgspec.convert(value, annotation)
 
 
-def decode_toml(data: bytes | str, annotation: type[T]) -> T:
+def decode_toml[T](data: bytes | str, annotation: type[T]) -> T:
     """A thread-safe `msgspec.toml.decode`."""
     with decoder_lock:
         return msgspec.toml.decode(data, type=annotation)

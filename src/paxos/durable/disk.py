@@ -6,8 +6,6 @@ failure into a `StorageError` that names the operation, the path and the remedy.
 calls after a failure.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys
@@ -16,7 +14,7 @@ from contextlib import ExitStack, suppress
 from importlib.util import find_spec
 from pathlib import Path
 from threading import Lock, Thread
-from typing import ParamSpec, Protocol, Self, TypeVar
+from typing import Protocol, Self
 
 from paxos._forks import close_descriptor, delaying_forks, open_descriptor
 from paxos._removed_names import refuse_removed_names
@@ -389,11 +387,8 @@ _BY_ERRNO: dict[int | None, type[StorageError]] = {
     errno.EOPNOTSUPP: UnsupportedError,
 }
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
-
-def _call(
+def _call[**P, R](
     path: Path, operation: str, method: Callable[P, R], *args: P.args, **kwargs: P.kwargs
 ) -> R:
     """Call a `Disk` method, and convert an `OSError` into the matching `StorageError`."""

@@ -6,8 +6,6 @@ manifest records its number, size and digest (see `paxos.durable.write_ahead_log
 snapshot is atomic.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -26,7 +26,6 @@ import struct
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Generic, TypeVar
 from zlib import crc32
 
 from paxos.durable.errors import CorruptError, ForeignError
@@ -255,11 +254,8 @@ class SlotEvidence:
         return not self.same and self.stale <= 1
 
 
-E = TypeVar("E")
-
-
 @dataclass(frozen=True)
-class Row(Generic[E]):
+class Row[E]:
     """One row of a recovery table: the meaning of the evidence, and whether the store is sound."""
 
     what: str

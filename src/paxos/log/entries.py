@@ -10,13 +10,11 @@ proposes nothing there before slot i is chosen, so it always knows the members.
 `Limits` bounds every buffer of a log, and gives the reason for each bound.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Annotated, Final, Generic, Self, TypeAlias, TypeVar
+from typing import Annotated, Final, Self, TypeAlias, TypeVar
 
 from msgspec import Meta
 
@@ -147,7 +145,7 @@ def _quorums_of(configuration: Configuration) -> Quorums:
     return Quorums.weighted(dict.fromkeys(node_ids, 1), phase1=phase1, phase2=phase2)
 
 
-class Commands(Encodable, Generic[C], tag="commands"):
+class Commands[C: Hashable](Encodable, tag="commands"):
     """A batch of commands, in the order in which they are applied. Never empty."""
 
     commands: Annotated[tuple[C, ...], Meta(min_length=1, max_length=MAX_COMMANDS)]
@@ -254,7 +252,7 @@ def weigh_bytes(command: object) -> int:
 
 
 @dataclass(frozen=True)
-class Limits(Generic[C]):
+class Limits[C: Hashable]:
     """The limits of one log, the same on all nodes. Weights are in bytes if commands are bytes."""
 
     window: int = 64

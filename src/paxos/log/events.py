@@ -4,8 +4,8 @@
 these events, as well as those of `paxos.messages`.
 """
 
-from collections.abc import Iterator
-from typing import Any, Generic, TypeAlias, TypeVar
+from collections.abc import Hashable, Iterator
+from typing import Any, TypeAlias
 
 from paxos.immutable import Immutable
 from paxos.log.entries import C, Configuration, Configurations, Entry
@@ -22,7 +22,7 @@ from paxos.messages import (
 )
 
 
-class Append(Immutable, Generic[C]):
+class Append[C: Hashable](Immutable):
     """Input: append these commands to the log, in this order. Only a leader accepts them."""
 
     commands: tuple[C, ...]
@@ -77,7 +77,7 @@ LogInput: TypeAlias = (
 )
 
 
-class EntryChosen(Immutable, Generic[C]):
+class EntryChosen[C: Hashable](Immutable):
     """The entry of this slot is chosen, and so are all earlier ones: apply it.
 
     Slots are reported in order, once per process. The first is the slot after the last chosen one
@@ -91,7 +91,7 @@ class EntryChosen(Immutable, Generic[C]):
         return f"knows slot {self.slot}: {self.proposal.value}, under {self.proposal.id}"
 
 
-class CommandsRefused(Immutable, Generic[C]):
+class CommandsRefused[C: Hashable](Immutable):
     """These commands were not proposed and never will be. The caller may try another node."""
 
     commands: tuple[C, ...]
@@ -183,10 +183,8 @@ LogEvent: TypeAlias = (
     | Stopped
 )
 
-S = TypeVar("S")
 
-
-class LogStep(Immutable, Generic[S, C]):
+class LogStep[S, C: Hashable](Immutable):
     """The result of one input: the log's next state, its messages and its events.
 
     It is `paxos.machine.Step` with the messages and events of a log, and like that, it can be

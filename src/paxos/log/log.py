@@ -27,6 +27,7 @@ and routes messages:
 | `SavedBelow` | a removed member: `_receive_saved_below` | |
 """
 
+from collections.abc import Hashable
 from typing import Self, cast
 
 from msgspec.structs import replace
@@ -67,7 +68,7 @@ from paxos.messages import (
 from paxos.node import DurableState, Node
 
 
-class Log(LogView[C]):
+class Log[C: Hashable](LogView[C]):
     """A proposer, an acceptor and a learner for every slot of one log."""
 
     @classmethod
@@ -569,7 +570,9 @@ class Log(LogView[C]):
         return LogStep(replace(self, removal_saved_by=None), events=(Removed(),))
 
 
-def _having_learned(node: Node[Entry[C]], proposal: Proposal[Entry[C]]) -> Node[Entry[C]]:
+def _having_learned[C: Hashable](
+    node: Node[Entry[C]], proposal: Proposal[Entry[C]]
+) -> Node[Entry[C]]:
     """Return a slot's `Node` after passing the decision to its learner."""
     learner = node.learner.receive_chosen(Chosen(proposal))
     return node.learn(learner).node

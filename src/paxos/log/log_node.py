@@ -8,10 +8,8 @@
 - A non-voting node never asks to lead. It requests missed entries from the members.
 """
 
-from __future__ import annotations
-
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Generic, Self
+from collections.abc import Hashable, Iterable
+from typing import TYPE_CHECKING, Any, Self
 
 from msgspec.structs import replace
 
@@ -39,7 +37,6 @@ from paxos.log.events import (
     Read,
     ReadFailed,
     ReadReady,
-    S,
     Transfer,
 )
 from paxos.log.log import Log
@@ -84,7 +81,7 @@ TIMEOUTS_TO_CATCH_UP = 2
 """How many election timeouts a non-voting node gets to reach the slot that is current now."""
 
 
-class LogNode(Immutable, Generic[C]):
+class LogNode[C: Hashable](Immutable):
     """One node of a replicated log: an immutable value with a pure step, like `HeartbeatNode`."""
 
     log: Log[C]
@@ -642,7 +639,7 @@ class LogNode(Immutable, Generic[C]):
         return LogStep(replace(self, asking=tuple(asking)), events=tuple(ready))
 
 
-class LogMachine(Machine[Any, LogState[C], Any], Generic[C]):
+class LogMachine[C: Hashable](Machine[Any, LogState[C], Any]):
     """`paxos.machine.Machine` with the types of a log."""
 
     if TYPE_CHECKING:
@@ -651,7 +648,7 @@ class LogMachine(Machine[Any, LogState[C], Any], Generic[C]):
             """Handle one input at the instant `now` (seconds, monotonic)."""
 
 
-def _has_same_ballots_and_members(before: Log[C], after: Log[C]) -> bool:
+def _has_same_ballots_and_members[C: Hashable](before: Log[C], after: Log[C]) -> bool:
     """Whether a step has left the ballot, the promise and the members unchanged."""
     return (
         after.slots.blank is before.slots.blank
@@ -670,5 +667,7 @@ def _with_quorums(heartbeats: Heartbeats, quorums: Quorums, now: float) -> Heart
     return replace(heartbeats, quorums=quorums).count(answers)
 
 
-def _and_send(step: LogStep[S, C], messages: tuple[Envelope[LogMessage[C]], ...]) -> LogStep[S, C]:
+def _and_send[S, C: Hashable](
+    step: LogStep[S, C], messages: tuple[Envelope[LogMessage[C]], ...]
+) -> LogStep[S, C]:
     return replace(step, messages=step.messages + messages) if messages else step

@@ -1,6 +1,6 @@
 """The fields of a `Log`, and what follows from them. `paxos.log.log` changes them."""
 
-from typing import Generic
+from collections.abc import Hashable
 
 from paxos.immutable import Immutable
 from paxos.log.entries import C, Configuration, Configurations, is_joiner
@@ -12,7 +12,7 @@ from paxos.node import Phase
 from paxos.quorum import Quorums
 
 
-class LogView(Immutable, Generic[C]):
+class LogView[C: Hashable](Immutable):
     """What one node knows about a log."""
 
     slots: Slots[C]

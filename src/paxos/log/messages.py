@@ -8,7 +8,8 @@ explorer read those lists.
 slot, or reports which slots are chosen.
 """
 
-from typing import Annotated, Final, Generic, TypeAlias, get_args, get_origin
+from collections.abc import Hashable
+from typing import Annotated, Final, TypeAlias, get_args, get_origin
 
 from msgspec import Meta
 
@@ -50,7 +51,7 @@ def text_of_entry(entry: object) -> str:
             return "no-op" if entry == NO_OP else str(entry)
 
 
-def text_of_proposal(proposal: Proposal[Entry[C]]) -> str:
+def text_of_proposal[C: Hashable](proposal: Proposal[Entry[C]]) -> str:
     """Describe what is proposed in a slot, in a few words."""
     return f"{text_of_entry(proposal.value)} under {proposal.id}"
 
@@ -67,7 +68,7 @@ class PrepareFrom(Binding, tag="prepare from"):
         return f"prepare {self.id} from slot {self.slot} on"
 
 
-class PromiseFrom(Binding, Generic[C], tag="promise from"):
+class PromiseFrom[C: Hashable](Binding, tag="promise from"):
     """Phase 1b for the slots from `slot` up to, but not including, `end`.
 
     This is one page of a promise: it covers those slots and no others, and reports everything that
@@ -93,7 +94,7 @@ class PromiseFrom(Binding, Generic[C], tag="promise from"):
         return f"promise {self.id} from slot {self.slot} on{until}{votes}"
 
 
-class AcceptIn(Encodable, Generic[C], tag="accept"):
+class AcceptIn[C: Hashable](Encodable, tag="accept"):
     """Phase 2a in one slot."""
 
     slot: Number
@@ -151,7 +152,7 @@ class SavedBelow(Binding, tag="saved below"):
         return f"all below slot {self.slot} is chosen, and saved here"
 
 
-class Decisions(Encodable, Generic[C], tag="decisions"):
+class Decisions[C: Hashable](Encodable, tag="decisions"):
     """The decisions in the slots from `slot` on, without a gap."""
 
     slot: Number

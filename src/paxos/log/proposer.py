@@ -21,9 +21,8 @@ The leader also proposes membership changes, one at a time. A change is refused 
 members have caught up, because otherwise the slots in which they must vote would stall.
 """
 
-from __future__ import annotations
-
-from typing import Generic, Self, cast
+from collections.abc import Hashable
+from typing import Self, cast
 
 from msgspec.structs import replace
 
@@ -55,7 +54,7 @@ from paxos.messages import (
 from paxos.node import Node, Phase
 
 
-class ProposerStep(Immutable, Generic[C]):
+class ProposerStep[C: Hashable](Immutable):
     """The next state of the proposer and of the slots, with messages and events."""
 
     proposer: LogProposer[C]
@@ -64,7 +63,7 @@ class ProposerStep(Immutable, Generic[C]):
     events: tuple[CommandsRefused[C] | ChangeRefused, ...] = ()
 
 
-class LogProposer(Immutable, Generic[C]):
+class LogProposer[C: Hashable](Immutable):
     """The state that only a proposer needs, besides its ballot in `Slots`."""
 
     leads: bool = False
@@ -437,7 +436,7 @@ class LogProposer(Immutable, Generic[C]):
         return replace(self, learners=tuple(most_recent))
 
 
-def _ask_for_votes(
+def _ask_for_votes[C: Hashable](
     slots: Slots[C], slot: int, node: Node[Entry[C]]
 ) -> tuple[Slots[C], tuple[Envelope[LogMessage[C]], ...]]:
     """Ask all members to accept the proposal of this slot.
@@ -462,7 +461,7 @@ def _ask_for_votes(
     return slots.put(slot, node), _accept_in(slots, slot, node, members)
 
 
-def _accept_in(
+def _accept_in[C: Hashable](
     slots: Slots[C], slot: int, node: Node[Entry[C]], members: tuple[str, ...]
 ) -> tuple[Envelope[LogMessage[C]], ...]:
     accept = node.proposer.unanswered

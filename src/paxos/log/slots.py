@@ -18,16 +18,14 @@ which slots.
 state.
 """
 
-from __future__ import annotations
-
-from collections.abc import Callable, Iterator
-from typing import Generic, Self, TypeAlias
+from collections.abc import Callable, Hashable, Iterator
+from typing import Self, TypeAlias
 
 from msgspec.structs import astuple, replace
 
 from paxos.immutable import Immutable
 from paxos.log.entries import NO_CONFIGURATIONS, C, Configurations, Entry, Limits, Member
-from paxos.log.events import LogStep, S
+from paxos.log.events import LogStep
 from paxos.log.messages import EVERY_LATER_SLOT, LogMessage, PromiseFrom
 from paxos.messages import (
     NO_PROPOSAL,
@@ -100,7 +98,7 @@ class Promises(Immutable):
         return True
 
 
-class LogState(Immutable, Generic[C]):
+class LogState[C: Hashable](Immutable):
     """The state that must be on disk before this node sends its next promise, vote or Prepare.
 
     Slots below `first` are chosen and already on disk, in the log or in a snapshot. They are no
@@ -146,7 +144,7 @@ class LogState(Immutable, Generic[C]):
         return padded[:count]
 
 
-class StoredLogState(LogState[C]):
+class StoredLogState[C: Hashable](LogState[C]):
     """A state that a store has recovered. It equals the `LogState` that was saved."""
 
     window: int = 0
@@ -166,7 +164,7 @@ class StoredLogState(LogState[C]):
         return LogState(*fields)
 
 
-class Slots(Immutable, Generic[C]):
+class Slots[C: Hashable](Immutable):
     """A `Node` for each slot of the log: the state that the three roles share."""
 
     limits: Limits[C]
@@ -524,7 +522,7 @@ class Slots(Immutable, Generic[C]):
         return replace(self, nodes=tuple(nodes))
 
 
-def vote_of(node: Node[Entry[C]]) -> Proposal[Entry[C]] | NothingAccepted:
+def vote_of[C: Hashable](node: Node[Entry[C]]) -> Proposal[Entry[C]] | NothingAccepted:
     """Return the vote that a slot's node reports in a promise, and keeps on disk.
 
     A node that knows the decision reports the chosen value as its own vote. Every higher proposal
@@ -548,7 +546,7 @@ class PromiseRecord(Immutable):
     promised: ProposalID
 
 
-class VoteRecord(Immutable, Generic[C]):
+class VoteRecord[C: Hashable](Immutable):
     """A proposal that was accepted or chosen in this slot. The newest record counts."""
 
     slot: int
@@ -564,7 +562,7 @@ class ChosenRecord(Immutable):
 Record: TypeAlias = PromiseRecord | VoteRecord[C] | ChosenRecord
 
 
-def records_since(saved: LogState[C], state: LogState[C]) -> tuple[Record[C], ...]:
+def records_since[C: Hashable](saved: LogState[C], state: LogState[C]) -> tuple[Record[C], ...]:
     """Return the records that bring a disk from the state `saved` to `state`, in order.
 
     The promise comes first and the `ChosenRecord` last, so that every prefix is valid: a vote also
@@ -589,6 +587,6 @@ def records_since(saved: LogState[C], state: LogState[C]) -> tuple[Record[C], ..
     return tuple(records)
 
 
-def then(first: LogStep[S, C], second: LogStep[S, C]) -> LogStep[S, C]:
+def then[S, C: Hashable](first: LogStep[S, C], second: LogStep[S, C]) -> LogStep[S, C]:
     """Join two steps. The second must start from the state of the first."""
     return LogStep(second.node, first.messages + second.messages, first.events + second.events)

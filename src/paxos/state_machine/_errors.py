@@ -9,11 +9,9 @@ from functools import partial
 from sys import getrecursionlimit, setrecursionlimit
 from traceback import walk_stack, walk_tb
 from types import FrameType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from paxos.errors import FaultError, MisuseError, PaxosError
-
-R = TypeVar("R")
 
 SHORTAGES: Final = frozenset(
     {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOSPC, errno.EDQUOT, errno.EIO}
@@ -114,7 +112,7 @@ def being_handled() -> BaseException | None:
         return probe.__context__
 
 
-def with_deeper_stack(run: Callable[[], R]) -> R:
+def with_deeper_stack[R](run: Callable[[], R]) -> R:
     """Call `run` with twice the usual recursion limit, counted from the current depth.
 
     On the first attempt, a command's available depth depends on its caller. Here it is the same on

@@ -4,9 +4,7 @@ A service decides which tasks to run, and an `Archive` runs them one at a time, 
 So the real disk thread and the simulator run the same code.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from paxos.errors import FaultError
 from paxos.immutable import Immutable
@@ -18,8 +16,6 @@ if TYPE_CHECKING:  # a service creates tasks without importing any disk code
     from paxos.store._archive import Archive
     from paxos.store._log_store import IncomingSnapshot
     from paxos.store._memory_snapshot import MemorySnapshot
-
-_Snapshot = TypeVar("_Snapshot", bound="IncomingSnapshot | MemorySnapshot")
 
 
 class DiskTask(Immutable):
@@ -180,7 +176,7 @@ class CloseStore(DiskTask):
         archive.close(self.state)
 
 
-def _required(snapshot: _Snapshot | None) -> _Snapshot:
+def _required[Snapshot: IncomingSnapshot | MemorySnapshot](snapshot: Snapshot | None) -> Snapshot:
     if snapshot is None:
         raise FaultError("no snapshot is in progress: an earlier job discarded it")
     return snapshot

@@ -1,7 +1,5 @@
 """What a disk task returns or raises."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, TypeAlias
 

@@ -9,8 +9,6 @@
 `AsyncLocalCluster` is the equivalent for async tests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

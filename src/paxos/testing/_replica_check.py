@@ -4,8 +4,6 @@ Right after a write, the followers have not applied it yet. Waiting for them wou
 a seed. So a copy of each lagging replica applies the entries that it lacks.
 """
 
-from __future__ import annotations
-
 import logging
 import warnings
 from collections import OrderedDict

@@ -4,8 +4,6 @@ Nothing here sleeps, and no result depends on speed: a test resends an envelope 
 Only an envelope that never arrives runs into `time_limit`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os
@@ -22,7 +20,7 @@ from contextlib import (
 from dataclasses import dataclass, field
 from itertools import count
 from random import Random
-from typing import Any, ClassVar, ParamSpec, Protocol, cast
+from typing import Any, ClassVar, Protocol, cast
 
 from paxos._removed_names import refuse_removed_names
 from paxos.errors import MisuseError
@@ -33,7 +31,6 @@ from paxos.testing._contract import ContractError, check
 
 AnyEnvelope = Envelope[Message[bytes]]
 Hear = Callable[[Envelope[Any]], object]
-P = ParamSpec("P")
 
 TURNS = 50
 """The number of event loop iterations before an envelope is resent."""
@@ -300,7 +297,7 @@ def noises(data: bytes, seed: int) -> Generator[bytes]:
 # The event loop of a test.
 
 
-def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]:
+def in_event_loop[**P](test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]:
     """Wrap an async test as a plain method. It fails if it leaks a task or an unhandled error."""
 
     @functools.wraps(test)

@@ -15,13 +15,10 @@ from concurrent.futures import Executor
 from contextvars import Context, copy_context
 from functools import partial
 from itertools import count
-from typing import Any, NamedTuple, TypeVar, TypeVarTuple
+from typing import Any, NamedTuple
 
 from paxos.runtime._process.asyncio_internals import use_exact_timers
 from paxos.testing._virtual_network import VirtualNetwork
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 
 class Pace(enum.Enum):
@@ -68,7 +65,7 @@ class _Selector(selectors.DefaultSelector):
         return events
 
 
-class _NumberedTask(asyncio.Task[T]):
+class _NumberedTask[T](asyncio.Task[T]):
     """A task whose hash is its serial number instead of its memory address.
 
     `asyncio.TaskGroup` and many programs cancel a set of tasks in the order of their hashes, which
@@ -131,7 +128,7 @@ class VirtualLoop(SelectorEventLoop):
             return Pace.REAL_TIME
         return pace
 
-    def call_soon_threadsafe(
+    def call_soon_threadsafe[*Ts](
         self,
         callback: Callable[[*Ts], object],
         *args: *Ts,
@@ -160,7 +157,7 @@ class VirtualLoop(SelectorEventLoop):
             schedule()
         return True
 
-    def run_in_executor(
+    def run_in_executor[*Ts, T](
         self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts
     ) -> asyncio.Future[T]:
         """Run a function in a thread. The clock follows real time until it returns."""
@@ -181,7 +178,7 @@ class VirtualLoop(SelectorEventLoop):
             self._executor_calls -= 1
 
 
-def run_in_virtual_time(main: Coroutine[Any, Any, T]) -> T:
+def run_in_virtual_time[T](main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine like `asyncio.run`, but on a `VirtualLoop`, and return its result."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(main)

@@ -5,8 +5,6 @@ the connection is lost. If one side closes while the link is cut, the other find
 data gets through.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os
@@ -21,7 +19,6 @@ from typing import Any, Final, Self, cast
 
 from paxos.errors import MisuseError
 from paxos.runtime._config.address import Address
-from paxos.runtime._config.network import P
 
 HOST: Final = "127.0.0.1"
 MAX_PORTS: Final = 64
@@ -208,7 +205,7 @@ class NetworkInterface:
     def check(self, *, has_tls: bool) -> None:
         """Accept all settings. Nothing leaves the process, so nothing is encrypted."""
 
-    async def connect(
+    async def connect[P: asyncio.BaseProtocol](
         self, make: Callable[[], P], address: Address, *, fail_fast: bool, timeout: float
     ) -> tuple[asyncio.Transport, P]:
         """Connect a protocol to the listener at this address. Raises `OSError`."""
@@ -251,7 +248,7 @@ class Listener:
             raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
         self._network.listeners[self._port] = self
 
-    def connect(
+    def connect[P: asyncio.BaseProtocol](
         self, make: Callable[[], P], source: Host, sock: socket.socket | None = None
     ) -> tuple[Pipe, P]:
         """Connect a new protocol on another host to this listener."""

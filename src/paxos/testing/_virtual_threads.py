@@ -5,15 +5,13 @@ import os
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from threading import Thread
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from paxos.blocking._loop_thread import LoopThread, ThreadCall
 from paxos.errors import FaultError
 from paxos.runtime._driver.code_thread import Pacing
 from paxos.runtime._driver.disk_thread import Discard, DiskThread, WhenDone
 from paxos.testing._virtual_loop import Pace, VirtualLoop
-
-T = TypeVar("T")
 
 SYNC_SECONDS: Final = 0.0005
 """The simulated duration of a save."""
@@ -32,7 +30,7 @@ class VirtualDiskThread(DiskThread):
         self._free_at = 0.0
 
     @staticmethod
-    async def run_blocking(call: Callable[[], T], discard: Discard[T] = lambda _: None) -> T:
+    async def run_blocking[T](call: Callable[[], T], discard: Discard[T] = lambda _: None) -> T:
         """Run the call on the event loop, after the simulated delay."""
         del discard  # a cancelled call never runs, so there is no result to discard
         await asyncio.sleep(SYNC_SECONDS)
@@ -72,7 +70,7 @@ class VirtualDiskThread(DiskThread):
         self._close_store()
 
 
-async def _with_timeout(coroutine: Coroutine[Any, Any, T]) -> T:
+async def _with_timeout[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Await a result with a timeout. In virtual time, an endless wait would spin the CPU."""
     limit = asyncio.timeout(CALL_TIMEOUT)
     try:
@@ -116,7 +114,7 @@ class VirtualThread(LoopThread):
             return Pace.REAL_TIME
         return Pace.SKIP
 
-    async def _perform(self, call: ThreadCall[T]) -> T:
+    async def _perform[T](self, call: ThreadCall[T]) -> T:
         self._callers.add(call.caller)
         self._waiting.append(call.caller)  # on the loop, so that thread timing has no effect
         try:

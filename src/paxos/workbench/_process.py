@@ -1,7 +1,5 @@
 """The base class of a student's algorithm, and its contract with the grader."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any, Final, Protocol

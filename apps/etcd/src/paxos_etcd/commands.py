@@ -4,8 +4,6 @@ They are msgpack, not protobuf: replicas compare digests of commands and results
 not promise the same bytes in every release. Tags and field order are a stored format.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntEnum
 from typing import Annotated, TypeAlias

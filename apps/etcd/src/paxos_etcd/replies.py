@@ -4,8 +4,6 @@ A range can be as large as the store. Its response only refers to the store's im
 they are encoded one page at a time. So a client that does not read holds a page, not a copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ changes, its watchers are only marked as behind, and their stream reads the hist
 can take more. So a slow client costs no memory, and an installed snapshot is no special case.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from dataclasses import dataclass

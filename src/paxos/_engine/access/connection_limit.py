@@ -10,8 +10,6 @@ So waiters cannot keep out a renewal, or the write that they are waiting for. A 
 polls another node, and comes back in the same way to renew its own lease.
 """
 
-from __future__ import annotations
-
 import enum
 from abc import ABC, abstractmethod
 from collections import OrderedDict

@@ -9,7 +9,7 @@ from collections import OrderedDict, deque
 from collections.abc import Hashable
 from heapq import heappop, heappush
 from operator import attrgetter
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from paxos._engine.events import Client
 from paxos._wire.rpc import numbers_from
@@ -27,10 +27,8 @@ MAX_REMEMBERED: Final = 1024
 SMALL_COST: Final = 2 << 10
 """The highest cost of an item that `pop_small` may return."""
 
-T = TypeVar("T")
 
-
-class Waiting(NamedTuple, Generic[T]):
+class Waiting[T](NamedTuple):
     """An item in the queue."""
 
     turn: int
@@ -43,7 +41,7 @@ class Waiting(NamedTuple, Generic[T]):
     since: float
 
 
-class FairQueue(Generic[T]):
+class FairQueue[T]:
     """The work that waits for a bottleneck. The caller limits the number of items."""
 
     def __init__(self) -> None:

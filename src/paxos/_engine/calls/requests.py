@@ -7,7 +7,7 @@ commands delay neither heartbeats nor each other's replies.
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from heapq import heapify, heappop, heappush
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from paxos._engine.calls.class_queries import ClassQueries
 from paxos._engine.calls.fair_queue import MAX_QUEUE_DELAY, FairQueue
@@ -40,10 +40,8 @@ MAX_BATCH_DELAY = 0.004
 MAX_HELD_BYTES = 8 << 20
 """A held replica counts as behind once the entries that wait for it have this many bytes."""
 
-T = TypeVar("T")
 
-
-class Batcher(Generic[T]):
+class Batcher[T]:
     """Groups commands into log entries, or queries into read rounds.
 
     An entry costs about the same whether it holds one command or a hundred. So commands that arrive

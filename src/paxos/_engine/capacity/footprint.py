@@ -1,7 +1,5 @@
 """What a node's state needs in memory and on disk, and when a snapshot would lower that. No I/O."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ Each member measures what is free, subtracts what its current state may still ne
 rest. The leader refuses growth once the members that have room would no longer form a quorum.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ Only the leader decides, by its own limit and the members' headroom. A chosen en
 applied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final

@@ -3,8 +3,6 @@
 A world that reports no measurements gets only the regular snapshots.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace

@@ -8,8 +8,6 @@ a sequence number in a session, so it is applied only once even if it is retried
 node has failed. `memory` decides whether a node has all that this client has seen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple

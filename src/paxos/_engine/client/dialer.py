@@ -1,7 +1,5 @@
 """Decides which node a client connects to next, and when. No I/O."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ outcome is unknown. So a client sends only what its `DelayWindow` allows, and ke
 overload, the excess times out here, where it is certain not to have been applied.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import OrderedDict
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The first leader of a new cluster writes an `Origin` into the log, before any co
 has none derives its cluster ID from its name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial

@@ -3,7 +3,7 @@
 Any difference stops the node before it becomes permanent, unless the operator has accepted that.
 """
 
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -39,8 +39,6 @@ from paxos.state_machine._replica.replica import Replica, executor_of, is_at_res
 from paxos.state_machine._replica.snapshots import MAX_COMPARED
 from paxos.state_machine._trust import Doubt
 from paxos.state_machine._typed.effects import effect_attributes
-
-T = TypeVar("T")
 
 _NOT_DECODED: Final = (Verdict.UNKNOWN_COMMAND, Verdict.MALFORMED)
 
@@ -407,5 +405,5 @@ def _recorded_below(page: Page) -> int:
     return max([max(page.results, default=-1) + 1, *sampled])
 
 
-def _from_slot(by_slot: dict[int, T], first: int) -> dict[int, T]:
+def _from_slot[T](by_slot: dict[int, T], first: int) -> dict[int, T]:
     return {slot: value for slot, value in by_slot.items() if slot >= first}

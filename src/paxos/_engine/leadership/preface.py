@@ -5,8 +5,6 @@ and delays, and the leader's for `Timers`, an `Outbox` or a database. So every c
 time, but an idle cluster writes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 

@@ -4,8 +4,6 @@ A peer sends its handshake, and a report about its disk. Messages and further re
 refusal raises `MalformedError` with the reason.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypeAlias
 

@@ -5,11 +5,9 @@ its newest one to lagging peers, and fetches one itself if the entries that it l
 An empty node gets a snapshot too, because today's code may no longer run the oldest entries.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from paxos._engine.calls.requests import PendingRequests, command_bytes_of
 from paxos._engine.events import AnyTask, Client, JobDone, Note, Outputs, Restore, StoreView
@@ -53,7 +51,6 @@ if TYPE_CHECKING:
     from paxos.store._archive import Archive
     from paxos.store._log_store import LogStore
 
-M = TypeVar("M", bound=StateMachine)
 
 REPLAY_BYTES = 4 << 20
 """The number of bytes of entries to read at a time during recovery."""
@@ -105,7 +102,7 @@ def _apply(replica: Replica[Any], entries: Iterable[Entry[bytes]]) -> None:
         replica.apply(replica.applied_below, entry)
 
 
-def catch_up(
+def catch_up[M: StateMachine](
     replica: Replica[M],
     store: LogStore,
     chunks: Chunks | None,

@@ -1,7 +1,5 @@
 """Keeps a node's classic state, before its first snapshot after the boundary replaces that."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from paxos._engine.events import StoreView

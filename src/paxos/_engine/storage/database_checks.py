@@ -4,8 +4,6 @@ Every node must get the same result from a chosen migration. So each member firs
 has the same scripts, and that its own SQLite accepts them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from hashlib import blake2b

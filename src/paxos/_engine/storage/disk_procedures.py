@@ -1,7 +1,5 @@
 """Procedures that span several disk tasks, written as generators so that they need no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Any, TypeAlias
 

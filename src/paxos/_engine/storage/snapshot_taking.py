@@ -1,7 +1,5 @@
 """When a node takes a snapshot, and how it writes one without blocking. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ Its regular snapshots are *partial*: they have the sessions and shared objects, 
 the storage. A *whole* one is taken for a peer or a backup, and soon replaced by a partial one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, Final
 

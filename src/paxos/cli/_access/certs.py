@@ -1,14 +1,12 @@
 """`paxos certs`: create a cluster's CAs and certificates. This module also signs tokens."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -36,7 +34,6 @@ from paxos.runtime._process.git_ignore import hide_directory_from_git, hide_file
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
 
-T = TypeVar("T")
 
 LIFETIME = timedelta(days=3650)
 
@@ -299,7 +296,7 @@ def _load_or_create_key(path: Path) -> CertificateIssuerPrivateKeyTypes:
     return cast("CertificateIssuerPrivateKeyTypes", found)  # other key types cannot sign
 
 
-def _read(path: Path, load: Callable[[bytes], T]) -> T:
+def _read[T](path: Path, load: Callable[[bytes], T]) -> T:
     """Read a PEM file. Raises `MisuseError` if it cannot be parsed."""
     try:
         return load(path.read_bytes())

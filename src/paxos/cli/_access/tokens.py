@@ -3,8 +3,6 @@
 These commands work on files, on the host that has the key of the tokens' CA.
 """
 
-from __future__ import annotations
-
 import argparse
 import secrets
 from dataclasses import asdict

@@ -8,7 +8,6 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import combinations
-from typing import TypeVar
 
 from paxos._engine.decision_service import ChosenOutcome
 from paxos._engine.pacing.timeouts import IdleTimeout, stretched
@@ -61,8 +60,6 @@ from paxos.runtime._sockets.dial import CONNECT_TIMEOUT
 from paxos.runtime._sockets.protocol import text
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._errors import MalformedCommandError, UnknownCommandError
-
-R = TypeVar("R")
 
 RETRY_DELAY = 0.1
 """Seconds before a membership change is retried, while a new node catches up."""
@@ -192,7 +189,7 @@ def activate(options: argparse.Namespace, out: Output) -> Answer:
     return OK, {"version": version}
 
 
-def _ask_log(options: argparse.Namespace, ask: Callable[[LogClient], Awaitable[R]]) -> R:
+def _ask_log[R](options: argparse.Namespace, ask: Callable[[LogClient], Awaitable[R]]) -> R:
     cluster = read_log_cluster(options)
 
     async def with_client() -> R:

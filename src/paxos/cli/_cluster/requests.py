@@ -4,7 +4,6 @@ import argparse
 import asyncio
 from collections.abc import Coroutine
 from dataclasses import asdict, replace
-from typing import TypeVar
 
 from paxos.cli._shell.output import InconclusiveError
 from paxos.errors import MisuseError
@@ -13,10 +12,8 @@ from paxos.runtime._client.member_wait import ChangePendingError
 from paxos.runtime._config.cluster_url import find_settings
 from paxos.runtime._message_network.settings import on_network
 
-R = TypeVar("R")
 
-
-def run_request(request: Coroutine[object, None, R]) -> R:
+def run_request[R](request: Coroutine[object, None, R]) -> R:
     """Run a request to completion. Raises `InconclusiveError` if its outcome is unknown."""
     try:
         return asyncio.run(request)

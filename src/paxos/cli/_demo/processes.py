@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from rich.text import Text
 
@@ -133,11 +133,7 @@ class DemoCheck:
     detail: str
 
 
-S = TypeVar("S", Status, LogStatus)
-"""The status of a node."""
-
-
-class Demo(ABC, Generic[S]):
+class Demo[S: (Status, LogStatus)](ABC):
     """The base class of the demos. It runs the nodes, and tracks their status."""
 
     def __init__(self, out: Output, directory: Path, cluster: Cluster, seed: int) -> None:

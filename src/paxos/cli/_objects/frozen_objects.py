@@ -3,7 +3,6 @@
 import asyncio
 import secrets
 from collections.abc import Iterable
-from typing import TypeVar
 
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._machine.machine import Objects
@@ -12,8 +11,6 @@ from paxos.runtime import Cluster, LogClient
 from paxos.runtime._backup.create import SNAPSHOT_TIMEOUT, snapshot_chunks
 from paxos.state_machine import Call
 from paxos.state_machine._replica.snapshots import machine_parts
-
-R = TypeVar("R")
 
 
 class FrozenObjects(ObjectClient):
@@ -40,6 +37,6 @@ class FrozenObjects(ObjectClient):
         objects = self._objects.objects
         return {name: objects[name].kind for name in sorted(objects)}
 
-    async def read(self, call: Call[R], *, stale: bool = False) -> R:
+    async def read[R](self, call: Call[R], *, stale: bool = False) -> R:
         """Run a query on the snapshot."""
         return call.decode(self._objects.query(call.payload))

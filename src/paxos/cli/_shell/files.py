@@ -1,7 +1,5 @@
 """Writes the output files of commands, without losing an unrelated file of the same name."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Iterable

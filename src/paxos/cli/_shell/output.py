@@ -1,7 +1,5 @@
 """Command output, exit codes, and output files."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["paxos.cli._shell.console", "rich.live", "rich.text"]  # Rich is slow to import
 
 import json

@@ -1,7 +1,5 @@
 """Progress display for long commands, and the resource limits of a search."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import time

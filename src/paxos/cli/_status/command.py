@@ -1,7 +1,5 @@
 """`paxos status`: show the status of each node."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 from collections.abc import Mapping, Sequence

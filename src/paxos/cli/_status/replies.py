@@ -1,13 +1,11 @@
 """Asks nodes for their status, and finds the problems in their replies."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import combinations
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 from paxos._engine.decision_service import Status
 from paxos._engine.divergence.findings import (
@@ -42,8 +40,6 @@ from paxos.runtime._errors import OtherNodeError
 from paxos.runtime._sockets.dial import CONNECT_TIMEOUT
 from paxos.state_machine._inspection.checksums import differing_names
 from paxos.state_machine._typed.versions import parts_of
-
-T = TypeVar("T")
 
 LEADER_RETRY_DELAYS = (0.1, 0.2, 0.4, 0.8)
 """Seconds to wait before each retry while a member has no leader."""
@@ -318,7 +314,7 @@ async def statuses_of(
     return await ask_each(tuple(nodes), ask)
 
 
-async def ask_each(nodes: Collection[str], ask: Callable[[str], Awaitable[T]]) -> dict[str, T]:
+async def ask_each[T](nodes: Collection[str], ask: Callable[[str], Awaitable[T]]) -> dict[str, T]:
     """Call `ask` for all these nodes concurrently, and return the results by node ID."""
     results = await asyncio.gather(*(ask(node_id) for node_id in nodes))
     return dict(zip(nodes, results, strict=True))

@@ -1,7 +1,5 @@
 """`paxos check`: check whether a recorded client history is linearizable."""
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Sequence

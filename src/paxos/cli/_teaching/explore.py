@@ -4,8 +4,6 @@ The simulator is imported only to play a counterexample. A search that finds non
 and so its saved evidence stays valid when the engine or the objects change.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace

@@ -4,15 +4,13 @@
 # mypy: disable-error-code="assignment, import-untyped, misc, no-untyped-call, override"
 # pyright: basic, reportIncompatibleMethodOverride=false, reportOptionalMemberAccess=false
 
-from __future__ import annotations
-
 import logging
 import math
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, TypeAlias, cast
 from weakref import WeakSet
 
 from celery import Celery, exceptions, states
@@ -40,8 +38,6 @@ from paxos.contrib.celery._store import CeleryStore
 from paxos.contrib.celery._values import check_size
 from paxos.contrib.celery._waiting import ResultWatcher
 from paxos.objects._integrations import unfenced
-
-T = TypeVar("T")
 
 _Meta: TypeAlias = dict[str, Any]
 """A task's state, with its result."""
@@ -394,7 +390,7 @@ class PaxosBackend(KeyValueStoreBackend):
         return isinstance(exc, FaultError)
 
     @unfenced()  # the caller may hold a lock of a given cluster
-    def _with_reconnect(self, call: Callable[[], T]) -> T:
+    def _with_reconnect[T](self, call: Callable[[], T]) -> T:
         """Make a call, and repeat it with a new client if the old one cannot continue."""
         store = self._store
         try:
@@ -406,7 +402,7 @@ class PaxosBackend(KeyValueStoreBackend):
                 self._store = self._open_store()  # the old client ends with its last reference
         return call()
 
-    def _with_retry_policy(self, call: Callable[[], T]) -> T:
+    def _with_retry_policy[T](self, call: Callable[[], T]) -> T:
         """Make a call, and retry it according to the `retry_policy` option."""
         call = partial(self._with_reconnect, call)
         if self._retry_policy is None:
@@ -414,7 +410,7 @@ class PaxosBackend(KeyValueStoreBackend):
         result: Any = retry_over_time(call, FaultError, **self.retry_policy | self._retry_policy)
         return cast("T", result)
 
-    def _while_sending(self, call: Callable[[], T]) -> T:
+    def _while_sending[T](self, call: Callable[[], T]) -> T:
         """Make a call for `delay`, which fails in an outage, unless a workflow would be lost."""
         if self.app.current_worker_task is not None:
             return self._retrying(call)
@@ -423,7 +419,7 @@ class PaxosBackend(KeyValueStoreBackend):
         except FaultError as error:
             raise exceptions.OperationalError(str(error)) from error
 
-    def _retrying(self, call: Callable[[], T], deadline: float = math.inf) -> T:
+    def _retrying[T](self, call: Callable[[], T], deadline: float = math.inf) -> T:
         """Apply `result_backend_always_retry` to a call to which Celery does not apply it."""
         retries = 0
         while True:

@@ -4,8 +4,6 @@
 # mypy: disable-error-code="assignment, import-untyped, misc, no-untyped-call, override"
 # pyright: basic, reportIncompatibleMethodOverride=false, reportOptionalMemberAccess=false
 
-from __future__ import annotations
-
 import math
 import socket
 import time

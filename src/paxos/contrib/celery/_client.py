@@ -4,8 +4,6 @@
 # mypy: disable-error-code="import-untyped, no-untyped-call"
 # pyright: basic
 
-from __future__ import annotations
-
 import logging
 import os
 import threading
@@ -13,7 +11,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Generator, Hashable
 from contextlib import contextmanager, suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakSet, WeakValueDictionary
 
 from celery import _state as celery_state
@@ -22,8 +20,6 @@ from paxos import FaultError, blocking
 from paxos.contrib.celery._finished import finished_messages
 from paxos.contrib.celery._options import Options, seconds_of
 from paxos.objects._integrations import unfenced
-
-T = TypeVar("T")
 
 FATAL_ERRORS: Final = blocking.ClusterMismatchError, blocking.SessionExpiredError
 """The errors after which only a new client can continue."""
@@ -150,7 +146,7 @@ class SharedClient:
             raise
         self._failure = ""
 
-    def call(self, call: Callable[[], T]) -> T:
+    def call[T](self, call: Callable[[], T]) -> T:
         """Make a call of the broker. A task waits out an outage, or else its workflow is lost."""
         while True:
             try:

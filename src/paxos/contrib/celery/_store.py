@@ -7,7 +7,7 @@ subscriber to its broadcasts.
 from collections import defaultdict
 from collections.abc import Generator, Iterable
 from contextlib import contextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 from paxos import blocking
 from paxos._history.celery import former_levels
@@ -18,8 +18,6 @@ from paxos.contrib.celery._options import Options, priority_steps
 from paxos.contrib.celery._results import LargeResults
 from paxos.contrib.celery._values import LargeValues, Uploads, check_capacity
 from paxos.objects._integrations import end_delays_early, unfenced, waiting_counts
-
-T = TypeVar("T")
 
 _MAX_LISTED: Final = 10_000
 """The length of the longest queue that is searched for references to large bodies."""
@@ -95,7 +93,7 @@ class CeleryStore:
                 return True
         return False
 
-    def receive_now(self, queues: list[blocking.Queue[T]]) -> blocking.ReceivedJob[T] | None:
+    def receive_now[T](self, queues: list[blocking.Queue[T]]) -> blocking.ReceivedJob[T] | None:
         """Return the first job of the first queue that has one."""
         try:
             return self.cluster.receive(queues, timeout=0, ordered=True)

@@ -1,7 +1,5 @@
 """The size limit of a value, and storage in chunks for what may exceed it."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from typing import Final

@@ -14,7 +14,7 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from itertools import accumulate
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec import UNSET, UnsetType
 
@@ -33,7 +33,6 @@ except ModuleNotFoundError as error:
 
 __all__ = ["AsyncPaxosStorage", "PaxosStorage"]
 
-_T = TypeVar("_T")
 
 _Timeout: TypeAlias = float | timedelta | UnsetType | None
 
@@ -110,7 +109,7 @@ class _Limits:
         self._full: dict[str, None] = {}
         """The windows that refused their latest hit. A flood on them must not fill the log."""
 
-    async def _with_deadline(self, call: Awaitable[_T], *, writes: bool = False) -> _T:
+    async def _with_deadline[T](self, call: Awaitable[T], *, writes: bool = False) -> T:
         """Apply one deadline to all the waits and round trips of a call."""
         try:
             async with asyncio.timeout(self._timeout + GRACE):
@@ -391,7 +390,7 @@ class AsyncPaxosStorage(
         self._running: set[object] = set()
         """The operations in progress, in all event loops."""
 
-    async def _run(self, operation: Callable[[_Limits], Coroutine[Any, Any, _T]]) -> _T:
+    async def _run[T](self, operation: Callable[[_Limits], Coroutine[Any, Any, T]]) -> T:
         if self._given is not None:
             return await operation(self._given)
         self._running.add(operation)

@@ -1,7 +1,5 @@
 """The nodes: each has an inbox of messages in flight, and a card that shows its state."""
 
-from __future__ import annotations
-
 import re
 
 from paxos.lab._html.markup import Child, Html, button, classes, el

@@ -1,7 +1,5 @@
 """The lower part of the page: all votes, the run as text, the links and the invariants."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import combinations

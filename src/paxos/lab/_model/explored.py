@@ -4,8 +4,6 @@ So one viewer shows both kinds of runs. These nodes have no timers and no state 
 requests and replies of their clients are plain text.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from copy import copy

@@ -4,8 +4,6 @@ This module implements no Paxos: all its data comes from nodes, disks, messages 
 *beat* is what one click shows, usually one step. Minor steps are merged into the previous beat.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping, Sequence

@@ -3,12 +3,10 @@
 A single decision is treated as slot 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from copy import copy
 from itertools import combinations
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from paxos.lab._text.log_words import say_entry
 from paxos.log.events import MembersChanged
@@ -19,8 +17,6 @@ from paxos.proof.scenario.diagram.chart import ballot_of
 from paxos.proof.scenario.trace import Left
 from paxos.proof.verify import log_bounds
 from paxos.quorum import Quorums
-
-T = TypeVar("T")
 
 FIRST_DISKS = (FIRST_INCARNATION, log_bounds.FIRST_INCARNATION)
 """What the simulator and the explorer call a node's original disk."""
@@ -177,7 +173,7 @@ class VoteCount:
                 beats[key] = at
 
 
-def up_to(at: int, beats: Mapping[T, int]) -> list[T]:
+def up_to[T](at: int, beats: Mapping[T, int]) -> list[T]:
     """Return the ballots or candidates whose beat is not after `at`."""
     return [key for key, beat in beats.items() if beat <= at]
 

@@ -4,8 +4,6 @@ A sentence claims only what these facts show. A test compares each one with the 
 scenarios.
 """
 
-from __future__ import annotations
-
 import re
 from ast import literal_eval
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The client side of a cluster with objects: it sends object and state machine calls."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Iterable
@@ -10,7 +8,7 @@ from copy import copy
 from datetime import timedelta
 from functools import partial
 from inspect import iscoroutinefunction
-from typing import Any, Final, Never, Self, TypeVar, cast
+from typing import Any, Final, Never, Self, cast
 
 from msgspec.msgpack import encode
 
@@ -52,9 +50,6 @@ from paxos.state_machine._calls.sessions import RequestError
 from paxos.state_machine._classes.application import Call, TypedStateMachine
 from paxos.state_machine._errors import UnknownCommandError
 from paxos.state_machine._typed.versions import version_of
-
-R = TypeVar("R")
-M = TypeVar("M", bound=TypedStateMachine)
 
 RETRY_DELAY = 0.1
 """Seconds between two polls of a node without objects, or two attempts to add them."""
@@ -135,7 +130,7 @@ class ObjectClient:
             "there, or use `paxos.blocking`"
         )
 
-    async def call(
+    async def call[R](
         self, call: Call[R], *, timeout: float | None = None, holding: Holding = None
     ) -> R:
         """Run a command of your own state machine, and return its result.
@@ -165,7 +160,7 @@ class ObjectClient:
             return await self.locks.send_fenced(partial(self._call, call, timeout))
         return await self._call(call, timeout, holding)
 
-    async def _call(self, call: Call[R], timeout: float, guard: Guard) -> R:
+    async def _call[R](self, call: Call[R], timeout: float, guard: Guard) -> R:
         fences = None if guard is None else fences_of(guard)
         start = now()
         try:
@@ -187,7 +182,9 @@ class ObjectClient:
             await self._add_objects(deadline)
         return await self.client._call_apart(call, time_for_request(deadline), fences)  # pyright: ignore[reportPrivateUsage] - as above
 
-    async def ask(self, call: Call[R], *, stale: bool = False, timeout: float | None = None) -> R:
+    async def ask[R](
+        self, call: Call[R], *, stale: bool = False, timeout: float | None = None
+    ) -> R:
         """Run a query of your own state machine, and return its result.
 
         Args:
@@ -206,7 +203,7 @@ class ObjectClient:
                 await self.call_timeout()  # only to wait for the first leader
         return await self.client.ask(call, stale=stale, timeout=timeout or ONE_TRY_TIMEOUT)
 
-    async def read_local(
+    async def read_local[M: TypedStateMachine, R](
         self,
         machine: type[M],
         function: Callable[[M], R],
@@ -256,7 +253,7 @@ class ObjectClient:
 
         return read_machine(_local_machine(server, machine), function)
 
-    def watch(
+    def watch[R](
         self, call: Call[R], *, timeout: float | timedelta | None = None
     ) -> AsyncGenerator[R]:
         """Yield the result of a query on your state machine, and then each new result.
@@ -284,7 +281,7 @@ class ObjectClient:
         """
         self._uses_reserve = True
 
-    async def change(
+    async def change[R](
         self,
         call: Call[R],
         holding: Guard = None,
@@ -369,7 +366,7 @@ class ObjectClient:
             raise refusal
         return await self.client.submit(command, time_for_request(deadline), Priority.RELEASE)
 
-    def overwrite(
+    def overwrite[R](
         self,
         call: Call[R],
         holding: Holding,
@@ -390,7 +387,7 @@ class ObjectClient:
             return self.change(call, holding, sized_as=sized_as)
         return self._overwrite(call, holding, places, removes, sized_as, kept)
 
-    async def _overwrite(
+    async def _overwrite[R](
         self,
         call: Call[R],
         holding: Holding,
@@ -425,7 +422,7 @@ class ObjectClient:
                 overwrite, has_changed=has_changed, may_have_removed=may_have_removed
             )
 
-    async def _send_overwrite(
+    async def _send_overwrite[R](
         self,
         overwrite: Overwrite,
         call: Call[R],
@@ -474,7 +471,7 @@ class ObjectClient:
         """
         return len(MARK) + len(call.payload) <= self._settings.value_bytes
 
-    async def read(self, call: Call[R], *, stale: bool = False) -> R:
+    async def read[R](self, call: Call[R], *, stale: bool = False) -> R:
         """Run a query of `Objects`. A stale read uses the node in this process, if any.
 
         :meta private:
@@ -510,7 +507,7 @@ class ObjectClient:
         await asyncio.sleep(RETRY_DELAY)
         return None
 
-    def marked(self, call: Call[R]) -> Call[R]:
+    def marked[R](self, call: Call[R]) -> Call[R]:
         """Return the call with the prefix of objects. Raises `MisuseError` if it is too large.
 
         :meta private:
@@ -618,7 +615,7 @@ class ObjectClient:
                 return
 
 
-def _local_machine(server: runtime.LogServer, expected: type[M]) -> M:
+def _local_machine[M: TypedStateMachine](server: runtime.LogServer, expected: type[M]) -> M:
     server.world.raise_if_failed()
     if reason := _why_unreadable(server):
         raise RefusedError(reason)

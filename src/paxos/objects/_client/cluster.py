@@ -13,7 +13,7 @@ from inspect import isawaitable, markcoroutinefunction
 from itertools import groupby
 from operator import attrgetter
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Never, Protocol, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, Any, Final, Never, Protocol, Unpack, cast
 
 from msgspec.structs import replace
 
@@ -65,10 +65,6 @@ if TYPE_CHECKING:
     from paxos.runtime._server.node_check import NodeCheck
     from paxos.runtime._server.shared_node import SharedNode
 
-K = TypeVar("K")
-V = TypeVar("V")
-Q_co = TypeVar("Q_co", covariant=True)
-Info = TypeVar("Info", ObjectInfo, LockInfo)
 
 TOKENS_PER_READ: Final = 100
 """How many holders `list_locks` asks about in one query, which then takes less than 1 kB."""
@@ -106,7 +102,7 @@ class DictMaker(Maker):
 
     kind = Dict
 
-    def __getitem__(self, types: tuple[type[K], type[V]]) -> Callable[[str], Dict[K, V]]:
+    def __getitem__[K, V](self, types: tuple[type[K], type[V]]) -> Callable[[str], Dict[K, V]]:
         """Return a function that takes a name and returns the dict."""
         return self._make(types)
 
@@ -116,15 +112,15 @@ class SetMaker(Maker):
 
     kind = Set
 
-    def __getitem__(self, item: type[V]) -> Callable[[str], Set[V]]:
+    def __getitem__[V](self, item: type[V]) -> Callable[[str], Set[V]]:
         """Return a function that takes a name and returns the set."""
         return self._make(item)
 
 
-class QueueFactory(Protocol[Q_co]):
+class QueueFactory[Q](Protocol):
     """The type of `cluster.queue[T]`."""
 
-    def __call__(self, name: str, **options: Unpack[QueueOptions]) -> Q_co:
+    def __call__(self, name: str, **options: Unpack[QueueOptions]) -> Q:
         """Return the queue with this name. `Queue` describes the options."""
         ...
 
@@ -134,7 +130,7 @@ class QueueMaker(Maker):
 
     kind = Queue
 
-    def __getitem__(self, item: type[V]) -> QueueFactory[Queue[V]]:
+    def __getitem__[V](self, item: type[V]) -> QueueFactory[Queue[V]]:
         """Return a function that takes a name and options, and returns the queue."""
         return self._make(item)
 
@@ -200,7 +196,7 @@ class ObjectCluster(ObjectClient):
         """Return the counter with this name."""
         return Counter(self, name)
 
-    async def transact(
+    async def transact[V](
         self,
         function: Callable[[Transaction], Awaitable[V]],
         *,
@@ -285,7 +281,7 @@ class ObjectCluster(ObjectClient):
         # Not `async`, because `gather` or `shield` would hide the caller.
         return self.locks.acquire(name, note, timeout, on_lost, calling_task())
 
-    async def receive(
+    async def receive[V](
         self, queues: Iterable[Queue[V]], *, timeout: Timeout = None, ordered: bool = False
     ) -> ReceivedJob[V]:
         """Wait for an item of any of these queues, and return a job that you acknowledge later.
@@ -309,7 +305,7 @@ class ObjectCluster(ObjectClient):
         """
         return await receive_from(self, queues, timeout, ordered=ordered)
 
-    async def receive_many(
+    async def receive_many[V](
         self,
         queues: Iterable[Queue[V]],
         limit: int,
@@ -363,7 +359,7 @@ class ObjectCluster(ObjectClient):
         """
         return await self._list(Objects.catalog.call)
 
-    async def _list(
+    async def _list[Info: (ObjectInfo, LockInfo)](
         self, page_of: Callable[[int | None], Call[tuple[int, list[Info]]]]
     ) -> list[Info]:
         name_of = attrgetter("name")

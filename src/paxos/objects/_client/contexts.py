@@ -3,8 +3,6 @@
 Forgetting `async with` raises an error that shows the correct usage.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import (
@@ -16,18 +14,15 @@ from contextlib import (
 )
 from functools import partial, wraps
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Never, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Never
 
 from paxos.errors import MisuseError
 from paxos.objects._client.deadlines import HasClient, waiting_for_change
 from paxos.objects._client.entries import BlockEntry, OpenEntries, PairedExit, new_entry
 from paxos.state_machine._values.serializers import Timeout, check_seconds
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
+class ReusableContext[T](AsyncContextDecorator, AbstractAsyncContextManager[T]):
     """Creates a new context manager on each entry, so several tasks can use it concurrently."""
 
     def __init__(
@@ -123,7 +118,7 @@ class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
             return f"`async with {self.usage}:`"
 
 
-async def timed(
+async def timed[T](
     source: AsyncGenerator[T], timeout: Timeout, cluster: HasClient | None = None
 ) -> AsyncGenerator[T]:
     """Yield from an endless generator. Raises `TimeoutError` if an item takes over `timeout`.
@@ -139,7 +134,7 @@ async def timed(
             yield item
 
 
-def block(function: Callable[P, AsyncGenerator[T]]) -> Callable[P, ReusableContext[T]]:
+def block[**P, T](function: Callable[P, AsyncGenerator[T]]) -> Callable[P, ReusableContext[T]]:
     """Like `asynccontextmanager`, but reusable. For functions that open a cluster."""
     manager = asynccontextmanager(function)
 

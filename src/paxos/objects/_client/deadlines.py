@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import wraps
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, cast
 
 from paxos._engine.pacing.timeouts import IdleTimeout
 from paxos.heartbeat import NEVER
@@ -13,8 +13,6 @@ from paxos.runtime._client.client_driver import TIMER_RESOLUTION, answer_timeout
 from paxos.runtime._client.inquiries import ONE_TRY_TIMEOUT
 from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._errors import UnreachableError
-
-F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 CONFIRM_TIMEOUT: Final = 1.0
 """How many seconds past its timeout a waiter waits for the cluster, on a fast network."""
@@ -101,7 +99,7 @@ async def moving_timeout(deadline: Callable[[], float]) -> AsyncGenerator[asynci
                 timer.cancel()
 
 
-def one_deadline(method: F) -> F:
+def one_deadline[F: Callable[..., Coroutine[Any, Any, Any]]](method: F) -> F:
     """Make the requests of a method share one timeout, through `shared_timeout`."""
 
     @wraps(method)

@@ -5,8 +5,6 @@ leave its blocks in any order. But a `with` statement, like an `ExitStack`, look
 before it calls `__enter__`. So each lookup returns a method that is bound to a new `BlockEntry`.
 """
 
-from __future__ import annotations
-
 import threading
 import weakref
 from collections.abc import Callable

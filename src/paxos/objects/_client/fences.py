@@ -4,8 +4,6 @@ A write depends on the blocks and handles of its context. If there is none, it d
 a generator holds open. It carries their tokens, and the log checks them.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Generator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ By default, SIGTERM terminates a process immediately. Other clients then have to
 to expire and for a new leader, as after a crash.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import signal

@@ -5,7 +5,7 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing
 from functools import partial
-from typing import Any, ClassVar, TypeVar, cast, get_args
+from typing import Any, ClassVar, cast, get_args
 
 from paxos.errors import FaultError, MisuseError
 from paxos.objects._client.client import ObjectClient
@@ -28,7 +28,6 @@ from paxos.state_machine._classes.application import Call
 from paxos.state_machine._typed.cached import cached_property
 from paxos.state_machine._values.serializers import Timeout, check_seconds
 
-R = TypeVar("R")
 Prefix = str | bytes | None
 
 log = logging.getLogger("paxos.objects")
@@ -96,7 +95,7 @@ class SharedObject(Named, NoOperators):
         """
         return await self._cluster.read(Objects.size.call(self._name, self.kind), stale=stale)
 
-    def _write(
+    def _write[R](
         self,
         call: Call[R],
         holding: Holding,
@@ -177,7 +176,7 @@ class SharedObject(Named, NoOperators):
             await self._confirm_missing()
         return exists
 
-    async def _ask_about(
+    async def _ask_about[R](
         self,
         query: Callable[[str, str, list[bytes]], Call[list[R]]],
         keys: list[bytes],
@@ -237,7 +236,7 @@ class SharedObject(Named, NoOperators):
         """Return a consistent copy of all entries, or of those whose keys have a prefix."""
         return await self._run(self._reader(prefix).copy(), stale=stale)
 
-    async def _run(self, steps: Steps[R], *, stale: bool = False) -> R:
+    async def _run[R](self, steps: Steps[R], *, stale: bool = False) -> R:
         """Perform all steps of a reader, and return its result."""
         result = None
         while True:
@@ -317,7 +316,7 @@ def first_that_fit(parts: list[bytes], room: int) -> list[bytes]:
     return parts
 
 
-async def paced(items: Iterable[R]) -> AsyncGenerator[R]:
+async def paced[R](items: Iterable[R]) -> AsyncGenerator[R]:
     """Yield the items, and let other tasks run between batches."""
     for batch in batches(items):
         if batch is None:

@@ -1,14 +1,10 @@
 """What the watch of a dict or a set yields."""
 
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 @dataclass(frozen=True, slots=True)
-class Changed(Generic[K, V]):
+class Changed[K, V]:
     """One change that `Dict.watch` or `Set.watch` reports.
 
     Attributes:

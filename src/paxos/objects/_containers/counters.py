@@ -1,7 +1,5 @@
 """Replicated counters."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from datetime import timedelta
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """Replicated dicts."""
 
-from __future__ import annotations
-
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
@@ -18,10 +16,8 @@ from typing import (
     Any,
     ClassVar,
     Final,
-    Generic,
     NamedTuple,
     NoReturn,
-    TypeVar,
     cast,
     overload,
 )
@@ -62,10 +58,6 @@ from paxos.state_machine._typed.durations import milliseconds
 from paxos.state_machine._values.equality import are_equal
 from paxos.state_machine._values.serializers import Timeout, check_integer, check_seconds
 
-K = TypeVar("K")
-V = TypeVar("V")
-D = TypeVar("D")
-
 ALWAYS_READABLE = (BoolType(), BytesType(), IntType(), StrType())
 """The types without constraints whose values every client can decode."""
 
@@ -73,7 +65,7 @@ NIL: Final = encode(None)
 NOT_PAIRS: Final = "`update` takes a mapping, or pairs of a key and a value"
 
 
-class Dict(SharedObject, Generic[K, V]):
+class Dict[K, V](SharedObject):
     """A replicated dict. Get one with `cluster.dict[str, int]("stock")`.
 
     Keys and values can have any type that msgspec supports. Each call changes one key atomically.
@@ -85,9 +77,11 @@ class Dict(SharedObject, Generic[K, V]):
     @overload
     async def get(self, key: K, default: None = None, *, stale: bool = False) -> V | None: ...
     @overload
-    async def get(self, key: K, default: D, *, stale: bool = False) -> V | D: ...
+    async def get[D](self, key: K, default: D, *, stale: bool = False) -> V | D: ...
     @one_deadline
-    async def get(self, key: K, default: D | None = None, *, stale: bool = False) -> V | D | None:
+    async def get[D](
+        self, key: K, default: D | None = None, *, stale: bool = False
+    ) -> V | D | None:
         """Return the value of a key.
 
         Args:
@@ -584,9 +578,9 @@ class Dict(SharedObject, Generic[K, V]):
     @overload
     async def pop(self, key: K, default: None = None, *, holding: Holding = None) -> V | None: ...
     @overload
-    async def pop(self, key: K, default: D, *, holding: Holding = None) -> V | D: ...
+    async def pop[D](self, key: K, default: D, *, holding: Holding = None) -> V | D: ...
     @one_deadline
-    async def pop(
+    async def pop[D](
         self, key: K, default: D | None = None, *, holding: Holding = None
     ) -> V | D | None:
         """Remove a key, and return its value.
@@ -840,7 +834,7 @@ class Dict(SharedObject, Generic[K, V]):
         return self._coders[1]
 
 
-class _Write(NamedTuple, Generic[K, V]):
+class _Write[K, V](NamedTuple):
     """One entry of an `update`."""
 
     key: K
@@ -849,7 +843,9 @@ class _Write(NamedTuple, Generic[K, V]):
     data: bytes
 
 
-def _batches_of(writes: Iterable[_Write[K, V]], max_bytes: int) -> Iterator[list[_Write[K, V]]]:
+def _batches_of[K, V](
+    writes: Iterable[_Write[K, V]], max_bytes: int
+) -> Iterator[list[_Write[K, V]]]:
     """Yield lists of at most a page of writes and `max_bytes`. Only a single write is larger."""
     batch: list[_Write[K, V]] = []
     room = max_bytes
@@ -865,7 +861,7 @@ def _batches_of(writes: Iterable[_Write[K, V]], max_bytes: int) -> Iterator[list
         yield batch
 
 
-def pairs_of(entries: Mapping[K, V] | Iterable[tuple[K, V]]) -> list[tuple[K, V]]:
+def pairs_of[K, V](entries: Mapping[K, V] | Iterable[tuple[K, V]]) -> list[tuple[K, V]]:
     """Return the argument of `update` as a list. Raises `MisuseError` if it has no pairs."""
     given: Any = entries
     if isinstance(cast("object", entries), Mapping):
@@ -879,7 +875,7 @@ def pairs_of(entries: Mapping[K, V] | Iterable[tuple[K, V]]) -> list[tuple[K, V]
     return items
 
 
-def _distinct(keys: Iterable[K]) -> list[K]:
+def _distinct[K](keys: Iterable[K]) -> list[K]:
     """Return the keys without repetitions. Raises `MisuseError` if they cannot index a dict."""
     if isinstance(keys, str | bytes):
         raise MisuseError(f"`keys` is a collection of keys: pass [{keys!r:.100}]")

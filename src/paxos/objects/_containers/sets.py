@@ -1,10 +1,8 @@
 """Replicated sets."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator
 from datetime import timedelta
-from typing import ClassVar, Generic, TypeVar
+from typing import ClassVar
 
 from paxos.objects._client.deadlines import one_deadline
 from paxos.objects._containers.base import SharedObject, paced
@@ -17,10 +15,8 @@ from paxos.objects._values.decoding import DecodeError, OnError, decode_member, 
 from paxos.state_machine._typed.cached import cached_property
 from paxos.state_machine._values.serializers import Coder, Timeout
 
-V = TypeVar("V")
 
-
-class Set(SharedObject, Generic[V]):
+class Set[V](SharedObject):
     """A replicated set. Get one with `cluster.set[str]("seen")`.
 
     Items can have any hashable type that msgspec supports. Iterating yields the items of a `copy`.

@@ -7,8 +7,6 @@ never repeated after a failure, so the caller learns the outcome of exactly that
 A key is restored under each new lease. The log decides whether it still belongs to this client.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field

@@ -1,19 +1,15 @@
 """Locks and jobs that are held without an `async with` block."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Generic, Never, TypeAlias, TypeVar
+from typing import Never, TypeAlias
 
 from paxos.errors import MisuseError
 from paxos.objects._client.fences import Scope
 from paxos.objects._leases.holds import Hold, Holds
 from paxos.objects._leases.lock_handle import HeldLock
 from paxos.state_machine._typed.durations import milliseconds
-
-V_co = TypeVar("V_co", covariant=True)
 
 OnLost: TypeAlias = Callable[[], object] | None
 
@@ -58,7 +54,7 @@ class AcquiredLock(HeldLock):
             raise self.lost()
 
 
-class ReceivedJob(Generic[V_co]):
+class ReceivedJob[V]:
     """An item that is held until you call `ack`, `release` or `fail`, as `receive` returns it.
 
     Any task may call these methods. If the call is cancelled, it still takes effect.
@@ -72,7 +68,7 @@ class ReceivedJob(Generic[V_co]):
     """
 
     def __init__(
-        self, locks: Holds, hold: Hold, item: V_co, attempt: int, redelivered: bool = False
+        self, locks: Holds, hold: Hold, item: V, attempt: int, redelivered: bool = False
     ) -> None:
         """Take over a hold. Only `receive` calls this."""
         self.item = item

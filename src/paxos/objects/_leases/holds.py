@@ -1,7 +1,5 @@
 """The life cycle that locks and queue items share: waiting, holding, losing and giving back."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -13,7 +11,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from inspect import isawaitable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
@@ -31,8 +29,6 @@ from paxos.objects._leases.lease_driver import CallSender, LeaseDriver
 from paxos.objects._leases.lease_requests import BatchRequest, ClaimState, LockRequest
 from paxos.objects._leases.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.runtime._errors import OverloadedError
-
-R = TypeVar("R")
 
 GRACE: Final = 2.0
 """The minimum seconds between a client giving up its locks and their expiry in the log."""
@@ -329,7 +325,7 @@ class Holds:
         if hold.on_lost is not None:
             self.in_background(_call_back(hold.on_lost))
 
-    def in_background(self, work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
+    def in_background[R](self, work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
         """Start a task for which `close` waits briefly."""
         task = asyncio.create_task(work)
         self._background_tasks.add(task)

@@ -14,8 +14,6 @@ The command that ends it in the log is repeated until the log answers, even afte
 given up on the lease. The log's clock stops during an outage, so the claim may still exist there.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

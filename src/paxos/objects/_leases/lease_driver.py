@@ -1,12 +1,10 @@
 """The asyncio driver of a `LeaseClient`: it sends its calls, and writes ephemeral keys."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from paxos._engine.pacing.timeouts import IdleTimeout
 from paxos.errors import FaultError, MisuseError, PaxosError
@@ -30,8 +28,6 @@ from paxos.runtime._errors import (
 )
 from paxos.state_machine._calls.sessions import RequestError
 from paxos.state_machine._classes.application import Call
-
-R = TypeVar("R")
 
 IDENTIFY_TIMEOUT: Final = 0.5
 """Seconds to wait for the log to record the host and process ID before a block starts."""
@@ -59,7 +55,7 @@ class CallSender(Protocol):
         """Raise `MisuseError` if a call is too large."""
         ...
 
-    def marked(self, call: Call[R]) -> Call[R]:
+    def marked[R](self, call: Call[R]) -> Call[R]:
         """Return the call with the prefix of objects."""
         ...
 
@@ -67,11 +63,13 @@ class CallSender(Protocol):
         """Return the timeout for a call, once there is a first leader."""
         ...
 
-    async def change(self, call: Call[R], holding: Holding, *, timeout: float | None = None) -> R:
+    async def change[R](
+        self, call: Call[R], holding: Holding, *, timeout: float | None = None
+    ) -> R:
         """Run a command."""
         ...
 
-    async def read(self, call: Call[R], *, stale: bool = False) -> R:
+    async def read[R](self, call: Call[R], *, stale: bool = False) -> R:
         """Run a query."""
         ...
 

@@ -4,8 +4,6 @@ Each is acquired as a `Hold`. With a handle, the user releases it explicitly. A 
 exit, and is cancelled if the hold is lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys
@@ -16,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 from inspect import signature
 from itertools import islice
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
@@ -48,8 +46,6 @@ from paxos.objects._queues.queue_hints import QueueHints
 from paxos.objects._values.limits import check_name
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._values.serializers import Timeout, check_seconds
-
-R = TypeVar("R")
 
 LEASE_DURATION: Final = 10.0
 """How many seconds after its last successful renewal a client loses its locks, by default."""
@@ -162,7 +158,7 @@ class Locks(Holds):
             caller.get_context().run(Scope(fence).enter, None)
         return handle
 
-    async def send_fenced(self, send: Callable[[Guard], Awaitable[R]]) -> R:
+    async def send_fenced[R](self, send: Callable[[Guard], Awaitable[R]]) -> R:
         """Send a write under its default fences. Raises `LockLostError` after a loss."""
         write = self.fencing.begin_write()
         while True:
@@ -254,7 +250,7 @@ class Locks(Holds):
         make_request = partial(self._lease_client.take, source.name, source.kind, source.retry)
         return await self._acquire(make_request, timeout, category, max_wait=max_wait)
 
-    async def receive_item(
+    async def receive_item[R](
         self,
         source: Source,
         timeout: float | None,
@@ -496,7 +492,7 @@ def _is_suspended(task: asyncio.Task[Any]) -> bool:
     return task.get_context() is not current.get_context()
 
 
-async def retrying(call: Callable[[], Awaitable[R]], subject: str = "a taken item") -> R:
+async def retrying[R](call: Callable[[], Awaitable[R]], subject: str = "a taken item") -> R:
     """Repeat an idempotent call until it has a result. The caller must limit the time."""
     while True:
         try:

@@ -1,7 +1,5 @@
 """Read-write locks and elections: objects that refer to a lock by its name."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import AbstractAsyncContextManager, aclosing
 from functools import partial

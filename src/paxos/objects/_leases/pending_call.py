@@ -1,7 +1,5 @@
 """The calls that the lease client asks its driver to send, and the ways in which they can fail."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from dataclasses import dataclass

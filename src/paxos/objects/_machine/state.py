@@ -13,7 +13,6 @@ from typing import (
     NamedTuple,
     Self,
     TypeAlias,
-    TypeVar,
     cast,
 )
 
@@ -62,9 +61,6 @@ Timer: TypeAlias = tuple[str, str, bytes]
 
 Wait: TypeAlias = tuple[int, int]
 """A timer's number, and at least how many milliseconds ago it and all earlier ones were set."""
-
-K = TypeVar("K")
-T = TypeVar("T")
 
 
 class RunningSuspect(NamedTuple):
@@ -327,13 +323,13 @@ class ObjectState(TypedStateMachine):
     def _has_timer(self, timer: Timer) -> bool:
         return timer in self.starting or timer in self.deadlines
 
-    def _names_before(self, end: int | None, named: dict[K, T]) -> tuple[int, Iterable[K]]:
+    def _names_before[K, T](self, end: int | None, named: dict[K, T]) -> tuple[int, Iterable[K]]:
         """Clamp the cursor `end`, and return it with the page of names before it, in reverse."""
         skipped = 0 if end is None else max(len(named) - end, 0)
         names = islice(reversed(named), skipped, skipped + self.page_items)
         return len(named) - skipped, names
 
-    def _page(self, items: Iterable[tuple[int, T]]) -> list[T]:
+    def _page[T](self, items: Iterable[tuple[int, T]]) -> list[T]:
         """Take as many (size, item) pairs as fit into one result, but at least one."""
         page: list[T] = []
         room = self.page_bytes

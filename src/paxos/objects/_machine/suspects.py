@@ -5,13 +5,11 @@ attempts count as usual. But a suspect never runs in the same client as another 
 whichever of the two comes second is postponed.
 """
 
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from paxos.objects._machine.queues import DELAYED, QueueStore, is_spent
 from paxos.objects._machine.records import Retry, Taken
 from paxos.objects._machine.state import RunningSuspect, digest_of
-
-T = TypeVar("T")
 
 MAX_SUSPECTS: Final = 10_000
 """How many suspects are remembered. One that is cancelled or deleted leaves only by this limit."""
@@ -134,7 +132,7 @@ class SuspectStore(QueueStore):
         _discard(self.last_retries, lease, number)
 
 
-def _discard(claims: dict[int, dict[int, T]], lease: int, number: int) -> None:
+def _discard[T](claims: dict[int, dict[int, T]], lease: int, number: int) -> None:
     if lease in claims:
         claims[lease].pop(number, None)
         if not claims[lease]:

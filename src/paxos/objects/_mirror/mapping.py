@@ -2,7 +2,7 @@
 
 import weakref
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from paxos.errors import MisuseError
 from paxos.objects._machine.many_keys import SAMPLES
@@ -12,11 +12,8 @@ from paxos.objects._values.decoding import DecodeError, OnError, decode_key, dec
 from paxos.objects._values.key_classes import why_keys_are_missed
 from paxos.objects._values.stored_coder import StoredCoder
 
-K = TypeVar("K")
-V = TypeVar("V")
 
-
-class Mirror(Mapping[K, V]):
+class Mirror[K, V](Mapping[K, V]):
     """A read-only, local copy of a dict, which stays current. Get one with `Dict.mirror`.
 
     Reads send nothing, need no `await`, and are safe in any thread. Each sees a state that the dict

@@ -4,8 +4,6 @@ Commands and snapshot chunks of objects have a prefix byte that no others start 
 has only your machine keeps its format and its digests, and can activate objects at any time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain, groupby

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from datetime import datetime
-from typing import TypeVar
 
 from paxos._history.objects import check_effects_were_allowed
 from paxos.errors import MisuseError
@@ -24,9 +23,6 @@ from paxos.state_machine._typed.effects import (
     in_fixed_order,
 )
 from paxos.state_machine._typed.undo import Changes
-
-A = TypeVar("A")
-R = TypeVar("R")
 
 
 class EffectHost:
@@ -66,7 +62,7 @@ class EffectHost:
         if reason := why_not_put(self._objects, name, self._queues[name].kind):
             raise MisuseError(reason)
 
-    def run(self, command: Callable[[A], R], argument: A) -> R:
+    def run[A, R](self, command: Callable[[A], R], argument: A) -> R:
         """Run a command of the machine, and apply its effects unless it is undone."""
         if self._journal.disordered:  # `.call(...)` would encode such a dict out of order
             self._journal.restore_order(NEVER)
@@ -129,7 +125,7 @@ def why_not_put(objects: Objects, name: str, kind: str) -> str:
     )
 
 
-def change(objects: Objects, step: Callable[..., R], *arguments: object) -> R:
+def change[R](objects: Objects, step: Callable[..., R], *arguments: object) -> R:
     """Change the objects between two commands. Nothing can undo that, so an error is fatal."""
     changes: Changes = vars(objects)[Changes.KEY]
     run = changes.run if changes.always_undoes else changes.run_without_undo

@@ -5,8 +5,6 @@ ticks at each deadline. Without a leader, log time stops. Each tick also has the
 clocks, by which all timers but leases make up for that.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager

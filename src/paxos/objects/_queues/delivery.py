@@ -1,14 +1,12 @@
 """How the items of queues reach a worker: into the block of `take`, or as a `ReceivedJob`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from msgspec.msgpack import encode
 
@@ -42,9 +40,6 @@ from paxos.objects._waiting.waits import Subject
 from paxos.runtime._client.client_driver import answer_timeout
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._values.serializers import Coder
-
-R = TypeVar("R")
-V = TypeVar("V")
 
 UNREADABLE_DELAY: Final = 1.0
 """Seconds that a worker waits after it has failed to decode every item of a queue."""
@@ -80,7 +75,7 @@ class _SkipError(Exception):
 
 
 @dataclass(eq=False)
-class Consumer(Generic[V]):
+class Consumer[V]:
     """Gets one item that this client can decode from one queue."""
 
     cluster: ObjectClient
@@ -224,7 +219,7 @@ class Consumer(Generic[V]):
                 return True
         return False
 
-    async def _read(self, read: Callable[[], Awaitable[R]], deadline: float) -> R:
+    async def _read[R](self, read: Callable[[], Awaitable[R]], deadline: float) -> R:
         return await _read_with_retries(deadline, self.cluster, read, f"the queue {self.name!r}")
 
     @property
@@ -262,7 +257,7 @@ def _must_stop_skipping(cluster: HasClient, deadline: float) -> bool:
     return now() >= deadline + grace
 
 
-class Receiver(Generic[V]):
+class Receiver[V]:
     """One call of `receive`. It only reads until one of its queues has an item."""
 
     def __init__(
@@ -468,7 +463,7 @@ class Receiver(Generic[V]):
         return f"the {noun} {names:.200}"
 
 
-def _have_conflicting_types(consumers: Sequence[Consumer[V]]) -> bool:
+def _have_conflicting_types[V](consumers: Sequence[Consumer[V]]) -> bool:
     """Whether one of these queues gets the dead letters of one with another type.
 
     A batch could create that queue, and then fail on its type after it has taken other items.
@@ -481,7 +476,7 @@ def _have_conflicting_types(consumers: Sequence[Consumer[V]]) -> bool:
     )
 
 
-async def _read_with_retries(
+async def _read_with_retries[R](
     deadline: float, cluster: ObjectClient, read: Callable[[], Awaitable[R]], queues: str
 ) -> R:
     """Retry a read until it succeeds. Raises `UnavailableError` shortly after the deadline."""

@@ -4,7 +4,7 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar, get_args
+from typing import Any, Final, Literal, TypeAlias, get_args
 
 from paxos.errors import MisuseError
 from paxos.objects._client.client import ObjectClient
@@ -14,9 +14,6 @@ from paxos.objects._machine.queue_admin import HeldItem, WaitingItem, checksum_o
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._errors import shown
 
-T = TypeVar("T")
-Cursor = TypeVar("Cursor")
-V_co = TypeVar("V_co", covariant=True)
 JobState: TypeAlias = Literal["ready", "delayed", "in_progress"]
 Read: TypeAlias = Callable[[Call[Any]], Awaitable[Any]]
 
@@ -27,7 +24,7 @@ _ID: Final = re.compile(r"(ready|delayed)-([0-9]{1,18})-([0-9a-f]{8})")
 
 
 @dataclass(frozen=True, slots=True)
-class JobInfo(Generic[V_co]):
+class JobInfo[V]:
     """An item of a queue, as `Queue.jobs` returns it.
 
     Attributes:
@@ -42,7 +39,7 @@ class JobInfo(Generic[V_co]):
         pid: The process ID of that worker. None if the log has not recorded it.
     """
 
-    item: V_co
+    item: V
     state: JobState
     attempts: int
     id: str | None = None
@@ -107,7 +104,7 @@ async def read_claims(read: Read, name: str, kind: str) -> list[HeldItem]:
     return sorted({claim.token: claim for claim in claims}.values())
 
 
-async def _read_pages(
+async def _read_pages[Cursor, T](
     read: Read,
     page_of: Callable[[str, str, Any], Call[tuple[Cursor, list[T]]]],
     name: str,

@@ -10,7 +10,6 @@ session then returns the first result, so the item is appended again exactly onc
 import asyncio
 import logging
 from collections.abc import Awaitable
-from typing import Generic, TypeVar
 
 from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
@@ -30,8 +29,6 @@ from paxos.runtime._errors import (
 )
 from paxos.state_machine._errors import CommandError
 
-V = TypeVar("V")
-
 log = logging.getLogger("paxos.objects")
 
 
@@ -39,7 +36,7 @@ class _NoneItemError(MisuseError):
     """An item is None, so its caller could not tell that it has got one."""
 
 
-class Popper(Generic[V]):
+class Popper[V]:
     """Pops items for one handle of a queue."""
 
     def __init__(self, queue: Consumer[V]) -> None:

@@ -5,7 +5,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
-from typing import Any, ClassVar, Generic, TypedDict, TypeVar, cast
+from typing import Any, ClassVar, TypedDict, cast
 
 from paxos.errors import MisuseError
 from paxos.objects._client.client import ObjectClient
@@ -29,8 +29,6 @@ from paxos.state_machine._typed.cached import cached_property
 from paxos.state_machine._typed.durations import milliseconds
 from paxos.state_machine._values.serializers import Coder, Timeout, check_seconds
 
-V = TypeVar("V")
-
 
 class QueueOptions(TypedDict, total=False):
     """The keyword arguments of `Queue`."""
@@ -40,7 +38,7 @@ class QueueOptions(TypedDict, total=False):
     dead_letters: str | None
 
 
-class Queue(SharedObject, Generic[V]):
+class Queue[V](SharedObject):
     """A replicated first-in, first-out queue. Get one with `cluster.queue[str]("jobs")`.
 
     Items can have any type that msgspec supports.
@@ -307,14 +305,14 @@ class Queue(SharedObject, Generic[V]):
         return self._coders[0]
 
 
-async def receive_from(
+async def receive_from[V](
     cluster: ObjectClient, queues: Iterable[Queue[V]], timeout: Timeout, *, ordered: bool = False
 ) -> ReceivedJob[V]:
     """Check the arguments of `receive`, and wait for a job."""
     return await _receiver(cluster, queues, timeout, ordered=ordered).receive()
 
 
-async def receive_many_from(
+async def receive_many_from[V](
     cluster: ObjectClient,
     queues: Iterable[Queue[V]],
     limit: int,
@@ -328,7 +326,7 @@ async def receive_many_from(
     return await _receiver(cluster, queues, timeout, ordered=ordered).receive_many(limit)
 
 
-def _receiver(
+def _receiver[V](
     cluster: ObjectClient, queues: Iterable[Queue[V]], timeout: Timeout, *, ordered: bool
 ) -> Receiver[V]:
     seconds = check_seconds(timeout, is_strict=True)
@@ -338,14 +336,14 @@ def _receiver(
     return Receiver(consumers, seconds, is_ordered=bool(ordered))
 
 
-def _as_list(queues: Iterable[Queue[V]]) -> list[Queue[V]]:
+def _as_list[V](queues: Iterable[Queue[V]]) -> list[Queue[V]]:
     try:
         return list(queues)
     except TypeError:
         raise MisuseError(f"`receive` takes a list of queues, not {queues!r:.100}") from None
 
 
-def _consumer_of(queue: Queue[V], cluster: ObjectClient) -> Consumer[V]:
+def _consumer_of[V](queue: Queue[V], cluster: ObjectClient) -> Consumer[V]:
     if not isinstance(cast("object", queue), Queue):
         raise MisuseError(
             f'`receive` takes queues, as in [cluster.queue[str]("jobs")], not {queue!r:.100}'

@@ -5,7 +5,7 @@ transaction's calls there. The transaction therefore sees its own writes. It get
 and errors as on the cluster, unless a key that it has read changes, which the commit checks.
 """
 
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.msgpack import decode
 
@@ -14,8 +14,6 @@ from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import ONLY, fingerprint
 from paxos.objects._machine.transactions import Reads
 from paxos.state_machine._classes.application import Call
-
-R = TypeVar("R")
 
 MAX_OPERATIONS: Final = 1000
 """The maximum number of reads and writes in one transaction."""
@@ -94,7 +92,7 @@ class TransactionBuffer:
         if value is not None:
             self._copy.put(name, kind, key, value)
 
-    def run(self, call: Call[R]) -> R:
+    def run[R](self, call: Call[R]) -> R:
         """Return the result of a call, and buffer it if it is a write."""
         if call.kind == "query":
             return call.decode(self._copy.query(call.payload))

@@ -1,10 +1,8 @@
 """The I/O of a transaction: its reads, its commit, and its retries. Both APIs share this."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
-from typing import Final, NoReturn, TypeVar, cast
+from typing import Final, NoReturn, cast
 
 from paxos.errors import MisuseError
 from paxos.objects._client.client import ObjectClient
@@ -19,8 +17,6 @@ from paxos.runtime._errors import UnknownOutcomeError
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._values.serializers import Timeout, check_seconds
-
-R = TypeVar("R")
 
 FIRST_BACKOFF: Final = 0.005
 MAX_BACKOFF: Final = 0.2
@@ -135,7 +131,7 @@ class Attempt:
 
     # The methods of `ObjectClient` that objects use.
 
-    async def change(self, call: Call[R], holding: Holding = None, **_: object) -> R:
+    async def change[R](self, call: Call[R], holding: Holding = None, **_: object) -> R:
         """Run a call in the draft.
 
         Only the first read needs a quorum. It brings the connected node up to date for the others,
@@ -162,17 +158,17 @@ class Attempt:
         self._draft.load_page(get_many, values)
         self._has_read = True
 
-    async def read_for_library(self, call: Call[R]) -> R:
+    async def read_for_library[R](self, call: Call[R]) -> R:
         """Like `read`, but it does not count toward the transaction's limit."""
         self._draft.exempt(call)
         return await self.read(call)
 
-    async def read_outside(self, call: Call[R]) -> R:
+    async def read_outside[R](self, call: Call[R]) -> R:
         """Run a query on the cluster. The commit does not validate its result."""
         cluster = await self._timed()
         return await cluster.read(call)
 
-    async def overwrite(
+    async def overwrite[R](
         self,
         call: Call[R],
         holding: Holding,

@@ -3,7 +3,7 @@
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from inspect import iscoroutine
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 from msgspec import msgpack
 
@@ -11,8 +11,6 @@ from paxos.codec._decision import UNREADABLE
 from paxos.errors import MisuseError
 from paxos.objects._values.stored_coder import UndeclaredChangeError
 from paxos.state_machine._values.serializers import Coder
-
-T = TypeVar("T")
 
 
 class DecodeError(MisuseError):
@@ -37,7 +35,7 @@ class DecodeError(MisuseError):
 OnError: TypeAlias = Callable[[DecodeError], object] | None
 
 
-def decode_value(name: str, key: object, coder: Coder[T], data: bytes) -> T:
+def decode_value[T](name: str, key: object, coder: Coder[T], data: bytes) -> T:
     """Decode the value of a dict's key."""
     try:
         return coder.decode(data)
@@ -48,7 +46,7 @@ def decode_value(name: str, key: object, coder: Coder[T], data: bytes) -> T:
         raise DecodeError(message, name, key, data) from error.__cause__
 
 
-def decode_key(name: str, coder: Coder[T], data: bytes, *, is_hashed: bool = False) -> T:
+def decode_key[T](name: str, coder: Coder[T], data: bytes, *, is_hashed: bool = False) -> T:
     """Decode a dict's key. If it `is_hashed`, check that it can be."""
     try:
         return coder.decode_key(data) if is_hashed else coder.decode(data)
@@ -58,7 +56,7 @@ def decode_key(name: str, coder: Coder[T], data: bytes, *, is_hashed: bool = Fal
         raise DecodeError(message, name, key, data) from error.__cause__
 
 
-def decode_member(name: str, coder: Coder[T], data: bytes, *, is_hashed: bool = False) -> T:
+def decode_member[T](name: str, coder: Coder[T], data: bytes, *, is_hashed: bool = False) -> T:
     """Like `decode_key`, for an item of a set."""
     try:
         return coder.decode_key(data) if is_hashed else coder.decode(data)
@@ -67,7 +65,7 @@ def decode_member(name: str, coder: Coder[T], data: bytes, *, is_hashed: bool = 
         raise DecodeError(message, name, _without_type(data), data) from error.__cause__
 
 
-def decode_item(name: str, coder: Coder[T], data: bytes) -> T:
+def decode_item[T](name: str, coder: Coder[T], data: bytes) -> T:
     """Decode an item of a queue."""
     try:
         return coder.decode(data)
@@ -87,7 +85,7 @@ def report(error: DecodeError, on_error: OnError) -> None:
         raise MisuseError("`on_error` is not awaited: define it without `async`") from error
 
 
-async def readable(
+async def readable[T](
     changes: AsyncGenerator[T | DecodeError], on_error: OnError
 ) -> AsyncGenerator[T]:
     """Yield the changes that were decoded, and report the others."""

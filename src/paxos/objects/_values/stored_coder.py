@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import inspect
 
@@ -14,10 +14,8 @@ from paxos.state_machine._errors import shown
 from paxos.state_machine._values.layouts import OPAQUE, Difference, LayoutBuilder, name_of
 from paxos.state_machine._values.serializers import Coder, encode_in_order
 
-T = TypeVar("T")
 
-
-class StoredCoder(Coder[T]):
+class StoredCoder[T](Coder[T]):
     """A coder that follows `StoredAs`, and never reads a default in place of a renamed field."""
 
     def __init__(self, annotation: Any) -> None:

@@ -1,7 +1,5 @@
 """An encoded value as a tree, in which the fields that its type lacks are set apart."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, field

@@ -10,7 +10,7 @@ The methods of `ObjectReader` are generators. Their driver handles what they yie
 
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
-from typing import Any, Final, NoReturn, TypeAlias, TypeVar
+from typing import Any, Final, NoReturn, TypeAlias
 
 from paxos._engine.pacing.defaults import LARGEST_COMMAND_BYTES
 from paxos.errors import FaultError
@@ -32,13 +32,12 @@ MAX_BACKLOG: Final = 100_000
 BATCH: Final = 500
 """How many entries a client handles in one step of its event loop."""
 
-T = TypeVar("T")
 Entries: TypeAlias = dict[bytes, bytes]
 Update: TypeAlias = tuple[bytes, bytes | None]
 """A key with its new value, or with None if it was removed."""
 
 Step: TypeAlias = Call[Any] | Watched | list[Update] | float
-Steps: TypeAlias = Generator[Step, Any, T]
+type Steps[T] = Generator[Step, Any, T]
 
 
 class MissedError(FaultError):
@@ -266,7 +265,7 @@ def _may_be_truncated(changes: list[RawChange]) -> bool:
     return bool(changes) and room < ITEM_BYTES + LARGEST_COMMAND_BYTES
 
 
-def batches(items: Iterable[T]) -> Iterator[list[T] | None]:
+def batches[T](items: Iterable[T]) -> Iterator[list[T] | None]:
     """Yield the items in lists of at most `BATCH`.
 
     After each full list, yield None so that the caller can let other tasks run.

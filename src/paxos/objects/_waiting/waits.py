@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Generator, Hashable, Iterable
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import chain
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 from weakref import WeakValueDictionary
 
 from msgspec.msgpack import encode
@@ -23,8 +23,6 @@ from paxos.objects._waiting.semaphore import FifoSemaphore
 from paxos.objects._waiting.watch import CLOSED, ChangePoller, Changes
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._values.serializers import Timeout, check_seconds
-
-R = TypeVar("R")
 
 MAX_OWN_POLLS: Final = 64
 """While this many polls are in flight, further waiters sleep in the client if they can."""
@@ -51,7 +49,7 @@ class Subject(NamedTuple):
 
 
 class _Client(Protocol):
-    async def read(self, call: Call[R]) -> R: ...
+    async def read[R](self, call: Call[R]) -> R: ...
     async def read_when_changed(self, call: Call[Any], known: bytes | None) -> bytes | None: ...
 
 
@@ -109,7 +107,7 @@ class Waits:
         """Return the semaphore at which the receivers of these queues take turns."""
         return self._receivers.setdefault(queues, FifoSemaphore(MAX_RECEIVERS))
 
-    async def in_turn(self, read: Callable[[], Awaitable[R]]) -> R:
+    async def in_turn[R](self, read: Callable[[], Awaitable[R]]) -> R:
         """Run a waiter's initial read, within the limit of `MAX_READS`."""
         async with self._reads:
             return await read()

@@ -30,8 +30,6 @@ G. States are merged if no operation can distinguish them. For example, the orde
 H. A path is dropped if an earlier one reached the same point with fewer unknown operations.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field

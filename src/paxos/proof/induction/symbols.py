@@ -12,7 +12,7 @@ import sys
 from abc import abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from types import FrameType
-from typing import Any, Literal, NoReturn, TypeAlias, TypeVar
+from typing import Any, Literal, NoReturn, TypeAlias
 
 from paxos.messages import Absent, ProposalID, flaw_in
 from paxos.proof.induction.formulas import (
@@ -28,8 +28,6 @@ from paxos.proof.induction.formulas import (
 )
 from paxos.proof.induction.state import NONE, node_named
 from paxos.quorum import Quorums
-
-T = TypeVar("T")
 
 _Order: TypeAlias = Literal["equal", "below", "above"]
 
@@ -61,7 +59,7 @@ class Path:
         """Restrict the path to the states in which a fact holds."""
         self.facts.append(fact)
 
-    def choose(self, options: Sequence[T]) -> T:
+    def choose[T](self, options: Sequence[T]) -> T:
         """Return one of the options. Other paths return the others."""
         depth = len(self._choices)
         if depth >= MAX_CHOICES:
@@ -92,7 +90,7 @@ class Path:
         raise NotModeledError(reason)
 
 
-def all_paths(members: Sequence[str], run: Callable[[Path], T]) -> Iterator[T]:
+def all_paths[T](members: Sequence[str], run: Callable[[Path], T]) -> Iterator[T]:
     """Call `run` once for each sequence of choices that it can make."""
     pending: list[list[int]] = [[]]
     while pending:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, fields, replace
 from functools import lru_cache
 from importlib import import_module
-from typing import Any, ClassVar, Self, TypeAlias, TypeVar, get_origin
+from typing import Any, ClassVar, Self, TypeAlias, get_origin
 
 from paxos.durable.disk import Disk
 from paxos.heartbeat import HeartbeatNode
@@ -14,15 +14,13 @@ from paxos.messages import Accept, Chosen, Envelope
 from paxos.node import Acceptor, DurableState, Learner, Node, Proposer
 from paxos.service import Save, Service, World, perform
 
-T = TypeVar("T")
-
 AnyNode: TypeAlias = Node[str] | HeartbeatNode[str]
 AnyMachine: TypeAlias = Machine[Any, DurableState[str], str]
 
-WithAccept: TypeAlias = tuple[T, Accept[str] | None]
+type WithAccept[T] = tuple[T, Accept[str] | None]
 """A proposer after it receives a promise, and the Accept that it sends, if any."""
 
-WithChosen: TypeAlias = tuple[T, Chosen[str] | None]
+type WithChosen[T] = tuple[T, Chosen[str] | None]
 """A learner after it receives a vote, and the Chosen that it sends, if any."""
 
 AnyService: TypeAlias = Service[Any, Any]
@@ -98,7 +96,7 @@ class Breakage:
         paths = (path.split(".") for path in classes)
         return cls(tuple(getattr(import_module(f"paxos.proof.rules.{m}"), n) for m, n in paths))
 
-    def part(self, real: type[T]) -> type[T]:
+    def part[T](self, real: type[T]) -> type[T]:
         """Return the mutant that derives from this class, or else the class itself."""
         plain = get_origin(real) or real  # `Node` for `Node[str]`
         mutants: list[type[T]] = [mutant for mutant in self.classes if issubclass(mutant, plain)]
@@ -108,7 +106,7 @@ class Breakage:
         """Whether a user's class, rather than a built-in mutant, replaces this class."""
         return not self.part(real).__module__.startswith("paxos.")
 
-    def with_roles(self, node: Node[T]) -> Node[T]:
+    def with_roles[T](self, node: Node[T]) -> Node[T]:
         """Return the same node with the mutant's proposer, acceptor and learner."""
         return replace(
             node,
@@ -117,7 +115,7 @@ class Breakage:
             learner=self.made_part(Learner[T], node.learner),
         )
 
-    def disk(self, disk: T) -> T:
+    def disk[T](self, disk: T) -> T:
         """Wrap a disk in the mutant's proxy, if any. Call this each time the store is opened."""
         proxy: Any = self.part(DiskProxy)
         return disk if proxy is DiskProxy else proxy(disk)
@@ -128,7 +126,7 @@ class Breakage:
         proxy = self.part(WorldProxy)
         return perform if proxy is WorldProxy else proxy.perform
 
-    def made_part(self, real: type[T], value: T) -> T:
+    def made_part[T](self, real: type[T], value: T) -> T:
         """Return the same value as an instance of the mutant class."""
         mutant = self.part(real)
         if mutant is real:

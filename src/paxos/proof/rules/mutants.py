@@ -3,7 +3,7 @@
 from collections import UserDict
 from collections.abc import Hashable
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos.errors import MisuseError
 from paxos.heartbeat import Heartbeats
@@ -13,8 +13,6 @@ from paxos.log.proposer import LogProposer
 from paxos.log.reads import ReadLeases, Reads
 from paxos.proof.rules.breakage import Breakage
 from paxos.proof.rules.table import RULES
-
-T = TypeVar("T", bound=Hashable)
 
 
 class _Mutants(UserDict[str, Any]):
@@ -42,7 +40,7 @@ def mutants_of_a_log(rule: str) -> Breakage:
     return LOG_MUTANTS[rule]
 
 
-def log_without(breakage: Breakage, log: Log[T]) -> Log[T]:
+def log_without[T: Hashable](breakage: Breakage, log: Log[T]) -> Log[T]:
     """Return the same log, rebuilt with the mutant's classes."""
     slots = log.slots
     proposer = breakage.made_part(LogProposer[T], log.proposer)
@@ -52,7 +50,7 @@ def log_without(breakage: Breakage, log: Log[T]) -> Log[T]:
     return breakage.made_part(Log[T], replace(log, slots=slots, proposer=proposer))
 
 
-def log_node_without(breakage: Breakage, node: LogNode[T]) -> LogNode[T]:
+def log_node_without[T: Hashable](breakage: Breakage, node: LogNode[T]) -> LogNode[T]:
     """Return the same log node, rebuilt with the mutant's classes."""
     made = replace(
         node,

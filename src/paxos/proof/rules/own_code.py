@@ -6,8 +6,6 @@
 This lets you run your own acceptor, from any file, in every tool of `paxos.proof`.
 """
 
-from __future__ import annotations
-
 import re
 from difflib import get_close_matches
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Print all rules as one page of Markdown: `python -m paxos.proof.rules.page`."""
 
-from __future__ import annotations
-
 import sys
 from importlib.resources import files
 

@@ -8,7 +8,7 @@ This deliberately allows more behaviors than real clocks do, so a property that 
 all clocks. In particular, a late or duplicated heartbeat round counts as a new one.
 """
 
-from typing import TypeVar, cast
+from typing import cast
 
 from msgspec.structs import replace
 
@@ -17,8 +17,6 @@ from paxos.heartbeat import NEVER, NOBODY, HeartbeatNode, Leader
 from paxos.messages import NOTHING_CHOSEN, Heartbeat
 from paxos.proof.rules.breakage import AnyMachine, AnyNode
 from paxos.proof.scenario.commands import Timer
-
-M = TypeVar("M")
 
 NOW = 0.0
 PENDING = 1.0
@@ -90,7 +88,7 @@ def fired(node: HeartbeatNode[str], name: str) -> HeartbeatNode[str]:
     return replace(node, heartbeats=beats)
 
 
-def fire(machine: M, command: Timer) -> M:
+def fire[M](machine: M, command: Timer) -> M:
     """Return the machine with a timer set to fire now. Raises `MisuseError` if it is not armed."""
     node: AnyNode = _real(machine).node
     armed = timers(node) if isinstance(node, HeartbeatNode) else ()
@@ -99,13 +97,13 @@ def fire(machine: M, command: Timer) -> M:
     return _with_node(machine, fired(node, command.name))
 
 
-def at_rest(machine: M) -> M:
+def at_rest[M](machine: M) -> M:
     """Return the machine with each deadline reduced to pending, expired or unset."""
     node: AnyNode = _real(machine).node
     return _with_node(machine, normalised(node)) if isinstance(node, HeartbeatNode) else machine
 
 
-def _with_node(machine: M, node: HeartbeatNode[str]) -> M:
+def _with_node[M](machine: M, node: HeartbeatNode[str]) -> M:
     real = _real(machine)
     return cast("M", type(real).restore(real.snapshot()._replace(node=node)))
 

@@ -1,7 +1,5 @@
 """The description of a single-decree cluster: its nodes, quorums and implementation classes."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field, fields

@@ -9,8 +9,6 @@ Macros are for handwritten scenarios. A macro expands to several primitive comma
 order, and the transcript shows each of them.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, TypeAlias, get_args

@@ -7,8 +7,6 @@ replaced after it joined counts as a different node.
 The simulator passes it a whole run. The explorer passes it only the messages that one check needs.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field

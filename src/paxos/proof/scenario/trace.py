@@ -4,9 +4,7 @@ Transcripts, invariant checkers and diagrams depend only on these events. So any
 checked and drawn, whether the simulator or the explorer found it.
 """
 
-from __future__ import annotations
-
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from paxos._engine.events import AnyTask, JobDone
 from paxos.errors import FaultError
@@ -17,13 +15,8 @@ from paxos.proof.scenario.syntax import text_of_durable, text_of_envelope
 
 AnyEnvelope: TypeAlias = Envelope[Any]
 
-C = TypeVar("C")
-K = TypeVar("K")
-V = TypeVar("V")
-R = TypeVar("R")
 
-
-class Values(dict[K, V]):
+class Values[K, V](dict[K, V]):
     """A dict whose keys and values are immutable, so that a deep copy need not copy them."""
 
     def __deepcopy__(self, _: object) -> Values[K, V]:
@@ -117,20 +110,20 @@ class JobEnded(AtNode, gc=True):
     done: JobDone
 
 
-class Question(Immutable, Generic[C], eq=False):
+class Question[C](Immutable, eq=False):
     """A client call that a node has received. Instances compare by identity."""
 
     node_id: str
     call: C
 
 
-class Heard(TraceEvent, Generic[C], gc=True):
+class Heard[C](TraceEvent, gc=True):
     """A node receives a client call."""
 
     question: Question[C]
 
 
-class Replied(TraceEvent, Generic[C, R], gc=True):
+class Replied[C, R](TraceEvent, gc=True):
     """A node replies to a call."""
 
     question: Question[C]

@@ -19,7 +19,6 @@ import difflib
 from collections.abc import Callable, Iterable, Sequence
 from importlib import resources
 from itertools import groupby
-from typing import TypeVar
 
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
@@ -32,8 +31,6 @@ NO_EFFECT = "no effect:"
 """The prefix of the output of a command that changed nothing."""
 
 SUFFIX = ".scenario"
-
-T = TypeVar("T")
 
 
 class LineError(MisuseError):
@@ -99,7 +96,7 @@ def rewrite(blocks: Iterable[Block], play: Callable[[Line], Iterable[str]]) -> l
     ]
 
 
-def numbered(line: Line, action: Callable[[Line], T]) -> T:
+def numbered[T](line: Line, action: Callable[[Line], T]) -> T:
     """Apply a function to a line, adding the line number to any `MisuseError`."""
     try:
         return action(line)

@@ -4,8 +4,6 @@ Workers receive and return JSON strings, so only a function name is pickled. The
 same summary, regardless of which worker ran them.
 """
 
-from __future__ import annotations
-
 import gc
 import importlib
 import multiprocessing

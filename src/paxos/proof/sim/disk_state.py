@@ -15,28 +15,25 @@ The fault model:
 Nothing here is random, unless a `random.Random` is passed in.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import cached_property, lru_cache
 from itertools import cycle, product
 from math import prod
 from pathlib import Path
 from random import Random
-from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias
 
 from paxos.errors import MisuseError
 
 SECTOR_BYTES = 512
 _ZEROS = bytes(SECTOR_BYTES)
 
-T = TypeVar("T")
 
 _new_tuple: Callable[..., Cell[Any]] = vars(tuple)["__new__"]
 """Creates a `Cell` without calling its constructor, which is too slow for this hot path."""
 
 
-class Cell(NamedTuple, Generic[T]):
+class Cell[T](NamedTuple):
     """A unit of storage that changes atomically: a sector, a file size or a directory entry."""
 
     cached: T
@@ -73,7 +70,7 @@ class Cell(NamedTuple, Generic[T]):
         return (self,) if self.is_settled else tuple(map(settled, self.on_disk))
 
 
-def settled(content: T) -> Cell[T]:
+def settled[T](content: T) -> Cell[T]:
     """Return a cell whose content is durable."""
     return _new_tuple(Cell, (content, (content,), False))
 
@@ -82,12 +79,12 @@ Survivor: TypeAlias = Callable[[Cell[Any]], Any]
 """Chooses which of `cell.on_disk` an unsynced cell holds after a power cut."""
 
 
-def old(cell: Cell[T], /) -> T:
+def old[T](cell: Cell[T], /) -> T:
     """Keep the old contents: no unsynced data survives."""
     return cell.on_disk[0]
 
 
-def new(cell: Cell[T], /) -> T:
+def new[T](cell: Cell[T], /) -> T:
     """Keep the newest contents: all unsynced data survives."""
     return cell.cached if cell.cached in cell.on_disk else cell.on_disk[-1]
 
@@ -102,7 +99,7 @@ class Mixture:
     def __init__(self, pattern: Sequence[bool]) -> None:
         self._pattern = cycle(pattern)
 
-    def __call__(self, cell: Cell[T], /) -> T:
+    def __call__[T](self, cell: Cell[T], /) -> T:
         return new(cell) if next(self._pattern) else old(cell)
 
 
@@ -116,7 +113,7 @@ class Drawn:
     def __init__(self, random: Random) -> None:
         self._random = random
 
-    def __call__(self, cell: Cell[T], /) -> T:
+    def __call__[T](self, cell: Cell[T], /) -> T:
         return self._random.choice(cell.on_disk)
 
 

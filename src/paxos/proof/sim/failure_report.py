@@ -6,8 +6,6 @@ whole nodes are removed, and crashes are simplified. Commands that become imposs
 too. Shrinking is deterministic: the same run always gives the same result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, fields, replace

@@ -10,8 +10,6 @@ Invariants are checked along the way, so the transcript shows where one is viola
 from the same state.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Mapping

@@ -4,8 +4,6 @@ It runs the production `perform`, services and stores, so a simulated crash leav
 behind as a real one.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 from collections.abc import Callable, Generator, Iterable, Sequence

@@ -10,8 +10,6 @@ It returns the same results and errors as a real disk. `paxos.proof.sim.disk_sta
 effects of a crash.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Collection, Generator

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
@@ -25,9 +25,6 @@ from paxos.proof.verify.symmetry import NamesMatterError, Symmetry
 from paxos.proof.verify.table import Table
 from paxos.proof.verify.verdicts import DECIDES, NO_ERROR, Violation
 
-AnyBounds = TypeVar("AnyBounds")
-AnyCounterexample = TypeVar("AnyCounterexample")
-
 
 class Always(Immutable):
     """A property that must hold in every state, and whether it held in all visited states."""
@@ -48,7 +45,7 @@ class Sometimes(Immutable):
 
 
 @dataclass(frozen=True)
-class Explored(Generic[AnyBounds, AnyCounterexample]):
+class Explored[AnyBounds, AnyCounterexample]:
     """The result of exploring a single decision (`Result`) or a log (`LogResult`)."""
 
     bounds: AnyBounds

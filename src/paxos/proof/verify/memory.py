@@ -2,15 +2,11 @@
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from typing import Generic, TypeVar
 
 from paxos.immutable import Immutable
 
-K = TypeVar("K")
-T = TypeVar("T")
 
-
-class Computed(dict[K, T]):
+class Computed[K, T](dict[K, T]):
     """A dict that computes and stores each missing value. It is faster than `functools.cache`."""
 
     def __init__(self, compute: Callable[[K], T]) -> None:
@@ -22,7 +18,7 @@ class Computed(dict[K, T]):
         return value
 
 
-class Numbered(list[T]):
+class Numbered[T](list[T]):
     """A list of distinct values. Searches store their indexes, which are faster to compare."""
 
     def __init__(self) -> None:
@@ -45,7 +41,7 @@ def bits_of(mask: int) -> Iterator[int]:
         mask ^= bit
 
 
-class Walk(Generic[T]):
+class Walk[T]:
     """A plain breadth-first search, for models that are too small to need `table` and `search`."""
 
     def __init__(self, start: T, steps: Callable[[T], Iterable[tuple[str, T]]]) -> None:

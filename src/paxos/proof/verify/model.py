@@ -18,7 +18,7 @@ completed first, and its messages never arrive.
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import field
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias
 
 from paxos._own_files import text_of_error
 from paxos.errors import MisuseError
@@ -31,8 +31,6 @@ from paxos.proof.scenario.invariants import NO_CONFLICT
 from paxos.proof.verify.log_bare import AskNode, CrashTorn
 from paxos.proof.verify.verdicts import NO_ERROR, Judgement, Rulebook, Violation
 from paxos.service import Save, World, perform
-
-T = TypeVar("T")
 
 Action: TypeAlias = (
     commands.ProposeValue
@@ -63,7 +61,7 @@ MAX_SAVES = 100
 """The maximum number of persists in one step. The library's own nodes need at most two."""
 
 
-def option(default: T, what: str, name: str | None = None) -> T:
+def option[T](default: T, what: str, name: str | None = None) -> T:
     """Return a dataclass field that `paxos explore` exposes as a command-line option."""
     made: T = field(default=default, metadata={"help": what, "option": name})
     return made

@@ -1,7 +1,5 @@
 """Creating a backup from a running cluster or from the data directories of its nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging
@@ -14,7 +12,7 @@ from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from paxos import durable
 from paxos._engine.cluster.identity import cluster_id_of
@@ -90,9 +88,8 @@ SALVAGE_ADVICE: Final = (
 
 log = logging.getLogger("paxos.runtime")
 
-M = TypeVar("M", bound=StateMachine)
 
-_Rebuilt: TypeAlias = tuple[Replica[M], Merged, Difference | None]
+type _Rebuilt[M: StateMachine] = tuple[Replica[M], Merged, Difference | None]
 """A state, and how its replay differs from what the node has recorded."""
 
 
@@ -259,7 +256,7 @@ def _anchor_in(data_dir: Path) -> Anchor:
     return decode_anchor(data_dir, manifest.label)
 
 
-def create_backup_from_dir(
+def create_backup_from_dir[M: StateMachine](
     data_dir: Path | str | Sequence[Path | str],
     file: File,
     make: Make[M],
@@ -346,7 +343,7 @@ class Rescue:
         return lines
 
 
-def rescue(
+def rescue[M: StateMachine](
     data_dirs: Sequence[Path],
     file: File,
     make: Make[M],
@@ -450,7 +447,7 @@ def _describe_replay(difference: Difference) -> str:
     )
 
 
-def _rebuild(
+def _rebuild[M: StateMachine](
     new_replica: Callable[[], Replica[M]],
     survivors: Sequence[Survivor],
     *,
@@ -469,7 +466,7 @@ def _rebuild(
     return replica, merge(replica, below=unmatched_slot), None
 
 
-def _rebuild_with_later_log(
+def _rebuild_with_later_log[M: StateMachine](
     rebuild: Callable[[Sequence[Survivor]], _Rebuilt[M]],
     survivors: Sequence[Survivor],
     backup_path: Path | None,
@@ -492,7 +489,7 @@ def _rebuild_with_later_log(
     )
 
 
-def _salvage_database(replica: Replica[M]) -> str:
+def _salvage_database[M: StateMachine](replica: Replica[M]) -> str:
     """Keep the commands that only the database has, and return what may be missing."""
     skip_ahead(replica.machine)
     return (
@@ -511,7 +508,7 @@ def _report_unrestorable(problem: str, *, salvage: bool) -> str:
     return f"This class cannot load the saved state: {problem}"
 
 
-def _require_earlier_state(replica: Replica[M]) -> None:
+def _require_earlier_state[M: StateMachine](replica: Replica[M]) -> None:
     """Refuse the result of a replay without heap checks if it never existed, or cannot be used."""
     require_unchecked_past(replica)
     try:

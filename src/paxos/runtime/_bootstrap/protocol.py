@@ -5,8 +5,6 @@ A bootstrapping node listens on its regular address. It replies to other initial
 its members, through the regular status request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncGenerator, Callable

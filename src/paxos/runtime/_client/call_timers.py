@@ -7,17 +7,15 @@ fires. So recent calls share one, and only those that outlast it get their own.
 import asyncio
 from collections.abc import Callable
 from contextvars import Context
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from paxos.timing import NEVER
 
 MAX_SHARING: Final = 512
 """How many calls may share the timer. This limits the work when it fires."""
 
-C = TypeVar("C")
 
-
-class CallTimers(Generic[C]):
+class CallTimers[C]:
     """Runs `on_timeout` in `context` for each call that reaches its deadline."""
 
     def __init__(self, on_timeout: Callable[[C], None], context: Context) -> None:

@@ -3,8 +3,6 @@
 # The private members of `Caller` and `ClientDriver` are hidden only from users.
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 import asyncio
 import random
 import ssl

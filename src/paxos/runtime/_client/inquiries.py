@@ -1,7 +1,7 @@
 """The requests with which the library asks a node about itself. None changes anything."""
 
 from collections.abc import Awaitable
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT
 from paxos._engine.pacing.timeouts import IdleTimeout
@@ -9,8 +9,6 @@ from paxos._wire import rpc
 from paxos._wire.reports import NodeMetrics
 from paxos.runtime._client.client_driver import UNNUMBERED
 from paxos.runtime._sockets import protocol
-
-R = TypeVar("R")
 
 ONE_TRY_TIMEOUT: Final = IdleTimeout(1.0)
 """Seconds of silence after which a call with a timeout of 0 gives up."""
@@ -22,7 +20,7 @@ class Reader(Protocol):
     def _read(self, call: rpc.LogCall, timeout: float | None) -> Awaitable[rpc.LogReply]: ...
 
 
-async def inquire(client: Reader, call: rpc.LogCall, kind: type[R], timeout: float) -> R:
+async def inquire[R](client: Reader, call: rpc.LogCall, kind: type[R], timeout: float) -> R:
     """Send a request, and return its reply, which must be of this kind."""
     reply = await client._read(call, timeout)  # pyright: ignore[reportPrivateUsage] - not for users
     return protocol.expected(kind, reply)

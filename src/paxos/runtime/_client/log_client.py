@@ -13,8 +13,6 @@ The outcome of a call shows whether its command was applied:
   out, or the session expired, before a reply arrived.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random
@@ -22,7 +20,6 @@ import ssl
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing, suppress
 from functools import partial
-from typing import TypeVar
 
 from paxos._engine.calls.long_poll import when_changed
 from paxos._engine.client.operations import OnLate, PendingOperation, Priority
@@ -70,8 +67,6 @@ _ANSWERED = Verdict.ANSWERED
 
 log = logging.getLogger("paxos.runtime")
 
-R = TypeVar("R")
-
 
 class LogClient(ClientDriver):
     """A client of a replicated log. Use it with `async with`.
@@ -91,7 +86,7 @@ class LogClient(ClientDriver):
 
     rng: random.Random
 
-    async def call(self, call: Call[R], *, timeout: float = DEFAULT_TIMEOUT) -> R:
+    async def call[R](self, call: Call[R], *, timeout: float = DEFAULT_TIMEOUT) -> R:
         """Apply a command of a typed state machine, and return its result.
 
         This is the typed form of `command`, and raises the same errors.
@@ -104,7 +99,7 @@ class LogClient(ClientDriver):
             raise
         return call.decode(result)
 
-    async def _call_apart(self, call: Call[R], timeout: float, fences: Fences | None) -> R:
+    async def _call_apart[R](self, call: Call[R], timeout: float, fences: Fences | None) -> R:
         """Like `call`, but in a session of its own, and only while these locks are held."""
         _check_call("command", call)
         command = fence_call(fences, call.payload) if fences else call.payload
@@ -117,7 +112,7 @@ class LogClient(ClientDriver):
             raise
         return call.decode(result)
 
-    async def ask(
+    async def ask[R](
         self, call: Call[R], *, stale: bool = False, timeout: float = DEFAULT_TIMEOUT
     ) -> R:
         """Run a query of a typed state machine, and return its result. See `query`."""
@@ -193,7 +188,7 @@ class LogClient(ClientDriver):
         reply = await self._read(rpc.Ask(UNNUMBERED, query, stale=bool(stale)), timeout)
         return _result(reply)
 
-    async def watch(self, call: Call[R]) -> AsyncGenerator[R]:
+    async def watch[R](self, call: Call[R]) -> AsyncGenerator[R]:
         """Yield the result of a typed query, and then each changed result.
 
         Short-lived results may be skipped. While the cluster has no quorum, this logs warnings and
@@ -364,7 +359,7 @@ class LogClient(ClientDriver):
         return self._execute(PendingOperation(call, changes=False), timeout)
 
 
-async def watch_query(
+async def watch_query[R](
     call: Call[R], ask_when_changed: Callable[[bytes, bytes | None], Awaitable[bytes | None]]
 ) -> AsyncGenerator[R]:
     """Yield the decoded result of a typed query, and then each changed result."""

@@ -1,7 +1,5 @@
 """Network addresses, as cluster files, URLs and member lists write them."""
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 import re

@@ -11,8 +11,6 @@ docs/reference/cluster-file.md describes all options. Every node must have the s
 for `bind`.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import ssl

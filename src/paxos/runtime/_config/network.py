@@ -6,11 +6,9 @@ unless `Cluster.network` is set. Everything above them sees asyncio transports e
 
 import asyncio
 from collections.abc import Callable
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from paxos.runtime._config.address import Address
-
-P = TypeVar("P", bound=asyncio.BaseProtocol)
 
 IN_PROCESS: Final = "paxos_in_process"
 """The extra info of a transport that bypasses the network."""
@@ -38,7 +36,7 @@ class Network(Protocol):
     def check(self, *, has_tls: bool) -> None:
         """Raise `MisuseError` if a node or client in this process cannot use the network."""
 
-    async def connect(
+    async def connect[P: asyncio.BaseProtocol](
         self, make: Callable[[], P], address: Address, *, fail_fast: bool, timeout: float
     ) -> tuple[asyncio.Transport, P]:
         """Connect a protocol. Raises `OSError`, also after `timeout` seconds.

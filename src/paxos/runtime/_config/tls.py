@@ -1,7 +1,5 @@
 """Mutual TLS. Both ends need certificates from one CA, and a node's must contain its ID."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

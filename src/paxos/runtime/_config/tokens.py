@@ -5,8 +5,6 @@ The certificate names the token's ID and role. A CA of its own signs it, which o
 certificate with all rights.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl

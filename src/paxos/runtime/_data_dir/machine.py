@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 from paxos._engine.replication.catch_up import REPLAY_BYTES
 from paxos.durable import Owner
@@ -18,8 +17,6 @@ from paxos.state_machine._fenced_calls import is_for_objects, without_fences
 from paxos.state_machine._replica.replica import Make, adapted
 from paxos.store._log_store import LogStore
 
-M = TypeVar("M", bound=StateMachine)
-
 
 def place_in(data_dir: Path, owner: Owner) -> Place:
     """Return where a machine keeps its own storage, if it has one."""
@@ -27,12 +24,12 @@ def place_in(data_dir: Path, owner: Owner) -> Place:
     return Place(str(data_dir.absolute() / STORAGE_DIR), name)
 
 
-def machine_for(store: LogStore, data_dir: Path, make: Make[M]) -> Make[M]:
+def machine_for[M: StateMachine](store: LogStore, data_dir: Path, make: Make[M]) -> Make[M]:
     """Adapt a machine factory to this log. Raises `MisuseError` if that would lose commands."""
     return machine_for_entries(store.machine, _entries(store), data_dir, make)
 
 
-def machine_for_entries(
+def machine_for_entries[M: StateMachine](
     name: str, entries: Iterable[Entry[bytes]], data_dir: Path, make: Make[M]
 ) -> Make[M]:
     """Like `machine_for`, given the name of the log's machine, and its entries.

@@ -7,8 +7,6 @@ Exiting the block stops the node and waits for all of its tasks. A fatal error (
 detected corruption, a bug) is raised from the block.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable

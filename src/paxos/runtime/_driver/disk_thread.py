@@ -16,7 +16,7 @@ from functools import partial
 from math import inf
 from pathlib import Path
 from time import perf_counter
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from paxos.durable.errors import NoHandleError
 from paxos.errors import FaultError
@@ -24,9 +24,6 @@ from paxos.runtime._driver import watchdog
 from paxos.runtime._driver.cleanup import retry_until_complete, run_to_completion
 from paxos.runtime._driver.code_thread import Pacing
 from paxos.runtime._errors import SyncHungError
-
-R = TypeVar("R")
-T = TypeVar("T")
 
 QUICK = 0.001
 """A disk counts as fast if its tasks take less than this many seconds on average."""
@@ -40,7 +37,7 @@ SLOW = 0.02
 TIMEOUT = 3.0
 """Seconds to wait for a cancelled call before abandoning it."""
 
-Discard: TypeAlias = Callable[[R], None]
+type Discard[R] = Callable[[R], None]
 """Releases the result of a call that finishes after its caller was cancelled."""
 
 WhenDone: TypeAlias = Callable[[Any, BaseException | None], object]
@@ -208,7 +205,7 @@ class DiskThread:
         self._sampled_seconds = 0.0
 
     @staticmethod
-    async def run_blocking(call: Callable[[], R], discard: Discard[R] = lambda _: None) -> R:
+    async def run_blocking[R](call: Callable[[], R], discard: Discard[R] = lambda _: None) -> R:
         """Run a blocking call on its own thread, and return its result. See `off_the_loop`."""
         return await off_the_loop(call, discard)
 
@@ -333,7 +330,7 @@ class InlineDisk(DiskThread):
         return 0.0
 
 
-async def off_the_loop(call: Callable[[], R], discard: Discard[R] = lambda _: None) -> R:
+async def off_the_loop[R](call: Callable[[], R], discard: Discard[R] = lambda _: None) -> R:
     """Run a call that may hang on a daemon thread, and return its result.
 
     If the wait is cancelled, `discard` receives the late result, also on a thread. Cancellation
@@ -358,7 +355,7 @@ def is_off_the_loop() -> bool:
     return _current_call.get() is not None
 
 
-def on_the_loop(step: Callable[[], R]) -> R:
+def on_the_loop[R](step: Callable[[], R]) -> R:
     """Inside `off_the_loop`, have the waiting event loop run `step`. Elsewhere, just call it.
 
     Raises `CancelledError` if the event loop no longer waits.
@@ -367,7 +364,7 @@ def on_the_loop(step: Callable[[], R]) -> R:
     return step() if call is None else call.run_in_loop(step)
 
 
-class _Call(Generic[R]):
+class _Call[R]:
     """A call that runs on its own thread."""
 
     def __init__(self, call: Callable[[], R], discard: Discard[R]) -> None:
@@ -386,7 +383,7 @@ class _Call(Generic[R]):
         if not self.done.cancelled() and self.done.exception() is None:
             _start_thread(partial(self._drop, self.done.result()))
 
-    def run_in_loop(self, step: Callable[[], T]) -> T:
+    def run_in_loop[T](self, step: Callable[[], T]) -> T:
         """From the call's thread, run `step` on the event loop, and wait for its result."""
         outcome: Future[T] = Future()
         _call_in_loop(self._loop, self._run_step, step, outcome)
@@ -396,7 +393,7 @@ class _Call(Generic[R]):
             wait([outcome], timeout=TIMEOUT)
         return outcome.result()
 
-    def _run_step(self, step: Callable[[], T], outcome: Future[T]) -> None:
+    def _run_step[T](self, step: Callable[[], T], outcome: Future[T]) -> None:
         if self.done.cancelled():
             outcome.set_exception(asyncio.CancelledError())
             return

@@ -16,7 +16,7 @@ from contextlib import closing
 from functools import partial
 from time import perf_counter
 from traceback import clear_frames
-from typing import Final, TypeVar
+from typing import Final
 
 from paxos._engine.events import Restore
 from paxos._engine.replication.catch_up import catch_up
@@ -35,26 +35,24 @@ from paxos.state_machine._replica.snapshots import Description, SnapshotError, d
 from paxos.store._log_store import LogStore
 from paxos.store._task_results import Chunks
 
-M = TypeVar("M", bound=StateMachine)
-
 log = logging.getLogger("paxos.runtime")
 
 STEP: Final = 0.01
 """Seconds after which a replay lets the event loop do other work."""
 
 
-def made_on_the_loop(make: Make[M]) -> Make[M]:
+def made_on_the_loop[M: StateMachine](make: Make[M]) -> Make[M]:
     """Return the factory for a replica that the functions of this module will load."""
     return partial(_make_machine, make)
 
 
 @hosts_machines
-def _make_for_replica(make: Make[M]) -> M:
+def _make_for_replica[M: StateMachine](make: Make[M]) -> M:
     """Stand in for the replica, which is not on the event loop's stack."""
     return make()
 
 
-def _make_machine(make: Make[M]) -> M:
+def _make_machine[M: StateMachine](make: Make[M]) -> M:
     """Create a machine on the event loop, or else here. Django's ORM refuses to run on a loop."""
     try:
         return on_the_loop(partial(_make_for_replica, make))
@@ -68,12 +66,12 @@ def _make_machine(make: Make[M]) -> M:
     return machine
 
 
-def replay(replica: Replica[M], store: LogStore, chunks: Chunks | None) -> None:
+def replay[M: StateMachine](replica: Replica[M], store: LogStore, chunks: Chunks | None) -> None:
     """Do the work of `catch_up` from a worker thread."""
     catch_up(replica, store, chunks, restore=restore, apply=apply_in_steps)
 
 
-def apply_in_steps(replica: Replica[M], entries: Iterable[Entry[bytes]]) -> None:
+def apply_in_steps[M: StateMachine](replica: Replica[M], entries: Iterable[Entry[bytes]]) -> None:
     """Apply the entries of the next slots on the event loop, and run their SQL on this thread."""
     remaining = deque(entries)
     executor = executor_of(replica)
@@ -88,7 +86,7 @@ def apply_in_steps(replica: Replica[M], entries: Iterable[Entry[bytes]]) -> None
         rows.commit()
 
 
-def _apply_one_step(replica: Replica[M], remaining: deque[Entry[bytes]]) -> None:
+def _apply_one_step[M: StateMachine](replica: Replica[M], remaining: deque[Entry[bytes]]) -> None:
     deadline = perf_counter() + STEP
 
     def must_pause() -> bool:
@@ -108,13 +106,15 @@ def read_on_the_loop(chunks: Iterator[bytes]) -> Iterator[bytes]:
         yield chunk
 
 
-def restore(replica: Replica[M], description: Description, chunks: Iterable[bytes]) -> None:
+def restore[M: StateMachine](
+    replica: Replica[M], description: Description, chunks: Iterable[bytes]
+) -> None:
     """Do the work of `Replica.restore` from a worker thread."""
     loaded = restored(replica, description, chunks)
     on_the_loop(partial(replica.install, loaded))
 
 
-def perform_restore(task: Restore[M]) -> Restored[M]:
+def perform_restore[M: StateMachine](task: Restore[M]) -> Restored[M]:
     """Do the work of `Restore.perform` from a worker thread."""
     release_free_memory()  # glibc would not let this thread reuse what others have freed
     try:
@@ -135,7 +135,9 @@ def _free_failed_machine(error: BaseException) -> None:
     gc.collect()  # a user's machine may have reference cycles
 
 
-def restored(replica: Replica[M], description: Description, chunks: Iterable[bytes]) -> Restored[M]:
+def restored[M: StateMachine](
+    replica: Replica[M], description: Description, chunks: Iterable[bytes]
+) -> Restored[M]:
     """Load a snapshot into a machine that works on the event loop. Raises `SnapshotError`."""
     load = partial(replica.restored, description, chunks)
     if not is_off_the_loop() or not _has_own_snapshots(replica.machine):
@@ -161,7 +163,7 @@ def _snapshot_on_the_loop(start: Callable[[], Iterator[bytes]]) -> Iterator[byte
     return read_on_the_loop(on_the_loop(start))
 
 
-def _checked(loaded: Restored[M]) -> Restored[M]:
+def _checked[M: StateMachine](loaded: Restored[M]) -> Restored[M]:
     """Raise `SnapshotError` unless the event loop sees the same state as this thread."""
     try:
         on_the_loop(partial(_use_connections, own_machine(loaded.machine)))

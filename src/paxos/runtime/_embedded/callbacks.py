@@ -2,12 +2,9 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class ChangeCallbacks(Generic[T]):
+class ChangeCallbacks[T]:
     """Calls the application when a value of the node has changed, at most once per iteration."""
 
     def __init__(self, name: str, read: Callable[[], T]) -> None:

@@ -1,11 +1,9 @@
 """The part of `LogServer` for applications that serve their own clients from its replica."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 from paxos.runtime._embedded.callbacks import ChangeCallbacks
 from paxos.runtime._errors import OverloadedError, RefusedError, UnreachableError
@@ -17,13 +15,12 @@ from paxos.state_machine._replica.replica import Replica
 if TYPE_CHECKING:
     from prometheus_client.core import Metric
 
-M_co = TypeVar("M_co", bound=StateMachine, covariant=True, default=StateMachine)
 
 RETRY_DELAY = 0.25
 """Seconds between two attempts to catch up."""
 
 
-class Embedding(ABC, Generic[M_co]):
+class Embedding[M: StateMachine = StateMachine](ABC):
     """Typed access to the state machine, notifications, and the application's own health."""
 
     def __init__(self) -> None:
@@ -48,12 +45,12 @@ class Embedding(ABC, Generic[M_co]):
         """Wait until this replica has applied every command acknowledged before the call."""
 
     @property
-    def machine(self) -> M_co:
+    def machine(self) -> M:
         """This node's state machine. Read-only, and only for the event loop.
 
         Never keep it across an `await`: installing a snapshot replaces it.
         """
-        return cast("M_co", as_given(self.replica.machine))
+        return cast("M", as_given(self.replica.machine))
 
     async def caught_up(self) -> None:
         """Wait until this replica has every command that was acknowledged before the node started.

@@ -4,8 +4,6 @@ It uses the same protocol and passes the same checks as any other client. But it
 replies cross the connection as objects, which saves encoding, framing and decoding them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`MessageNetwork`: the runtime's connections, on any network that can pass messages."""
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import logging
@@ -25,7 +23,7 @@ from paxos._wire.packets import MAX_PACKET_BYTES, Packet, PacketKind, decode_pac
 from paxos.codec._decision import MalformedError
 from paxos.errors import MisuseError
 from paxos.runtime._config.address import Address, NodeName
-from paxos.runtime._config.network import Listening, P
+from paxos.runtime._config.network import Listening
 from paxos.runtime._errors import AddressTakenError
 from paxos.runtime._message_network.send_failures import SendFailures
 from paxos.runtime._message_network.transport import Mailbox, MessageTransport
@@ -211,7 +209,7 @@ class MessageEndpoint:
         self._process_id = os.getpid()
         self._is_used = True
 
-    async def connect(
+    async def connect[P: asyncio.BaseProtocol](
         self, make: Callable[[], P], address: Address, *, fail_fast: bool, timeout: float
     ) -> tuple[asyncio.Transport, P]:
         """Connect a protocol to a node. Raises `OSError`."""

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, cast
 
 from paxos._engine.replication.streams import NO_ID, WINDOW_PACKETS, Stream
 from paxos._wire.packets import Packet
@@ -19,10 +19,8 @@ MAX_QUEUED_PACKETS: Final = 4 * WINDOW_PACKETS
 HIGH_WATER_BYTES: Final = 64 << 10
 """The default size of a write buffer above which a protocol is paused, as in asyncio."""
 
-T = TypeVar("T")
 
-
-class Mailbox(Generic[T]):
+class Mailbox[T]:
     """Passes items from any thread to the current event loop, in batches."""
 
     def __init__(self, handle: Callable[[list[T]], None]) -> None:

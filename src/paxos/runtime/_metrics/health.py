@@ -7,8 +7,6 @@
 | `/metrics` | the node's metrics, in the Prometheus format that the scraper accepts |
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -1,7 +1,5 @@
 """What monitoring reads from a node, and what it reports to `paxos status`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from paxos._engine.divergence.monitor import Monitor

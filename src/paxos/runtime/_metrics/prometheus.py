@@ -3,8 +3,6 @@
 Values are read at scrape time. Names follow the Prometheus conventions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import shutil

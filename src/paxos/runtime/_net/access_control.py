@@ -1,7 +1,5 @@
 """Applies a node's `AccessPolicy` to its connections, and follows the list of revoked tokens."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -1,10 +1,8 @@
 """The hooks that distinguish a log server from a single-decision server."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from paxos._engine.events import LinkEvent
 from paxos._engine.replication.link import SendQueue
@@ -20,16 +18,12 @@ Handshake: TypeAlias = handshakes.AnyHandshake
 AnyEnvelope: TypeAlias = Envelope[Any]
 """An envelope of either protocol: replicated log or single decision."""
 
-D = TypeVar("D", bound=Hashable)
-"""The durable state of a node."""
-
-E = TypeVar("E")
-"""The events of a node."""
-
 
 @dataclass(frozen=True, slots=True)
-class ServerHooks(Generic[D, E]):
+class ServerHooks[D: Hashable, E]:
     """The callbacks through which the transport and the driver call into a server.
+
+    `D` is the durable state of its node, and `E` the type of its events.
 
     Hooks that receive remote data raise `MalformedError` to close the connection.
     """

@@ -1,7 +1,5 @@
 """All incoming connections of a node: accepting them, and their limit."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

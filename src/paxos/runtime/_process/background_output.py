@@ -1,7 +1,5 @@
 """Standard output and standard error that a slow or absent reader cannot block."""
 
-from __future__ import annotations
-
 import atexit
 import io
 import logging

@@ -7,8 +7,6 @@ Exiting the block transfers leadership, stops the node, and waits for all of its
 error (a failing disk, a bug in the state machine or in this library) is raised from the block.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
@@ -62,7 +60,7 @@ from paxos.runtime._data_dir.links import without_links
 from paxos.runtime._data_dir.revocations import Revocations
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
-from paxos.runtime._embedded.embedding import Embedding, M_co
+from paxos.runtime._embedded.embedding import Embedding
 from paxos.runtime._embedded.in_process import InProcessClient
 from paxos.runtime._message_network.network import MessageNetwork
 from paxos.runtime._message_network.settings import on_network
@@ -115,10 +113,10 @@ class StoppedLogStatus(LogStatus, tag="stopped log state", frozen=True):
 
 
 @asynccontextmanager
-async def serve_log(
+async def serve_log[M: StateMachine](
     cluster: Cluster,
     data_dir: Path | str,
-    make: Make[M_co],
+    make: Make[M],
     *,
     node_id: str | None = None,
     sessions: SessionLimits = DEFAULT_LIMITS,
@@ -128,7 +126,7 @@ async def serve_log(
     worker: type[DiskThread] = DiskThread,
     clock: Callable[[], float] = time.time,
     network: MessageNetwork | None = None,
-) -> AsyncGenerator[LogServer[M_co]]:
+) -> AsyncGenerator[LogServer[M]]:
     """Run a node of a replicated log for the duration of the block.
 
     A fatal error is raised from the block. Exiting the block transfers leadership and stops the
@@ -177,7 +175,7 @@ async def serve_log(
         recovered = await startup.recover(make, sessions)
         disk_thread = worker(recovered.close, data_dir)
 
-        def start(tasks: asyncio.TaskGroup) -> LogServer[M_co]:
+        def start(tasks: asyncio.TaskGroup) -> LogServer[M]:
             return LogServer(
                 cluster, recovered, disk_thread, tasks, tls, jitter, clock, may_bootstrap
             )
@@ -198,7 +196,7 @@ def _advancing_time(server: LogServer[Any]) -> Generator[None]:
         yield
 
 
-class LogServer(Embedding[M_co]):
+class LogServer[M: StateMachine = StateMachine](Embedding[M]):
     """A running log node, as yielded by `serve_log`."""
 
     def __init__(

@@ -3,8 +3,6 @@
 A `Relay` connects to the leader on behalf of a client that can reach only this node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os
@@ -18,7 +16,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from time import monotonic
-from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
+from typing import Any, NamedTuple, TypeAlias, cast
 from weakref import WeakSet
 
 from aiohappyeyeballs import start_connection  # pyright: ignore[reportUnknownVariableType] - it has a bare `tuple`
@@ -76,7 +74,6 @@ def _descriptors() -> list[int]:
 
 keep_from_children(_descriptors, _sockets.clear)
 
-P = TypeVar("P", bound=asyncio.BaseProtocol)
 
 _lookups: dict[Address, Future[Sequence[AddressInfo]]] = {}
 """DNS lookups in progress. Tasks that resolve the same name share one lookup."""
@@ -137,7 +134,7 @@ def _socket_address(info: AddressInfo) -> SocketAddress:
     return info[4]
 
 
-async def connect(
+async def connect[P: asyncio.BaseProtocol](
     make: Callable[[], P],
     address: Address,
     tls: ssl.SSLContext | None,
@@ -170,7 +167,7 @@ async def connect(
     return await _connect(make, address, None, timeout, dial)  # without TLS
 
 
-async def _connect(
+async def _connect[P: asyncio.BaseProtocol](
     make: Callable[[], P],
     address: Address,
     tls: ssl.SSLContext | None,

@@ -1,7 +1,5 @@
 """Listens for connections, and logs why some are refused."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

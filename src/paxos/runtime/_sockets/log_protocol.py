@@ -6,8 +6,6 @@ client sends any number of requests. Each reply carries the number of its reques
 arrive in any order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

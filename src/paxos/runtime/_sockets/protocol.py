@@ -16,7 +16,7 @@ import asyncio
 import struct
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from msgspec import Struct
 from msgspec.msgpack import Decoder, Encoder
@@ -81,8 +81,6 @@ Reply: TypeAlias = decision_service.Reply | Refused
 
 _encode = Encoder().encode
 
-T = TypeVar("T")
-
 
 def text(value: bytes) -> str:
     """Format a value for display: quoted if it is UTF-8, otherwise in hexadecimal."""
@@ -117,7 +115,7 @@ def decoder(kind: Any) -> Callable[[bytes], Any]:
     return partial(_decoded, msgpack_decoder(kind).decode)
 
 
-def decoded(decoder: Decoder[T], body: bytes) -> T:
+def decoded[T](decoder: Decoder[T], body: bytes) -> T:
     """Decode a frame body with your own decoder. Raises only `MalformedError`."""
     return _decoded(decoder.decode, body)
 
@@ -127,7 +125,7 @@ decode_call: Callable[[bytes], Call] = decoder(Call)
 decode_reply: Callable[[bytes], Reply] = decoder(Reply)
 
 
-def expected(kind: type[T], reply: object, node: str = "a node") -> T:
+def expected[T](kind: type[T], reply: object, node: str = "a node") -> T:
     """Return `reply`, or raise `FaultError` if it is not of the expected type."""
     if isinstance(reply, kind):
         return reply

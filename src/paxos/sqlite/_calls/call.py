@@ -1,7 +1,5 @@
 """One command's or query's use of a connection, which another thread can end at any time."""
 
-from __future__ import annotations
-
 import _thread
 import sqlite3
 from abc import ABC, abstractmethod

@@ -3,8 +3,6 @@
 Chosen entries depend on all of this, so never change its effects.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The connection as commands and queries see it."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager

@@ -4,8 +4,6 @@ All commands between two commits share one transaction, in which each has a save
 keeps them apart, and remembers each error that they must not hide by catching it.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import sqlite3

@@ -1,7 +1,5 @@
 """The connection and its cursors. They pass each statement to the `Database` of the call."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterable
 from contextlib import closing

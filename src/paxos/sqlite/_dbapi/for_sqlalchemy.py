@@ -1,7 +1,5 @@
 """Adapts SQLAlchemy, and so SQLModel, through its events. They ignore other engines."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, cast
 

@@ -11,8 +11,6 @@ Sessions do not depend on a clock. If there are too many, the least recently use
 every node evicts the same session at the same slot.
 """
 
-from __future__ import annotations
-
 import re
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator

@@ -7,7 +7,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from copy import deepcopy
 from functools import lru_cache, partial
-from typing import Any, Final, Literal, TypeVar, get_args, get_type_hints
+from typing import Any, Final, Literal, get_args, get_type_hints
 
 import msgspec
 from msgspec import ValidationError, inspect
@@ -33,8 +33,6 @@ from paxos.state_machine._values.models import (
     load_model,
 )
 
-T = TypeVar("T")
-
 INVALID: Final = (TypeError, AttributeError, OverflowError, *UNREADABLE)
 """What encoding or decoding raises for a value that does not fit its type."""
 
@@ -50,7 +48,7 @@ _REMEDIES: Final = {
 """What to add to an error of msgspec that has these words."""
 
 
-class Codec(VersionedCodec[T]):
+class Codec[T](VersionedCodec[T]):
     """Encodes values of one type, always in full: no field waits for its version."""
 
     def __init__(self, annotation: Any) -> None:
@@ -91,7 +89,7 @@ class Codec(VersionedCodec[T]):
             _check_all_fields(data, self.annotation)
 
 
-def in_order(value: T) -> T:
+def in_order[T](value: T) -> T:
     """Return a copy, because msgspec ignores what `move_to_end` has done to an `OrderedDict`."""
     try:
         return deepcopy(value)
@@ -125,7 +123,7 @@ def decoder_for(annotation: Any) -> msgspec.msgpack.Decoder[Any]:
     return msgpack_decoder(annotation, dec_hook=_load)
 
 
-def decode_with(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
+def decode_with[T](decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
     """Decode a value with the result of `decoder_for`."""
     try:
         return decoder.decode(data)
@@ -135,7 +133,7 @@ def decode_with(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
         return decoder.decode(with_sealed_containers(data, _info_of(decoder.type)))
 
 
-def decode_known(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
+def decode_known[T](decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
     """Decode a value, and skip the fields of newer code even where its type forbids them."""
     try:
         return decode_with(decoder, data)
@@ -201,7 +199,7 @@ def _info_of(annotation: Any) -> inspect.Type:
     return _cached(type_info, annotation)
 
 
-def _cached(build: Callable[[Any], T], annotation: Any) -> T:
+def _cached[T](build: Callable[[Any], T], annotation: Any) -> T:
     try:
         hash(annotation)
     except TypeError:

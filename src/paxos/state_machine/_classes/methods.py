@@ -1,7 +1,5 @@
 """The methods of a typed machine: `@command`, `@query`, and their encoded calls."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
@@ -14,11 +12,8 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Concatenate,
-    Generic,
-    ParamSpec,
     Self,
     TypeAlias,
-    TypeVar,
     get_type_hints,
     overload,
 )
@@ -57,9 +52,6 @@ from paxos.state_machine._typed.versions import VersionedCodec
 Machine: TypeAlias = Any
 """A `TypedStateMachine`, whose module imports this one."""
 
-S = TypeVar("S")
-P = ParamSpec("P")
-R = TypeVar("R")
 
 _encode = msgspec.msgpack.Encoder().encode
 _ENCODED_NONE = _encode(None)
@@ -67,7 +59,7 @@ _ENCODED_NONE = _encode(None)
 _is_classic: ContextVar[bool] = ContextVar("is_classic", default=False)
 
 
-def as_classic(run: Callable[..., R], *arguments: object) -> R:
+def as_classic[R](run: Callable[..., R], *arguments: object) -> R:
     """Run a classic command. It builds calls by position, because it may store their bytes."""
     token = _is_classic.set(True)
     try:
@@ -77,7 +69,7 @@ def as_classic(run: Callable[..., R], *arguments: object) -> R:
 
 
 @dataclass(frozen=True, init=False)
-class Call(Generic[R]):
+class Call[R]:
     """An encoded command or query, together with the decoder for its result."""
 
     name: str
@@ -120,7 +112,7 @@ def _call_of(name: str, kind: str, payload: bytes, answer: Any) -> Call[Any]:
     return Call(name, kind, payload, decoder_for(answer))
 
 
-class MachineMethod(Generic[S, P, R]):
+class MachineMethod[S, **P, R]:
     """A method marked with `@command` or `@query`.
 
     On an instance, it behaves like the plain method. On the class, it builds calls, as in
@@ -382,7 +374,7 @@ class MachineMethod(Generic[S, P, R]):
             raise MisuseError(f"cannot run this method on the class: write {name}.call(...)")
 
 
-def _undoing_errors(function: Callable[..., R]) -> Callable[..., R]:
+def _undoing_errors[R](function: Callable[..., R]) -> Callable[..., R]:
     """Wrap a command so that even a `CommandError` undoes it."""
 
     @wraps(function)
@@ -398,9 +390,9 @@ def _undoing_errors(function: Callable[..., R]) -> Callable[..., R]:
 
 
 @overload
-def command(function: Callable[Concatenate[S, P], R], /) -> MachineMethod[S, P, R]: ...
+def command[S, **P, R](function: Callable[Concatenate[S, P], R], /) -> MachineMethod[S, P, R]: ...
 @overload
-def command(
+def command[S, **P, R](
     *, since: int = 1, adds_data: bool | None = None, atomic: bool | None = None
 ) -> Callable[[Callable[Concatenate[S, P], R]], MachineMethod[S, P, R]]: ...
 def command(
@@ -432,9 +424,9 @@ def command(
 
 
 @overload
-def query(function: Callable[Concatenate[S, P], R], /) -> MachineMethod[S, P, R]: ...
+def query[S, **P, R](function: Callable[Concatenate[S, P], R], /) -> MachineMethod[S, P, R]: ...
 @overload
-def query(
+def query[S, **P, R](
     *, read_only: bool
 ) -> Callable[[Callable[Concatenate[S, P], R]], MachineMethod[S, P, R]]: ...
 def query(function: Callable[..., Any] | None = None, /, *, read_only: bool = False) -> Any:
@@ -453,7 +445,6 @@ def query(function: Callable[..., Any] | None = None, /, *, read_only: bool = Fa
 
 
 AnyMethod: TypeAlias = MachineMethod[Any, ..., Any]
-M = TypeVar("M", bound=AnyMethod)
 
 
 def traits_of(method: AnyMethod) -> Traits:
@@ -471,7 +462,7 @@ def parameters_of(method: AnyMethod) -> Parameters:
     return method._traits.parameters  # pyright: ignore[reportPrivateUsage] - same module
 
 
-def validates_first(*, since: int = 1) -> Callable[[M], M]:
+def validates_first[M: AnyMethod](*, since: int = 1) -> Callable[[M], M]:
     """Declare that a built-in method needs no undo log, and no checks of the values that it stores.
 
     A query must change nothing. A command must meet these conditions:

@@ -1,7 +1,7 @@
 """`Timers` and `Outbox`, as commands use them. `_effects` describes how they work."""
 
 from datetime import UTC, datetime, timedelta
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from msgspec import msgpack
 
@@ -22,8 +22,6 @@ from paxos.state_machine._typed.effects import (
 from paxos.state_machine._typed.shapes import Shape
 from paxos.state_machine._typed.sizes import is_far_larger
 from paxos.state_machine._typed.undo import NEWEST
-
-T = TypeVar("T")
 
 
 class Timers(EffectHandle):
@@ -143,7 +141,7 @@ class Timers(EffectHandle):
         self._effects.test_time = now.astimezone(UTC)
 
 
-class Outbox(EffectHandle, Generic[T]):
+class Outbox[T](EffectHandle):
     """Passes jobs from commands to workers, through the shared queue that has the attribute's name.
 
     Declare it in a `TypedStateMachine` as `mail: Outbox[str]`, without a value. Workers then use

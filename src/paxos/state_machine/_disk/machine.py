@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
 from functools import partial, wraps
 from itertools import chain
-from typing import ParamSpec, Self, TypeVar
+from typing import Self
 
 from paxos._history.running_rules import is_in_replica
 from paxos.errors import MisuseError
@@ -14,9 +14,6 @@ from paxos.state_machine._disk.receipts import Receipts
 from paxos.state_machine._disk.storage import Place, Storage
 from paxos.state_machine._typed.effects import effects_of
 from paxos.state_machine._typed.undo import Changes, State
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 class _StoredChanges(Changes):
@@ -33,20 +30,20 @@ class _StoredChanges(Changes):
     def has_changed_storage(self) -> bool:
         return self.receipts.storage.has_changed()
 
-    def run(self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
+    def run[R](self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
         if self.journal.is_open:
             return run(*args)
         return self.change_storage(state["active_version"], partial(super().run, state, run, args))
 
-    def change_storage(self, version: int, command: Callable[[], R]) -> R:
+    def change_storage[R](self, version: int, command: Callable[[], R]) -> R:
         self.receipts.prepare(version)
         return self.receipts.storage.change(command)
 
-    def read_storage(self, version: int, query: Callable[[], R]) -> R:
+    def read_storage[R](self, version: int, query: Callable[[], R]) -> R:
         self.receipts.prepare_to_read(version)
         return self.receipts.storage.read(query)
 
-    def isolated(self, function: Callable[P, R]) -> Callable[P, R]:
+    def isolated[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
         @wraps(function)
         def run(*args: P.args, **kwargs: P.kwargs) -> R:
             with self.receipts.storage.isolated():
@@ -54,7 +51,9 @@ class _StoredChanges(Changes):
 
         return run
 
-    def run_and_undo(self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
+    def run_and_undo[R](
+        self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()
+    ) -> R:
         if self.journal.is_open:
             return run(*args)
         query = partial(super().run_and_undo, state, run, args)

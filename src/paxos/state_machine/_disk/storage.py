@@ -6,11 +6,9 @@
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from paxos.state_machine._errors import MachineError
-
-R = TypeVar("R")
 
 STORAGE_DIR: Final = "database"
 """The subdirectory of a data directory that belongs to the state machine."""
@@ -93,7 +91,7 @@ class Storage(ABC):
         """
 
     @abstractmethod
-    def change(self, command: Callable[[], R]) -> R:
+    def change[R](self, command: Callable[[], R]) -> R:
         """Run a command. Undo it if it raises anything but a `CommandError`."""
 
     @abstractmethod
@@ -105,7 +103,7 @@ class Storage(ABC):
         """Whether the running command has changed the state."""
 
     @abstractmethod
-    def read(self, query: Callable[[], R]) -> R:
+    def read[R](self, query: Callable[[], R]) -> R:
         """Run a query, which sees the changes of all commands so far, and must make none."""
 
     def isolated(self) -> AbstractContextManager[None]:

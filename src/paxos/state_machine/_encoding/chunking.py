@@ -1,7 +1,5 @@
 """Encodes a typed machine's state lazily and in small parts, while commands keep changing it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from copy import copy
 from dataclasses import dataclass, fields, is_dataclass

@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain
 from traceback import clear_frames
-from typing import Final, Generic, NoReturn, Protocol, TypeVar
+from typing import Final, NoReturn, Protocol
 
 from paxos._history.heap_checks import AMBIGUOUS, AmbiguousCommandError, is_ambiguous
 from paxos._history.rules import caches_large_results, has_revised_rules
@@ -85,8 +85,6 @@ from paxos.state_machine._typed.versions import (
     version_text,
 )
 
-M = TypeVar("M", bound=StateMachine)
-
 ENDLESS: Final = "EndlessRecursionError"
 """The name that clients see for a `RecursionError` that occurs on all nodes."""
 
@@ -130,7 +128,7 @@ class OutdatedError(FaultError):
     """The cluster has activated a version that this node's code does not support."""
 
 
-class Executor(Generic[M]):
+class Executor[M: StateMachine]:
     """A machine with its client sessions. It runs the requests of one entry at a time."""
 
     @hosts_machines

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 from hashlib import blake2b
 from inspect import isgeneratorfunction
-from typing import Final, Generic, TypeAlias, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -64,9 +64,7 @@ from paxos.state_machine._replica.snapshots import (
 )
 from paxos.state_machine._typed.versions import knows, version_text
 
-M = TypeVar("M", bound=StateMachine)
-
-Make: TypeAlias = Callable[[], M]
+type Make[M: StateMachine] = Callable[[], M]
 """A factory for a machine in its initial state: a class, or a function without arguments."""
 
 MAX_STEPS: Final = 1 << 20
@@ -81,14 +79,14 @@ RESTORED_FROM: Final = 1 << 40
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def adapted(make: Make[M], name: str) -> Make[M]:
+def adapted[M: StateMachine](make: Make[M], name: str) -> Make[M]:
     """Adapt a machine factory to an existing log that was created for the named machine."""
     given: object = make
     return given.for_log_of(name) if isinstance(given, WithObjects) else make
 
 
 @dataclass(frozen=True, slots=True)
-class Restored(Generic[M]):
+class Restored[M: StateMachine]:
     """A state that was loaded from a snapshot, but is not installed yet: see `Replica.restored`."""
 
     description: Description
@@ -99,7 +97,7 @@ class Restored(Generic[M]):
     _checksummer: Checksummer | None = None
 
 
-class Replica(Generic[M]):
+class Replica[M: StateMachine]:
     """A state machine together with its sessions, membership and digests. Not thread-safe."""
 
     def __init_subclass__(cls) -> None:
@@ -482,18 +480,18 @@ class Replica(Generic[M]):
 # These are not methods, because each method of `Replica` is public.
 
 
-def borrow_storage(replica: Replica[M], place: Place) -> None:
+def borrow_storage[M: StateMachine](replica: Replica[M], place: Place) -> None:
     """Let a replica restore a partial snapshot, with a copy of the storage at this place."""
     executor = executor_of(replica)
     executor.make = partial(stored.made_at, place, executor.make)
 
 
-def reads_beside_snapshots(replica: Replica[M]) -> bool:
+def reads_beside_snapshots[M: StateMachine](replica: Replica[M]) -> bool:
     """Whether two snapshots may be open at once. A user's `snapshot` need not allow that."""
     return replica.applies_during_snapshots and not has_own_snapshot(replica.machine)
 
 
-def read_state(replica: Replica[M], checksummer: Checksummer) -> SnapshotStream:
+def read_state[M: StateMachine](replica: Replica[M], checksummer: Checksummer) -> SnapshotStream:
     """Like `Replica.snapshot`, but only the checksummer learns of it. Raises `MachineError`.
 
     Unless the replica `reads_beside_snapshots`, it counts as a snapshot in progress.
@@ -513,23 +511,23 @@ def read_state(replica: Replica[M], checksummer: Checksummer) -> SnapshotStream:
     return executor.snapshot
 
 
-def level_of(replica: Replica[M]) -> int:
+def level_of[M: StateMachine](replica: Replica[M]) -> int:
     """Return the format level that the log has switched to, as of the last applied entry."""
     return executor_of(replica).sessions.level
 
 
-def supported_level_of(replica: Replica[M]) -> int:
+def supported_level_of[M: StateMachine](replica: Replica[M]) -> int:
     """Return the highest format level that a replica's code supports."""
     return executor_of(replica).supported_level
 
 
-def is_at_rest(replica: Replica[M]) -> bool:
+def is_at_rest[M: StateMachine](replica: Replica[M]) -> bool:
     """Whether no snapshot and no partly applied entry is in progress."""
     executor = executor_of(replica)
     return executor.snapshot is None and executor.finisher is None
 
 
-def come_to_rest(replica: Replica[M]) -> None:
+def come_to_rest[M: StateMachine](replica: Replica[M]) -> None:
     """Abandon the snapshot in progress, and complete the entry. Raises the errors of `apply`."""
     snapshot = executor_of(replica).snapshot
     if snapshot is not None:
@@ -537,7 +535,7 @@ def come_to_rest(replica: Replica[M]) -> None:
     replica.finish_entry()
 
 
-def executor_of(replica: Replica[M]) -> Executor[M]:
+def executor_of[M: StateMachine](replica: Replica[M]) -> Executor[M]:
     """Return the executor of a replica, which applications do not use."""
     return replica._executor  # pyright: ignore[reportPrivateUsage] - same module
 

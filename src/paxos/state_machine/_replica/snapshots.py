@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
 from hashlib import blake2b
-from typing import Annotated, Final, Generic, NamedTuple, Self, TypeAlias, TypeVar
+from typing import Annotated, Final, NamedTuple, Self, TypeAlias
 
 from msgspec import Meta
 from msgspec.msgpack import Encoder
@@ -26,8 +26,6 @@ from paxos.state_machine._calls.levels import LEVEL_1, split_level, with_level
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._errors import CommandError, MachineError, is_from_signal, words
-
-M = TypeVar("M", bound=StateMachine)
 
 DESCRIPTION_VERSION: Final = 1
 """The format version of snapshot descriptions and streams."""
@@ -298,7 +296,7 @@ class SnapshotStream:
             self._on_end(self._description, self._kept or [])
 
 
-class Savepoint(Generic[M]):
+class Savepoint[M: StateMachine]:
     """A snapshot and the commands applied since. It provides undo for machines without any."""
 
     def __init__(

@@ -4,12 +4,10 @@ The `Nested` variants hold mutable values, and also report each value that they 
 change is logged before it is made, so that a `RecursionError` cannot leave one without its undo.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, ItemsView, Iterable, Iterator, Sequence, ValuesView
 from functools import partial
 from itertools import count, islice
-from typing import TYPE_CHECKING, Any, Final, Self, SupportsIndex, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self, SupportsIndex, TypeAlias
 
 from msgspec.msgpack import encode
 
@@ -20,8 +18,6 @@ from paxos.state_machine._typed.undo import MISSING, Journal, Step
 if TYPE_CHECKING:
     from paxos.state_machine._typed.shapes import CollectionShape
 
-K = TypeVar("K")
-V = TypeVar("V")
 
 Place: TypeAlias = "SupportsIndex | slice[Any, Any, Any]"
 
@@ -97,7 +93,7 @@ class DictRepr:
         return self._method if is_under_earlier_rules() else _DICT.__repr__
 
 
-class StateDict(Logged, dict[K, V]):
+class StateDict[K, V](Logged, dict[K, V]):
     """A dict that is part of a machine's state.
 
     A dict cannot insert a key in the middle. So undo appends a removed key, and the order is
@@ -299,7 +295,7 @@ class _Items(ItemsView[Any, Any]):
         return super().__repr__() if is_under_earlier_rules() else f"dict_items({list(self)})"
 
 
-class NestedDict(StateDict[K, V]):
+class NestedDict[K, V](StateDict[K, V]):
     """A `StateDict` with mutable values."""
 
     __slots__ = ()
@@ -330,7 +326,7 @@ class NestedDict(StateDict[K, V]):
         return super().items() if self._journal.is_read_only else _Items(self)
 
 
-class StateList(Logged, list[V]):
+class StateList[V](Logged, list[V]):
     """A list that is part of a machine's state."""
 
     __slots__ = ("_journal", "_shape")
@@ -471,7 +467,7 @@ class StateList(Logged, list[V]):
         super().sort(**options)
 
 
-class NestedList(StateList[V]):
+class NestedList[V](StateList[V]):
     """A `StateList` with mutable items."""
 
     __slots__ = ()

@@ -5,8 +5,6 @@ a *host* applies them to the timers and queues of the shared objects. A machine 
 in a unit test, just accumulates them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Shapes: how the values of each type in a machine's state are checked, tracked and copied."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence, Sized
 from copy import copy as shallow_copy
 from copy import deepcopy

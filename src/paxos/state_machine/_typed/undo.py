@@ -9,15 +9,13 @@ instead of failing the next snapshot on every node.
 The library's own most frequent commands need neither undo nor checks: see `validates_first`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from math import inf
 from operator import is_
 from traceback import clear_frames
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from paxos._history.running_rules import is_in_replica, runs_commands
 from paxos.errors import MisuseError
@@ -32,8 +30,6 @@ if TYPE_CHECKING:
     from paxos.state_machine._typed.shapes import RecordShape, Shape, View
     from paxos.state_machine._typed.versions import VersionedCodec
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 State: TypeAlias = dict[str, Any]
 """The attributes of a machine: its `vars`."""
@@ -302,11 +298,11 @@ class Changes:
         """Undo what a block that raises has done to the machine's storage, if it has one."""
         return nullcontext()
 
-    def change_storage(self, version: int, command: Callable[[], R]) -> R:
+    def change_storage[R](self, version: int, command: Callable[[], R]) -> R:
         """Run a command in a transaction of the machine's storage, if it has one."""
         return command()
 
-    def read_storage(self, version: int, query: Callable[[], R]) -> R:
+    def read_storage[R](self, version: int, query: Callable[[], R]) -> R:
         """Likewise for a query."""
         return query()
 
@@ -319,7 +315,7 @@ class Changes:
         return self.journal.has_revised_rules
 
     @runs_commands
-    def run(self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
+    def run[R](self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
         """Run a command, and undo its changes if it fails. Commands may call each other.
 
         `run(*args)` is the command. Afterward, its changes are *settled*: each new value is checked
@@ -349,7 +345,9 @@ class Changes:
         finally:
             journal.close()
 
-    def run_without_undo(self, state: State, run: Callable[..., R], args: tuple[object, ...]) -> R:
+    def run_without_undo[R](
+        self, state: State, run: Callable[..., R], args: tuple[object, ...]
+    ) -> R:
         """Run a command marked `@validates_first`, without logging or checking its changes."""
         journal = self.journal
         if journal.is_open:  # the outer command may still fail
@@ -377,7 +375,9 @@ class Changes:
             raise _cannot_undo(error) from error
         self.journal.close()
 
-    def run_and_undo(self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
+    def run_and_undo[R](
+        self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()
+    ) -> R:
         """Run a query, and undo its changes, because the other nodes do not run it."""
         if self.journal.is_open:
             return run(*args)
@@ -393,7 +393,7 @@ class Changes:
             finally:  # or all later calls would count as nested, and run without undo
                 self.journal.close()
 
-    def isolated(self, function: Callable[P, R]) -> Callable[P, R]:
+    def isolated[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
         """Wrap a direct read, if it could leave settings of a storage behind."""
         return function
 

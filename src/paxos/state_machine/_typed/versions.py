@@ -7,8 +7,6 @@ from typing import (
     Annotated,
     Any,
     Final,
-    Generic,
-    TypeVar,
     Union,
     get_args,
     get_origin,
@@ -27,8 +25,6 @@ from paxos.errors import MisuseError
 from paxos.state_machine._errors import TooEarlyError, shown
 from paxos.state_machine._typed.annotations import origin_of
 
-T = TypeVar("T")
-
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -42,7 +38,7 @@ class Since:
     version: int
 
 
-class VersionedCodec(Generic[T]):
+class VersionedCodec[T]:
     """Encodes values of one type in the format of a given state machine version."""
 
     def __init__(self, annotation: Any) -> None:

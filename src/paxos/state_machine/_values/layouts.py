@@ -4,8 +4,6 @@ msgspec and Pydantic know neither `StoredAs` nor `__paxos_removed__`. So a layou
 the encoded form, and finds the records whose fields differ from those of their class.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, fields, is_dataclass

@@ -1,7 +1,5 @@
 """A place within a value that is being written: its path, and the types declared for it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Final, Literal, TypeVar, get_args, get_type_hints

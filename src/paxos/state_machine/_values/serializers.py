@@ -7,7 +7,7 @@ from dataclasses import fields, is_dataclass
 from datetime import timedelta
 from functools import lru_cache
 from inspect import isfunction
-from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
+from typing import Any, Final, TypeAlias, cast
 
 import msgspec
 from msgspec import inspect
@@ -39,7 +39,6 @@ from paxos.state_machine._values.models import (
 )
 from paxos.state_machine._values.round_trip import AlteredError, check_round_trip
 
-T = TypeVar("T")
 Timeout: TypeAlias = float | timedelta | None
 
 UNCHECKED_BYTES: Final = 1000
@@ -65,7 +64,7 @@ _CONSTANT_FACTORIES: Final = (msgspec.NODEFAULT, list, dict, set)
 _encode_in_order = msgspec.msgpack.Encoder(order="deterministic", enc_hook=to_encodable).encode
 
 
-class Coder(Generic[T]):
+class Coder[T]:
     """Encodes and decodes values of one type."""
 
     def __init__(self, annotation: Any) -> None:

@@ -1,7 +1,5 @@
 """The stores, machines and network of a simulated single-decree cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, cast

@@ -4,8 +4,6 @@ It runs the client's real `Fencing`, with real contexts and generators. A separa
 which locks each write depends.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Generator
 from contextvars import Context

@@ -1,7 +1,5 @@
 """A job that always fails, on a queue without retry options."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count
 from typing import Final

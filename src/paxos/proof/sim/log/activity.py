@@ -4,8 +4,6 @@ To add one, subclass `Activity`, list the class in `sharing.ACTIVITIES`, and des
 in `claims.py`. The class name seeds its random generator, so renaming it changes existing runs.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import ClassVar
 

@@ -5,8 +5,6 @@ linearizability check, each operation is recorded in the history of its model. T
 those of `paxos check --model`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from itertools import count

@@ -5,8 +5,6 @@ out. `arrive A>B AcceptIn` delivers the newest message of that type from A to B,
 AcceptIn 1` delivers the one before it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import takewhile
 from math import inf

@@ -4,8 +4,6 @@ A holder uses its own clock to decide when its lock has expired. So a lock may h
 than it allows only if some node's clock is faster than that of an earlier holder.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from typing import Protocol

@@ -3,8 +3,6 @@
 The log service, the archive and the replica are the production classes.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterator
 from functools import lru_cache, partial

@@ -5,8 +5,6 @@ large values at a fixed rate, whether or not they succeed. One more client holds
 writes little. Their connections are fast and reliable, and their clocks are exact.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import lru_cache

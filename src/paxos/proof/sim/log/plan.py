@@ -9,7 +9,7 @@ import random
 import string
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Annotated, Any, TypeAlias, TypeVar, get_args, get_type_hints
+from typing import Annotated, Any, TypeAlias, get_args, get_type_hints
 
 from paxos._engine.log_service import MAX_WAITING
 from paxos._engine.replication.thrifty import DELAY as THRIFTY_DELAY
@@ -30,8 +30,6 @@ from paxos.proof.sim.plan import WINDOW
 from paxos.state_machine._calls.levels import LEVEL_1
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES
-
-T = TypeVar("T")
 
 MESSAGE_TYPES: tuple[type, ...] = (*LOG_MESSAGES, *get_args(Part))
 """The message types. Each can have its own probability of loss."""
@@ -331,7 +329,7 @@ def with_numbered_parts(plan: LogPlan, numbers: tuple[int, ...] | None) -> LogPl
     return _with_parts(plan, selected)
 
 
-def draw_fields(kind: type[T], rng: random.Random, **given: Any) -> T:
+def draw_fields[T](kind: type[T], rng: random.Random, **given: Any) -> T:
     """Create a dataclass, choosing each field that is not `given` from its annotated values."""
     hints = get_type_hints(kind, include_extras=True)
     drawn = {name: rng.choice(hints[name].__metadata__) for name in hints if name not in given}

@@ -5,8 +5,6 @@ while it holds a lock, until it is done or its clock says that the lease has exp
 pause and die without warning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The workload for a log with shared objects: clients that use them or compete for locks."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from itertools import starmap
 from typing import Any

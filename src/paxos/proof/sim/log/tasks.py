@@ -1,7 +1,5 @@
 """The checker for a job queue. It also puts items, which `Program` takes and works on."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING, TypeAlias
 

@@ -1,7 +1,5 @@
 """Client processes watch the shared dict, each with a real `ObjectReader`, while it changes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec import msgpack
