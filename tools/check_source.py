@@ -39,7 +39,7 @@ ALLOWED_BACK_IMPORTS: dict[str, set[str]] = {
 }
 """For each module, the siblings that it may import for annotations, although they import it."""
 
-IMPORT = re.compile(r"^ *(?:from ([\w.]+) )?import (\([^)]*\)|.*)", re.MULTILINE)
+IMPORT = re.compile(r"^ *(?:lazy )?(?:from ([\w.]+) )?import (\([^)]*\)|.*)", re.MULTILINE)
 DOCSTRING_OR_COMMENT = re.compile(r'"""(?s:.*?)"""|#.*')
 
 PUBLIC_API = Path(__file__).parents[1] / "tests/docs/public-api.json"

@@ -6,6 +6,7 @@ from itertools import compress
 from operator import call, is_, itemgetter
 from types import FrameType
 from typing import Final
+lazy import ctypes
 
 current_frames: Final = sys._current_frames  # pyright: ignore[reportPrivateUsage] - Python documents it
 
@@ -17,8 +18,6 @@ def raise_in_thread(
 
     With `if_in`, do nothing unless that is still the thread's innermost frame.
     """
-    import ctypes  # noqa: PLC0415 - some builds of Python lack it
-
     threads: Iterable[ctypes.c_ulong] = [ctypes.c_ulong(thread)]
     if if_in is not None:
         # These iterators are lazy, and run in C under the GIL. So the thread cannot move on between

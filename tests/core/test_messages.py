@@ -156,15 +156,15 @@ def test_a_node_that_lost_its_disk_has_a_different_identity() -> None:
 
 
 @pytest.mark.parametrize("sentinel", SENTINELS, ids=repr)
-def test_a_sentinel_is_neither_none_nor_falsy(sentinel: Any) -> None:
-    assert sentinel is not None
-    assert sentinel
+def test_a_sentinel_is_neither_none_nor_falsy(marker: Any) -> None:
+    assert marker is not None
+    assert marker
 
 
-@pytest.mark.parametrize("sentinel", SENTINELS, ids=repr)
+@pytest.mark.parametrize("marker", SENTINELS, ids=repr)
 @pytest.mark.parametrize("value", [None, 0, False, "", b"", (), "no value", "nothing accepted"])
-def test_a_sentinel_equals_no_ordinary_value(sentinel: Any, value: Any) -> None:
-    assert sentinel != value
+def test_a_sentinel_equals_no_ordinary_value(marker: Any, value: Any) -> None:
+    assert marker != value
 
 
 def test_the_sentinels_are_distinct() -> None:
@@ -172,7 +172,7 @@ def test_the_sentinels_are_distinct() -> None:
 
 
 def test_a_sentinel_prints_as_its_name() -> None:
-    assert [repr(sentinel) for sentinel in SENTINELS] == [
+    assert [repr(marker) for marker in SENTINELS] == [
         "NO_VALUE",
         "NOTHING_ACCEPTED",
         "NOTHING_CHOSEN",

@@ -44,11 +44,7 @@ from paxos.blocking._handles import (
 )
 from paxos.blocking._loop_thread import ClosedError
 from paxos.blocking._portal import ThreadBlock
-from paxos.objects._client import client
-from paxos.objects._client import cluster as async_cluster
-from paxos.objects._client.first_start import recording_for_another_thread
-from paxos.objects._containers.changed import Changed
-from paxos.objects._errors import (
+from paxos.objects import (
     AccessDeniedError,
     AddressTakenError,
     ClusterFullError,
@@ -59,7 +55,6 @@ from paxos.objects._errors import (
     LockLostError,
     MachineError,
     MisuseError,
-    OlderNodeError,
     OverloadedError,
     PaxosError,
     RefusedError,
@@ -72,6 +67,10 @@ from paxos.objects._errors import (
     UnknownOutcomeError,
     UnreachableError,
 )
+from paxos.objects._client import client
+from paxos.objects._client import cluster as async_cluster
+from paxos.objects._client.first_start import recording_for_another_thread
+from paxos.objects._containers.changed import Changed
 from paxos.objects._leases import locks, named_locks
 from paxos.objects._leases.handles import OnLost
 from paxos.objects._leases.lock_handle import HeldLock, Holding
@@ -111,7 +110,6 @@ __all__ = [
     "MisuseError",
     "ObjectCluster",
     "ObjectInfo",
-    "OlderNodeError",
     "OverloadedError",
     "PaxosError",
     "Queue",

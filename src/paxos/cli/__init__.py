@@ -40,6 +40,9 @@ from paxos.cli._shell.output import (
 )
 from paxos.cli._shell.terminal import PrintableFormatter, discard_output, with_indented_lines
 from paxos.errors import PaxosError
+lazy from paxos.cli._host.hangup import survive_hangups
+lazy from paxos.cli._shell.logs import node_output
+lazy from paxos.proof.rules.own_code import place_in
 
 if TYPE_CHECKING:
     from paxos.runtime import MessageNetwork
@@ -104,14 +107,12 @@ def _run_node(options: argparse.Namespace) -> int:
     # no handler. So this must precede the slow import.
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(OK))
     try:
-        from paxos.cli._host.hangup import survive_hangups  # noqa: PLC0415 - keeps startup fast
-
         survive_hangups()
-        from paxos.cli._shell.logs import node_output  # noqa: PLC0415 - keeps startup fast
+        output = node_output(options.log_format)
     except KeyboardInterrupt:
         Output(stderr=True).print("paxos: interrupted")
         return UNKNOWN
-    with node_output(options.log_format) as error_output:
+    with output as error_output:
         return _run(options, error_output)
 
 
@@ -175,6 +176,4 @@ def _interrupted_at(options: argparse.Namespace, stop: KeyboardInterrupt) -> str
     """Describe where the user's class was interrupted, to help find an infinite loop."""
     if getattr(options, "own", None) is None:
         return ""
-    from paxos.proof.rules.own_code import place_in  # noqa: PLC0415 - keeps startup fast
-
     return place_in(options.own, stop)

@@ -1,8 +1,8 @@
 """Versioned, size-limited formats for everything that nodes send and store."""
 
-from typing import TYPE_CHECKING
+# Clients do not need these. The lab imports this file, so it cannot say `lazy`.
+__lazy_modules__ = ["paxos.codec._log", "paxos.codec._recovery"]
 
-from paxos._lazy import lazy_exports
 from paxos.codec._decision import (
     STATE_OVERHEAD,
     MalformedError,
@@ -12,12 +12,8 @@ from paxos.codec._decision import (
     envelope_from_json,
     envelope_to_json,
 )
-
-if TYPE_CHECKING:
-    from paxos.codec._log import decode_log_envelope, encode_log_envelope
-    from paxos.codec._recovery import recover_machine
-else:  # clients do not need these
-    __getattr__ = lazy_exports(__name__, "_log", "_recovery")
+from paxos.codec._log import decode_log_envelope, encode_log_envelope
+from paxos.codec._recovery import recover_machine
 
 __all__ = [
     "STATE_OVERHEAD",

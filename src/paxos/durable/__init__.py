@@ -1,8 +1,8 @@
 """Crash-safe storage for bytes, independent of Paxos."""
 
-from typing import TYPE_CHECKING
+# Clients do not need these. The lab imports this file, so it cannot say `lazy`.
+__lazy_modules__ = ["paxos.durable.store"]
 
-from paxos._lazy import lazy_exports
 from paxos.durable.disk import Disk
 from paxos.durable.errors import (
     BrokenError,
@@ -13,11 +13,7 @@ from paxos.durable.errors import (
     StorageError,
 )
 from paxos.durable.state_file import Owner
-
-if TYPE_CHECKING:
-    from paxos.durable.store import Answer, Report, Store, init, inspect, open
-else:  # clients do not need these
-    __getattr__ = lazy_exports(__name__, "store")
+from paxos.durable.store import Answer, Report, Store, init, inspect, open
 
 __all__ = [
     "Answer",

@@ -46,6 +46,9 @@ PYODIDE_FILES = (
 EXCLUDED = ("cli", "runtime", "testing")
 """The subpackages that the site omits, because they need sockets or a terminal."""
 
+LAZY_EXPORTS = (("objects", "__init__.py"), ("proof", "__init__.py"))
+"""The files that are empty on the site, because Pyodide's Python has no `lazy import`."""
+
 WIDTHS = (390, 1280)
 """The window widths of the precomputed pages: a phone and a desktop."""
 
@@ -102,7 +105,9 @@ def _write_page(directory: Path) -> None:
     ):
         for file in sorted(package.rglob("*")):
             parts = file.relative_to(package).parts
-            if file.is_file() and parts[0] not in EXCLUDED and "__pycache__" not in parts:
+            if parts in LAZY_EXPORTS:
+                archive.writestr("/".join(("paxos", *parts)), "")
+            elif file.is_file() and parts[0] not in EXCLUDED and "__pycache__" not in parts:
                 archive.write(file, Path("paxos", *parts))
 
 

@@ -23,32 +23,38 @@ Besides the errors that a method lists, any call on an object can raise these:
 - `DecodeError`, a `MisuseError`: a stored value was written with another definition of its type.
 """
 
-# ruff: noqa: F403, F405 - `paxos.objects._errors` lists the errors for both APIs
-
-from typing import TYPE_CHECKING
-
-from paxos._lazy import lazy_exports
 from paxos.objects._leases.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects._machine.records import Claim, LockInfo, ObjectInfo, QueueStats
 from paxos.objects._node.combined import with_objects
 from paxos.objects._node.ticking import ticking
+lazy from paxos.errors import FaultError, MisuseError, PaxosError
 
-if TYPE_CHECKING:
-    from paxos.objects._client.cluster import ObjectCluster, Transaction, connect, join
-    from paxos.objects._containers.changed import Changed
-    from paxos.objects._containers.counters import Counter
-    from paxos.objects._containers.dicts import Dict
-    from paxos.objects._containers.sets import Set
-    from paxos.objects._errors import *
-    from paxos.objects._leases.handles import AcquiredLock, ReceivedJob
-    from paxos.objects._leases.named_locks import Election, ReadWriteLock
-    from paxos.objects._mirror.mapping import Mirror
-    from paxos.objects._queues.job_list import JobInfo
-    from paxos.objects._queues.queues import Queue
-else:  # these import the network code, which the simulator does not need
-    __getattr__ = lazy_exports(
-        __name__, "_containers.dicts", "_client.cluster", "_errors", "_queues.job_list"
-    )
+# The simulator needs no network code.
+lazy from paxos.objects._client.cluster import ObjectCluster, Transaction, connect, join
+lazy from paxos.objects._containers.changed import Changed
+lazy from paxos.objects._containers.counters import Counter
+lazy from paxos.objects._containers.dicts import Dict
+lazy from paxos.objects._containers.sets import Set
+lazy from paxos.objects._leases.handles import AcquiredLock, ReceivedJob
+lazy from paxos.objects._leases.named_locks import Election, ReadWriteLock
+lazy from paxos.objects._mirror.mapping import Mirror
+lazy from paxos.objects._queues.job_list import JobInfo
+lazy from paxos.objects._queues.queues import Queue
+lazy from paxos.objects._values.decoding import DecodeError
+lazy from paxos.runtime._data_dir.errors import StorageError
+lazy from paxos.runtime._errors import (
+    AccessDeniedError,
+    AddressTakenError,
+    ClusterFullError,
+    ClusterMismatchError,
+    OverloadedError,
+    RefusedError,
+    SyncHungError,
+    UnknownOutcomeError,
+    UnreachableError,
+)
+lazy from paxos.state_machine._calls.sessions import RequestError, SessionExpiredError
+lazy from paxos.state_machine._errors import CommandError, MachineError, UnknownCommandError
 
 __all__ = [
     "AccessDeniedError",
@@ -73,7 +79,6 @@ __all__ = [
     "MisuseError",
     "ObjectCluster",
     "ObjectInfo",
-    "OlderNodeError",
     "OverloadedError",
     "PaxosError",
     "Queue",

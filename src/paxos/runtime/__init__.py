@@ -4,9 +4,6 @@ For a replicated log, `serve_log` runs a node and `LogClient` talks to the clust
 decision, `serve` runs a node, and `decide`, `status` and `watch` talk to it.
 """
 
-from typing import TYPE_CHECKING
-
-from paxos._lazy import lazy_exports
 from paxos._printable import escape_records
 from paxos._wire.reports import NodeInfo
 from paxos._wire.rpc import LogStatus
@@ -30,44 +27,25 @@ from paxos.runtime._errors import (
 from paxos.runtime._message_network.network import MessageNetwork
 from paxos.state_machine._calls.sessions import SessionExpiredError
 
-if TYPE_CHECKING:
-    from paxos._engine.decision_service import ChosenOutcome, Happened, Status
-    from paxos._engine.reports.stats import Stats
-    from paxos.runtime._backup.create import create_backup, create_backup_from_dir
-    from paxos.runtime._backup.format import BackupError, read_backup
-    from paxos.runtime._backup.metadata import LogBackup
-    from paxos.runtime._bootstrap.first_start import init_cluster
-    from paxos.runtime._bootstrap.membership import StoredMembership, read_membership
-    from paxos.runtime._bootstrap.restore import rename_restored, restore
-    from paxos.runtime._capacity.process_memory import memory_quota
-    from paxos.runtime._client.discovery import cluster_expecting, cluster_name_at
-    from paxos.runtime._data_dir.create import create_store
-    from paxos.runtime._decision.client import decide, status, watch
-    from paxos.runtime._decision.server import NodeServer, serve
-    from paxos.runtime._driver.loop import StoppedError
-    from paxos.runtime._process.background_output import write_output_in_background
-    from paxos.runtime._process.event_loop import new_event_loop
-    from paxos.runtime._process.work_budget import WorkBudget
-    from paxos.runtime._server.log_server import LogServer, serve_log
-else:  # the client of a log does not need these
-    __getattr__ = lazy_exports(
-        __name__,
-        "_process.event_loop",
-        "_process.work_budget",
-        "_process.background_output",
-        "_client.discovery",
-        "_decision.client",
-        "_backup.format",
-        "_backup.create",
-        "_data_dir.create",
-        "_bootstrap.first_start",
-        "_bootstrap.restore",
-        "_bootstrap.membership",
-        "_capacity.process_memory",
-        "_server.log_server",
-        "_decision.server",
-    )
-
+# The client of a log does not need these.
+lazy from paxos._engine.decision_service import ChosenOutcome, Happened, Status
+lazy from paxos._engine.reports.stats import Stats
+lazy from paxos.runtime._backup.create import create_backup, create_backup_from_dir
+lazy from paxos.runtime._backup.format import BackupError, read_backup
+lazy from paxos.runtime._backup.metadata import LogBackup
+lazy from paxos.runtime._bootstrap.first_start import init_cluster
+lazy from paxos.runtime._bootstrap.membership import StoredMembership, read_membership
+lazy from paxos.runtime._bootstrap.restore import rename_restored, restore
+lazy from paxos.runtime._capacity.process_memory import memory_quota
+lazy from paxos.runtime._client.discovery import cluster_expecting, cluster_name_at
+lazy from paxos.runtime._data_dir.create import create_store
+lazy from paxos.runtime._decision.client import decide, status, watch
+lazy from paxos.runtime._decision.server import NodeServer, serve
+lazy from paxos.runtime._driver.loop import StoppedError
+lazy from paxos.runtime._process.background_output import write_output_in_background
+lazy from paxos.runtime._process.event_loop import new_event_loop
+lazy from paxos.runtime._process.work_budget import WorkBudget
+lazy from paxos.runtime._server.log_server import LogServer, serve_log
 
 __all__ = [
     "TLS",

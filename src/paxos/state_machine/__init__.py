@@ -1,8 +1,11 @@
 """Replicated state machines: the base classes for applications, and the replica that runs them."""
 
-from typing import TYPE_CHECKING
+# Clients do not need these. The lab imports this file, so it cannot say `lazy`.
+__lazy_modules__ = [
+    "paxos.state_machine._replica.replica",
+    "paxos.state_machine._replica.snapshots",
+]
 
-from paxos._lazy import lazy_exports
 from paxos.state_machine._calls.sessions import (
     ActivateVersion,
     ClientRequest,
@@ -32,21 +35,16 @@ from paxos.state_machine._errors import (
     MalformedCommandError,
     UnknownCommandError,
 )
+from paxos.state_machine._replica.replica import Replica, Restored
+from paxos.state_machine._replica.snapshots import (
+    Description,
+    SnapshotError,
+    SnapshotStream,
+    decode_description,
+    encode_description,
+)
 from paxos.state_machine._typed.stored_as import StoredAs
 from paxos.state_machine._typed.versions import Since
-
-if TYPE_CHECKING:
-    from paxos.state_machine._replica.replica import Replica, Restored
-    from paxos.state_machine._replica.snapshots import (
-        Description,
-        SnapshotError,
-        SnapshotStream,
-        decode_description,
-        encode_description,
-    )
-else:  # clients do not need these
-    __getattr__ = lazy_exports(__name__, "_replica.snapshots", "_replica.replica")
-
 
 __all__ = [
     "ActivateVersion",

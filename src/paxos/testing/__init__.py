@@ -20,18 +20,16 @@ Each test of a suite checks one clause of the contract described in `paxos.testi
 """
 
 from importlib.util import find_spec
-from typing import TYPE_CHECKING
 
-from paxos._lazy import lazy_exports
+lazy from paxos.testing._contract import ContractError
+lazy from paxos.testing._local_cluster import AsyncLocalCluster, LocalCluster
+lazy from paxos.testing._network_check import check_network
+lazy from paxos.testing._virtual_loop import VirtualLoop, run_in_virtual_time
 
-if TYPE_CHECKING:
-    from paxos.testing._contract import ContractError
-    from paxos.testing._local_cluster import AsyncLocalCluster, LocalCluster
-    from paxos.testing._log_suite import LogUnderTest, WriteAheadLogSuite
-    from paxos.testing._network_check import check_network
-    from paxos.testing._virtual_loop import VirtualLoop, run_in_virtual_time
-    from paxos.testing.store import StoreSuite, StoreUnderTest
-    from paxos.testing.transport import Endpoint, TransportSuite
+if find_spec("pytest"):
+    lazy from paxos.testing._log_suite import LogUnderTest, WriteAheadLogSuite
+    lazy from paxos.testing.store import StoreSuite, StoreUnderTest
+    lazy from paxos.testing.transport import Endpoint, TransportSuite
 
 __all__ = [
     "AsyncLocalCluster",
@@ -48,27 +46,8 @@ __all__ = [
     "run_in_virtual_time",
 ]
 
-_SUITES = (
-    "LogUnderTest",
-    "WriteAheadLogSuite",
-    "StoreSuite",
-    "StoreUnderTest",
-    "Endpoint",
-    "TransportSuite",
-)
-_load_export = lazy_exports(
-    __name__,
-    "_contract",
-    "_virtual_loop",
-    "_local_cluster",
-    "_network_check",
-    "store",
-    "_log_suite",
-    "transport",
-)
-
 
 def __getattr__(name: str) -> object:
-    if name in _SUITES and find_spec("pytest") is None:
+    if name in __all__:
         raise ImportError(f"{name} needs pytest: pip install 'plain-paxos[testing]'")
-    return _load_export(name)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

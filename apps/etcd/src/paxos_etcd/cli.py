@@ -11,6 +11,7 @@ import sys
 import textwrap
 from contextlib import closing, suppress
 from pathlib import Path
+lazy import resource
 
 from paxos import FaultError, MisuseError, PaxosError
 from paxos.runtime import new_event_loop, write_output_in_background
@@ -151,8 +152,6 @@ def _set_log_level(flags: Flags) -> None:
 
 def _raise_file_limit() -> None:
     """Use all the descriptors that the system allows, as etcd does."""
-    import resource  # noqa: PLC0415 - only a node needs it, and Windows lacks it
-
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with suppress(ValueError, OSError):  # macOS refuses an unlimited number
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

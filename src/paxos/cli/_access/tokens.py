@@ -24,6 +24,7 @@ from paxos.runtime._config.cluster_file import read_cluster_file
 from paxos.runtime._config.tls import TLSFiles
 from paxos.runtime._config.tokens import Access, read_revoked
 from paxos.runtime._process.private_files import append_line
+lazy from paxos.cli._access.certs import issuer_of, make_token
 
 
 def tokens(options: argparse.Namespace, out: Output) -> Answer:
@@ -45,8 +46,6 @@ def tokens(options: argparse.Namespace, out: Output) -> Answer:
 
 
 def _create(tls: TLSFiles, access: Access, name: str, role: Role, out: Output) -> Answer:
-    from paxos.cli._access.certs import issuer_of, make_token  # noqa: PLC0415 - a slow import
-
     token_id = f"{name}-{secrets.token_hex(4)}"
     if not TOKEN_ID.fullmatch(token_id):
         raise MisuseError(

@@ -9,6 +9,7 @@ from types import ModuleType
 from paxos._own_files import imported, text_of_error
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
+lazy from paxos.objects._node.combined import with_objects
 
 
 def load_class(argument: str) -> type[StateMachine]:
@@ -26,9 +27,6 @@ def load_class(argument: str) -> type[StateMachine]:
 
 def load_for_node(argument: str) -> type[StateMachine]:
     """Like `load_class`, but add the shared objects if possible, as `join` does."""
-    # Importing the objects is slow, and only this function needs them.
-    from paxos.objects._node.combined import with_objects  # noqa: PLC0415 - see above
-
     machine = load_class(argument)
     if issubclass(machine, TypedStateMachine) and machine.undoes_failures:
         return with_objects(machine)

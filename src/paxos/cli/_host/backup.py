@@ -36,6 +36,8 @@ from paxos.state_machine._disk.storage import STORAGE_DIR
 from paxos.state_machine._once.switch import missing_class
 from paxos.state_machine._replica.replica import Make
 from paxos.state_machine._typed.versions import version_text
+lazy from paxos.objects._node.combined import EmptyMachine, with_objects
+lazy from paxos.sqlite._node.missing_class import MissingDatabaseClass
 
 
 def backup(options: argparse.Namespace, out: Output) -> Answer:
@@ -183,9 +185,6 @@ def machine_named(
 
     Without `--with`, a user's class gets a stand-in, which suffices once the log has records.
     """
-    # Importing the objects is slow, and only this function needs them.
-    from paxos.objects._node.combined import EmptyMachine, with_objects  # noqa: PLC0415 - see above
-
     if user_class is not None:
         return load_for_node(user_class)
     for built_in in (KeyValues, EmptyMachine):
@@ -196,6 +195,4 @@ def machine_named(
         return make
     if not has_database:
         return with_objects(missing_class(name))
-    from paxos.sqlite._node.missing_class import MissingDatabaseClass  # noqa: PLC0415 - some builds of Python lack SQLite
-
     return with_objects(missing_class(name, MissingDatabaseClass))

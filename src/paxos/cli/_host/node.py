@@ -45,6 +45,8 @@ from paxos.runtime._recovery.recover import OtherMachineError
 from paxos.runtime._sockets.protocol import text
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._classes.key_values import KeyValues
+lazy from paxos.cli._host.backup import show
+lazy from paxos.objects._node.combined import with_objects
 
 DESCRIPTOR_DIRS = Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd")
 """Directories of file descriptors, such as /dev/stdin. A data directory cannot go there."""
@@ -152,8 +154,6 @@ async def _serve_built_in(
     serving: Callable[[type[StateMachine]], AbstractAsyncContextManager[LogServer]],
 ) -> LogServer:
     """Start a node with shared objects, and the key-value state machine if its log has that."""
-    from paxos.objects._node.combined import with_objects  # noqa: PLC0415 - a slow import
-
     machine = with_objects(KeyValues)
     machine.may_be_added = False  # a user's own state machine can still be added later
     try:
@@ -237,8 +237,6 @@ def inspect(options: argparse.Namespace, out: Output) -> Answer:
     """
     # A stream or a file can only be a backup.
     if regular_path(options.data_dir) is None or options.data_dir.is_file():
-        from paxos.cli._host.backup import show  # noqa: PLC0415 - only backups need it
-
         return show(options.data_dir, out)
     log_inspection = inspect_log(options.data_dir, last_entries=LAST_ENTRIES)
     if log_inspection is not None:

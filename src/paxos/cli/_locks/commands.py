@@ -17,9 +17,8 @@ from paxos.cli._cluster.requests import read_log_cluster, run_request
 from paxos.cli._locks.periods import AlreadyClaimedError, Period
 from paxos.cli._locks.supervisor import Supervisor, caller_environment, fatal_signals
 from paxos.cli._shell.output import FAILED, OK, Answer, Output, encode_json, write_line
-from paxos.objects import HeldLock
+from paxos.objects import FaultError, HeldLock, LockLostError, UnavailableError
 from paxos.objects._client.cluster import ObjectCluster, connect
-from paxos.objects._errors import FaultError, LockLostError, UnavailableError
 from paxos.objects._leases.locks import LEASE_DURATION
 from paxos.objects._machine.records import Contender, LockInfo
 

@@ -16,6 +16,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from subprocess import DEVNULL, PIPE, Popen
 from typing import Final
+lazy import ctypes
 
 from paxos.cli._locks import processes
 from paxos.cli._locks.processes import KILL_AFTER, ProcessInfo, ProcessTree, process_table
@@ -338,8 +339,6 @@ def _adopt_orphans() -> None:
     """Become the parent of orphaned descendants, which could otherwise not be recognized."""
     if sys.platform == "linux":
         with suppress(ImportError):
-            import ctypes  # noqa: PLC0415 - some builds of Python lack it
-
             libc = ctypes.CDLL(None)
             enable = ctypes.c_ulong(1)
             unused = ctypes.c_ulong(0)

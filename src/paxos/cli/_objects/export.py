@@ -23,6 +23,7 @@ from paxos.objects._machine.state import ONLY
 from paxos.objects._queues.job_list import read_jobs
 from paxos.runtime import Cluster
 from paxos.runtime._client.inquiries import ask_applied_below
+lazy from paxos.cli._objects.frozen_objects import FrozenObjects
 
 ATTEMPTS: Final = 10
 """How often a client that may take no snapshot tries to read between two entries of the log."""
@@ -74,8 +75,6 @@ async def _read_unchanged(cluster: ObjectCluster, timeout: float) -> list[Line] 
 
 
 async def _read_snapshot(settings: Cluster, cluster: ObjectCluster, timeout: float) -> list[Line]:
-    from paxos.cli._objects.frozen_objects import FrozenObjects  # noqa: PLC0415 - a slow import
-
     frozen = FrozenObjects(settings, cluster.client)
     await frozen.fetch(await ask_applied_below(cluster.client, timeout=timeout))
     return [line async for page in _pages(frozen, frozen.kinds()) for line in page]

@@ -9,6 +9,8 @@ from typing import IO, TYPE_CHECKING, Final
 from paxos._printable import printable
 from paxos.cli._shell.output import Output
 from paxos.errors import MisuseError
+lazy from paxos.proof.scenario import diagram
+lazy from paxos.proof.scenario.cluster import ClusterModel
 
 if TYPE_CHECKING:
     from paxos.proof.scenario.trace import TraceEvent
@@ -65,9 +67,6 @@ def write_diagrams(
     title: str,
 ) -> None:
     """Write diagrams of a run to the files given by `--svg` and `--mermaid`."""
-    from paxos.proof.scenario import diagram  # noqa: PLC0415 - slow to import
-    from paxos.proof.scenario.cluster import ClusterModel  # noqa: PLC0415 - slow to import
-
     if options.svg is None and options.mermaid is None:
         return
     if not isinstance(cluster, ClusterModel):

@@ -1,7 +1,5 @@
 """Command output, exit codes, and output files."""
 
-__lazy_modules__ = ["paxos.cli._shell.console", "rich.live", "rich.text"]  # Rich is slow to import
-
 import json
 import os
 import signal
@@ -13,13 +11,13 @@ from pathlib import Path
 from typing import IO, Any, TypeAlias
 
 import msgspec
-from rich.live import Live
-from rich.text import Text
+lazy from rich.live import Live
+lazy from rich.text import Text
 
 from paxos._printable import CONTROL, one_line, printable
-from paxos.cli._shell.console import PlainConsole
 from paxos.cli._shell.terminal import discard_output
 from paxos.errors import FaultError, MisuseError
+lazy from paxos.cli._shell.console import PlainConsole
 
 OK = 0
 FAILED = 1

@@ -45,6 +45,9 @@ from paxos.proof.verify.explore import LogResult, invariant_of
 from paxos.proof.verify.lamport import EXACT_COUNT
 from paxos.proof.verify.log_invariants import FRESH_READS, SAFE_REMOVAL
 from paxos.proof.verify.verdicts import DECIDES, NO_ERROR, Violation
+lazy from paxos.proof.scenario.trace import Broke
+lazy from paxos.proof.sim.player import play
+lazy from paxos.proof.verify.log_scenario import scenario_of
 
 if TYPE_CHECKING:
     from paxos.proof.scenario.trace import TraceEvent
@@ -203,8 +206,6 @@ class Exploration:
         example = self.last.counterexample
         if not isinstance(example, Counterexample):
             return None
-        from paxos.proof.sim.player import play  # noqa: PLC0415 - see the top
-
         return play(write(example.opening, example.commands, self._comment(example.violation)))
 
     @cached_property
@@ -212,8 +213,6 @@ class Exploration:
         """The counterexample as a file for `paxos replay`."""
         result = self.last
         if isinstance(result, LogResult) and result.counterexample is not None:
-            from paxos.proof.verify.log_scenario import scenario_of  # noqa: PLC0415 - see the top
-
             example = result.counterexample
             return scenario_of(result.bounds, example, self._comment(example.violation))
         return None if self.played is None else self.played.text
@@ -239,8 +238,6 @@ class Exploration:
         played = self.played
         if violation is None or played is None:
             return []
-        from paxos.proof.scenario.trace import Broke  # noqa: PLC0415 - see the top
-
         already_broken = {broken.invariant for broken in played.broken}
         if played.has_failed or violation.invariant in already_broken:
             return played.happenings

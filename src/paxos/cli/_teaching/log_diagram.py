@@ -5,6 +5,8 @@ import argparse
 from paxos.cli._shell.files import write_text
 from paxos.cli._shell.output import Output
 from paxos.errors import MisuseError
+lazy from paxos.lab._html.diagram import figure_of
+lazy from paxos.lab.play import played
 
 
 def write_log_diagram(options: argparse.Namespace, out: Output, scenario: str, title: str) -> None:
@@ -13,7 +15,4 @@ def write_log_diagram(options: argparse.Namespace, out: Output, scenario: str, t
         raise MisuseError("Mermaid diagrams show one decision, not a log: use --svg")
     if options.svg is None:
         return
-    from paxos.lab._html.diagram import figure_of  # noqa: PLC0415 - slow to import
-    from paxos.lab.play import played  # noqa: PLC0415 - slow to import
-
     write_text(options.svg, figure_of(played(scenario), title), out)

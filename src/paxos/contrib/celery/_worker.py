@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from celery import bootsteps
+lazy from celery.worker.consumer import Mingle
 
 from paxos import blocking
 from paxos._history.celery import delete_unowned_bodies, report_unprefixed_tasks
@@ -37,8 +38,6 @@ log = logging.getLogger("paxos.contrib.celery")
 
 def prepare_worker(sender: Any, **_: Any) -> None:
     """Handle the signal `worker_init`."""
-    from celery.worker.consumer import Mingle  # noqa: PLC0415 - senders do not need the worker
-
     Mingle.compatible_transports.add("paxos")  # a new worker asks the others what is revoked
     worker_apps.add(sender.app)
     sender.app.steps["consumer"].add(Maintenance)

@@ -50,6 +50,7 @@ from paxos.state_machine._calls.sessions import RequestError
 from paxos.state_machine._classes.application import Call, TypedStateMachine
 from paxos.state_machine._errors import UnknownCommandError
 from paxos.state_machine._typed.versions import version_of
+lazy from paxos.state_machine._once.reading import read_machine
 
 RETRY_DELAY = 0.1
 """Seconds between two polls of a node without objects, or two attempts to add them."""
@@ -248,9 +249,6 @@ class ObjectClient:
                 await self.call_timeout()  # only to wait for the first leader
                 timeout = DEFAULT_TIMEOUT
             await server.read_barrier(timeout=timeout or ONE_TRY_TIMEOUT)
-        # A client must not load the replica.
-        from paxos.state_machine._once.reading import read_machine  # noqa: PLC0415 - see above
-
         return read_machine(_local_machine(server, machine), function)
 
     def watch[R](

@@ -39,7 +39,6 @@ from paxos.objects._machine.state import LARGEST
 from paxos.objects._node.combined import EmptyMachine, with_objects
 from paxos.objects._queues.queues import Queue, QueueOptions, receive_from, receive_many_from
 from paxos.objects._transactions.driver import Attempt
-from paxos.objects._waiting.watch import ChangePoller
 from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._config.cluster_file import (
     Cluster,
@@ -60,6 +59,13 @@ from paxos.state_machine._errors import shown
 from paxos.state_machine._typed.cached import cached_property
 from paxos.state_machine._typed.durations import milliseconds
 from paxos.state_machine._values.serializers import Timeout, check_seconds
+lazy from paxos.runtime._bootstrap import first_start
+lazy from paxos.runtime._data_dir.inspect import holds_log
+lazy from paxos.runtime._server.node_check import (
+    NodeCheck,
+    check_once,
+)
+lazy from paxos.runtime._server.shared_node import SharedNode
 
 if TYPE_CHECKING:
     from paxos.runtime._server.node_check import NodeCheck
@@ -183,14 +189,6 @@ class ObjectCluster(ObjectClient):
     def queue(self) -> QueueMaker:
         """Provides queues, as in `cluster.queue[str]("jobs")`."""
         return QueueMaker(self)
-
-    @property
-    def news(self) -> ChangePoller:
-        """The earlier name of `poller`.
-
-        :meta private:
-        """
-        return self.poller
 
     def counter(self, name: str) -> Counter:
         """Return the counter with this name."""
@@ -576,8 +574,6 @@ async def join(
         StorageError: The data directory is in use, damaged or not writable.
         UnreachableError: Your handler of SIGINT or SIGTERM ran during the wait of the first start.
     """
-    from paxos.runtime._bootstrap import first_start  # noqa: PLC0415 - not for clients
-
     if expects_unsafe_forks():
         raise MisuseError(
             "uWSGI will fork this process, and the node's threads could make its workers hang: "
@@ -610,8 +606,6 @@ async def _owning_node(
     session_ttl: float,
 ) -> AsyncGenerator[ObjectCluster]:
     """Start the node, and open a client once it runs."""
-    from paxos.runtime._data_dir.inspect import holds_log  # noqa: PLC0415 - not for clients
-
     running = running_node(
         settings,
         node,
@@ -637,12 +631,6 @@ async def _sharing_node(
     session_ttl: float,
 ) -> AsyncGenerator[ObjectCluster]:
     """Open a client that acts as its node, and run that node whenever no other process does."""
-    from paxos.runtime._server.node_check import (  # noqa: PLC0415 - not for clients
-        NodeCheck,
-        check_once,
-    )
-    from paxos.runtime._server.shared_node import SharedNode  # noqa: PLC0415 - as above
-
     directory = without_links(directory)  # a takeover may follow a `chdir`, or a deploy
     combined = with_objects(machine)
     node_check = NodeCheck(node, directory, machine())

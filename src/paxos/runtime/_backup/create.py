@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final
+lazy from tempfile import gettempdir
 
 from paxos import durable
 from paxos._engine.cluster.identity import cluster_id_of
@@ -574,8 +575,6 @@ def _copied(
     Its database must be between the snapshot and the end of the log, so it is pinned in between.
     A running node may replace its snapshot during the copy. In that case, copy again.
     """
-    from tempfile import gettempdir  # noqa: PLC0415 - it is slow to import
-
     for attempt in range(1, MAX_COPIES + 1):
         with ExitStack() as stack:
             try:

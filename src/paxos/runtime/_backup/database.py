@@ -3,6 +3,7 @@
 from collections.abc import Callable, Generator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
+lazy import sqlite3
 
 from paxos.runtime._backup.format import BackupError
 from paxos.state_machine._disk.storage import STORAGE_DIR
@@ -17,7 +18,6 @@ def database_in(data_dir: Path) -> Path | None:
 @contextmanager
 def pinned(database: Path) -> Generator[Callable[[str], None]]:
     """Yield a function that writes the commit that is now the latest to a new file."""
-    import sqlite3  # noqa: PLC0415 - some builds of Python lack it
 
     def copy_to(path: str) -> None:
         try:

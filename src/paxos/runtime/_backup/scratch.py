@@ -8,6 +8,7 @@ from pathlib import Path
 from secrets import token_hex
 from typing import IO, Final
 from zlib import crc32
+lazy import fcntl
 
 PREFIX: Final = ".paxos-partial-"
 
@@ -71,8 +72,6 @@ def _remove_if_possible(path: Path) -> None:
 
 def _try_lock(file: IO[bytes], *, wait: bool = False) -> bool:
     try:
-        import fcntl  # noqa: PLC0415 - Windows has none
-
         fcntl.flock(file, fcntl.LOCK_EX if wait else fcntl.LOCK_EX | fcntl.LOCK_NB)
     except ImportError, OSError:
         return False

@@ -2,6 +2,7 @@
 
 from functools import cache
 from typing import Any, Final
+lazy import ctypes
 
 _M_ARENA_MAX: Final = -8
 """A parameter of mallopt(3)."""
@@ -11,8 +12,6 @@ _M_ARENA_MAX: Final = -8
 def _function(name: str) -> Any:
     """Return a function of the C library, or None."""
     try:
-        import ctypes  # noqa: PLC0415 - rarely needed, and some builds lack it
-
         return getattr(ctypes.CDLL(None), name)
     except ImportError, OSError, TypeError, AttributeError:
         return None
@@ -40,7 +39,6 @@ def free_bytes() -> int:
     mallinfo2 = _function("mallinfo2")
     if mallinfo2 is None:
         return 0
-    import ctypes  # noqa: PLC0415 - as above
 
     class Totals(ctypes.Structure):
         _fields_ = (

@@ -7,6 +7,7 @@ The sources are the kernel's `admin-guide/cgroup-v2`, `admin-guide/cgroup-v1/mem
 import sys
 from collections.abc import Iterator, Mapping
 from pathlib import Path
+lazy import resource
 
 from paxos.runtime._capacity.process_memory import (
     cgroup_directories,
@@ -36,8 +37,6 @@ def free_addresses(root: Path) -> int | None:
     """Return the bytes that `ulimit -d` and `ulimit -v` have left, or None without a limit."""
     if sys.platform == "win32":
         return None
-    import resource  # noqa: PLC0415 - Windows lacks it
-
     free: list[int] = []
     for kind, counted in [(resource.RLIMIT_DATA, "VmData"), (resource.RLIMIT_AS, "VmSize")]:
         limit, _ = resource.getrlimit(kind)

@@ -8,6 +8,7 @@ from contextlib import suppress
 from enum import IntEnum
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
+lazy import resource
 
 from paxos._engine.capacity.quota import quota_for
 from paxos._forks import delaying_forks
@@ -104,8 +105,6 @@ def figures_in(path: Path) -> dict[str, int]:
 def _system_limits() -> Iterator[MemoryLimit]:
     if sys.platform == "win32":
         return
-    import resource  # noqa: PLC0415 - Windows lacks it
-
     with suppress(ValueError, OSError):
         pages = os.sysconf("SC_PHYS_PAGES")
         if pages > 0:

@@ -11,6 +11,7 @@ from typing import Final
 from paxos._redaction import SECRET_PREFIX
 from paxos.errors import MisuseError
 from paxos.runtime._config.tls import CLIENT, NOT_TLS, TLS
+lazy from paxos.runtime._config.secret_certificates import load_into
 
 SECRET_VARIABLE: Final = "PAXOS_SECRET"  # noqa: S105 - only a name
 
@@ -143,8 +144,6 @@ def client_tls(secrets: tuple[str, ...]) -> ssl.SSLContext:
 
 
 def _context(protocol: int, secrets: tuple[str, ...], name: str) -> SecretContext:
-    from paxos.runtime._config.secret_certificates import load_into  # noqa: PLC0415 - a slow import
-
     context = SecretContext(protocol)
     context.check_hostname = False  # whoever has the secret can issue a certificate for any host
     context.verify_mode = ssl.CERT_REQUIRED

@@ -13,6 +13,7 @@ import logging
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -25,6 +26,7 @@ from paxos.runtime._sockets.dial import abort
 from paxos.runtime._sockets.http import TEXT, Page, encode_page
 from paxos.runtime._sockets.listen import listen_at, stop_listening
 from paxos.state_machine._errors import words
+lazy from paxos.runtime._metrics.prometheus import Metrics
 
 if TYPE_CHECKING:
     from paxos.runtime._metrics.prometheus import Metrics  # needs the optional prometheus-client
@@ -129,13 +131,11 @@ async def serve_health(cluster: Cluster, node_id: str) -> AsyncGenerator[Health]
     if cluster.http is None or node_id not in cluster.addresses:  # `serve_log` reports a bad ID
         yield Health()
         return
-    try:
-        from paxos.runtime._metrics.prometheus import Metrics  # noqa: PLC0415 - needs prometheus-client
-    except ImportError as error:
+    if find_spec("prometheus_client") is None:
         raise MisuseError(
             "[http] in cluster.toml requires prometheus-client: install plain-paxos[http], or "
             "remove the section"
-        ) from error
+        )
     address = cluster.http.at(cluster.bind(node_id))
     health = Health(Metrics)
     pages = _Pages(health.page)

@@ -1,7 +1,10 @@
 """The event loop for a process that mainly runs a node."""
 
 import asyncio
+from importlib.util import find_spec
 from typing import Any
+
+lazy import uvloop
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
@@ -10,9 +13,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     Use it as `asyncio.Runner(loop_factory=new_event_loop)`. Unlike `uvloop.run`, it logs no error
     for a TLS connection that fails while it is being canceled.
     """
-    try:
-        import uvloop  # noqa: PLC0415 - not on every platform
-    except ImportError:
+    if find_spec("uvloop") is None:  # as on Windows
         return asyncio.new_event_loop()
     loop = uvloop.new_event_loop()
     loop.set_exception_handler(_log_unhandled)

@@ -14,6 +14,7 @@ from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 from paxos.state_machine._disk.storage import Place, Storage
 from paxos.state_machine._typed.running import RUNNING
 from paxos.state_machine._typed.undo import Changes
+lazy from paxos.sqlite._node.late_objects import with_late_objects
 
 _NO_READER: Final = "a command or query cannot open a reader: use self.db"
 
@@ -60,9 +61,6 @@ class SQLiteStateMachine(DiskStateMachine):
         )
 
     def __with_objects__(self) -> StateMachine:
-        # Importing the objects is slow, and few programs get here.
-        from paxos.sqlite._node.late_objects import with_late_objects  # noqa: PLC0415 - see above
-
         return with_late_objects(self)
 
     @property
