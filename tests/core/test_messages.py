@@ -155,7 +155,7 @@ def test_a_node_that_lost_its_disk_has_a_different_identity() -> None:
 # What stands where nothing is. --------------------------------------------------------------
 
 
-@pytest.mark.parametrize("sentinel", SENTINELS, ids=repr)
+@pytest.mark.parametrize("marker", SENTINELS, ids=repr)
 def test_a_sentinel_is_neither_none_nor_falsy(marker: Any) -> None:
     assert marker is not None
     assert marker
