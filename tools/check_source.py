@@ -34,8 +34,8 @@ ALLOWED_BACK_IMPORTS: dict[str, set[str]] = {
     # A connection calls most methods of its owner, so a protocol would only repeat that class.
     "paxos.runtime._net.connection": {"inbound"},
     # One recursive type: a container has a shape and a journal, which both refer to containers.
-    "paxos.state_machine._typed.containers": {"shapes"},
-    "paxos.state_machine._typed.undo": {"containers", "heaps", "shapes"},
+    "paxos.state_machine._classic.containers": {"shapes"},
+    "paxos.state_machine._classic.undo": {"containers", "heaps", "shapes"},
 }
 """For each module, the siblings that it may import for annotations, although they import it."""
 

@@ -21,7 +21,7 @@ from paxos.state_machine._calls.sessions import (
 from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._once.switch import SwitchError
 from paxos.state_machine._replica.replica import executor_of
-from paxos.state_machine._typed.versions import requested, version_of
+from paxos.state_machine._types.versions import requested, version_of
 
 
 class ClassicTally(Tally):

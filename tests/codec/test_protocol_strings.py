@@ -34,7 +34,7 @@ from paxos.state_machine._calls.sessions import (
 from paxos.state_machine._classes.application import name_of
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._replica.replica import Replica
-from paxos.state_machine._values.serializers import Coder
+from paxos.state_machine._types.serializers import Coder
 
 SOURCE = Path(paxos.__file__).parent
 

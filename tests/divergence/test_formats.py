@@ -35,11 +35,11 @@ from paxos.log import Commands
 from paxos.state_machine import Replica
 from paxos.state_machine._calls.markers import COMPARISON
 from paxos.state_machine._calls.sessions import Outcome, Verdict
+from paxos.state_machine._declarations.effects import CancelTimer, PutJob, SetTimer
 from paxos.state_machine._disk.receipts import checksum_of_effect
 from paxos.state_machine._inspection.checksums import checksums_of
 from paxos.state_machine._inspection.logged_calls import signatures_of, versions_of
 from paxos.state_machine._inspection.type_checksums import meanings_in
-from paxos.state_machine._typed.effects import CancelTimer, PutJob, SetTimer
 
 FIXTURE = Path(__file__).parent / "fixtures" / "divergence-2.json"
 

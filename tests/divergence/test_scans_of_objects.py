@@ -17,10 +17,10 @@ from paxos.state_machine import (
     command,
     encode_request,
 )
+from paxos.state_machine._database.storage import Place
 from paxos.state_machine._disk import stored
-from paxos.state_machine._disk.storage import Place
 from paxos.state_machine._inspection.checksums import Checksummer, checksums_of
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 
 
 class Mailer(Book):

@@ -39,9 +39,9 @@ from paxos._wire.rpc import (
 )
 from paxos.log.messages import AcceptedIn, TakeOver
 from paxos.messages import NO_PROPOSAL, Heartbeat, HeartbeatAnswer
-from paxos.state_machine._calls.levels import NEWEST_LEVEL
 from paxos.state_machine._calls.sessions import REQUEST_OVERHEAD, ActivateVersion, encode_request
-from paxos.state_machine._typed.versions import is_outdated, version_of
+from paxos.state_machine._levels import NEWEST_LEVEL
+from paxos.state_machine._types.versions import is_outdated, version_of
 from support.ledger import Ledger, replace_number
 
 WINDOW = TIMING.window

@@ -8,7 +8,7 @@ from codec.samples import LOG_MESSAGES as SAMPLES
 from paxos._wire.peers import Offer, Piece, Want
 from paxos.lab._text.log_words import say, says
 from paxos.log.messages import LOG_MESSAGES
-from paxos.state_machine._calls.levels import LEVEL_2, switch_version
+from paxos.state_machine._levels import LEVEL_2, switch_version
 
 
 @pytest.mark.parametrize(

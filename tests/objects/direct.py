@@ -27,7 +27,7 @@ from paxos.objects._node.combined import MARK, EmptyMachine
 from paxos.runtime import Address, Cluster
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._fenced_calls import Fences, fence_call
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 from runtime.event_loop import other_tasks
 from runtime.log_loopback import Ledger
 

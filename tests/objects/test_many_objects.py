@@ -15,7 +15,7 @@ from paxos.objects._machine.state import ObjectState
 from paxos.objects._node import combined
 from paxos.state_machine import Replica
 from paxos.state_machine._classes.application import changes_of
-from paxos.state_machine._encoding import chunking
+from paxos.state_machine._classic import chunking
 from support.scale import newest
 
 

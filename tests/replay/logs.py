@@ -14,7 +14,7 @@ from paxos.objects._machine.records import Retry
 from paxos.objects._machine.state import SAFE_DEFAULTS, digest_of
 from paxos.objects._node.combined import MARK
 from paxos.state_machine import ActivateVersion, ClientRequest, OpenSession, Replica, encode_request
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 from replay.machines import ENDINGS, HEAPS, MACHINES, VALUES, WRITES
 
 NUMBERS = ["small", "large", "whole float", "fraction", "bool"]

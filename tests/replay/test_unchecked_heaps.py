@@ -9,7 +9,7 @@ from paxos.log import Commands
 from paxos.objects import with_objects
 from paxos.state_machine import ActivateVersion, ClientRequest, Replica, encode_request
 from paxos.state_machine._calls.sessions import MAX_POSITION
-from paxos.state_machine._typed.versions import BOOTSTRAP, version_of
+from paxos.state_machine._types.versions import BOOTSTRAP, version_of
 from paxos.store import open_log_store
 from replay.machines import WRITES, Sloppy
 from replay.player import serve

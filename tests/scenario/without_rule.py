@@ -54,8 +54,8 @@ from paxos.proof.rules.rule import Rule
 from paxos.proof.rules.table import RULES, rule_of
 from paxos.proof.sim.log.key_value import KeyValueMachine
 from paxos.quorum import Quorums
+from paxos.state_machine._classic.undo import Changes
 from paxos.state_machine._replica.replica import Replica
-from paxos.state_machine._typed.undo import Changes
 
 REAL: tuple[type[Any], ...] = (
     Acceptor, Proposer, Learner, Node, HeartbeatNode, Heartbeats, Timing, Machine, Quorums,

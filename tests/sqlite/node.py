@@ -7,8 +7,8 @@ from functools import partial
 from paxos.objects import with_objects
 from paxos.sqlite._disk.files import current_in
 from paxos.state_machine import Replica
+from paxos.state_machine._database.storage import Place
 from paxos.state_machine._disk import stored
-from paxos.state_machine._disk.storage import Place
 from paxos.state_machine._trust import Trust
 from sqlite.solo import Solo, app
 

@@ -12,7 +12,7 @@ from paxos.log.entries import Commands
 from paxos.objects import with_objects
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import ActivateVersion, ClientRequest, Replica, command, encode_request
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 
 
 class Family(SQLiteStateMachine):

@@ -14,10 +14,10 @@ from paxos.state_machine import (
     encode_request,
     query,
 )
+from paxos.state_machine._database.storage import Place
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.migrations import request_for, scripted_storage_of, why_failed
-from paxos.state_machine._disk.storage import Place
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 
 NOW = 1_000_000_000.25
 """2001-09-09 01:46:40.250"""

@@ -15,8 +15,8 @@ from paxos.state_machine import (
     MachineError,
     Replica,
 )
+from paxos.state_machine._database.storage import Place
 from paxos.state_machine._disk import stored
-from paxos.state_machine._disk.storage import Place
 from runtime.event_loop import in_event_loop, until
 from sqlite.solo import App, classic
 from sqlite.test_activations import app

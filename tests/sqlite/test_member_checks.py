@@ -10,7 +10,7 @@ from paxos._wire.rpc import Answered, AskToActivate, Done, MigrationFailed, Over
 from paxos.objects._machine.machine import Objects
 from paxos.state_machine import ActivateVersion
 from paxos.state_machine._calls.sessions import Migrate, Verdict, decode_request
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 from sqlite.solo import Solo
 
 TABLE = "create table t(x); insert into t values (1), (1)"

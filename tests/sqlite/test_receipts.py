@@ -18,13 +18,13 @@ from paxos.state_machine import (
     encode_request,
 )
 from paxos.state_machine._calls.sessions import NO_REQUEST
+from paxos.state_machine._database.storage import Place
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.migrations import request_for, runs_migrations
 from paxos.state_machine._disk.receipts import COMMAND_OVERHEAD, COMMIT_BYTES
-from paxos.state_machine._disk.storage import Place
 from paxos.state_machine._replica.snapshots import SnapshotError
 from paxos.state_machine._trust import Doubt
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 from sqlite.node import INDEX, TABLE, Node, restored
 from sqlite.shop import Orders
 from sqlite.solo import App, Solo

@@ -30,10 +30,10 @@ from paxos.state_machine import (
     encode_description,
     encode_request,
 )
-from paxos.state_machine._classes.methods import as_classic
+from paxos.state_machine._database.storage import Place
+from paxos.state_machine._declarations.methods import as_classic
 from paxos.state_machine._disk import stored
-from paxos.state_machine._disk.storage import Place
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 from sqlite.shop import Orders, runs
 
 FIXTURES = Path(__file__).parent / "fixtures"

@@ -9,8 +9,8 @@ from wrapt import ObjectProxy
 
 import paxos
 from paxos.runtime._backup.database import database_in, pinned
+from paxos.state_machine._database.storage import STORAGE_DIR
 from paxos.state_machine._disk.migrations import scripted_storage_of, try_migrations
-from paxos.state_machine._disk.storage import STORAGE_DIR
 from sqlite.solo import Solo
 
 TABLE = "create table t(at default current_date)"

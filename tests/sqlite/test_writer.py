@@ -12,8 +12,8 @@ import pytest
 from paxos import MisuseError
 from paxos.sqlite import SQLiteStateMachine
 from paxos.sqlite._dbapi.current import current
+from paxos.state_machine._database.storage import Place
 from paxos.state_machine._disk.machine import receipts_of
-from paxos.state_machine._disk.storage import Place
 from paxos.state_machine._disk.stored import made_at
 from paxos.state_machine._errors import MachineError
 from paxos.store._task_results import TaskRefusedError

@@ -5,7 +5,7 @@ from paxos.objects import with_objects
 from paxos.state_machine._calls.journals import incidents_of
 from paxos.state_machine._calls.sessions import ActivateVersion, ClientRequest, encode_request
 from paxos.state_machine._replica.replica import Replica
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 
 
 def submit(replica, request):

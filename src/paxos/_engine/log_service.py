@@ -156,7 +156,7 @@ from paxos.state_machine._disk.stored import disk_machine_in
 from paxos.state_machine._replica.replica import Replica, level_of
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES
 from paxos.state_machine._trust import Doubt
-from paxos.state_machine._typed.versions import is_outdated, joined, knows, parts_of, requested
+from paxos.state_machine._types.versions import is_outdated, joined, knows, parts_of, requested
 
 MAX_WAITING = 8192
 """The default limit on pending commands and queries. Further ones are refused as overloaded."""

@@ -11,8 +11,8 @@ from typing import Final
 from paxos._history.rules import objects_version_of
 from paxos.state_machine._calls.sessions import Origin
 from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._classic.undo import Changes, Journal
 from paxos.state_machine._errors import MachineError
-from paxos.state_machine._typed.undo import Changes, Journal
 
 CHECKS_HEAPS: Final = 5
 """The shared objects version from which heaps are checked."""

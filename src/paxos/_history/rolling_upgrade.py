@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from paxos.state_machine._calls.levels import LEVEL_1
-from paxos.state_machine._typed.versions import added_of, parts_of, version_of
+from paxos.state_machine._levels import LEVEL_1
+from paxos.state_machine._types.versions import added_of, parts_of, version_of
 
 _OBJECTS: Final = 9
 """The newest version of the shared objects in 0.12.0."""

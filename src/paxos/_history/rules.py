@@ -16,8 +16,8 @@ from typing import Final
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import Origin
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, changes_of
-from paxos.state_machine._typed.undo import Journal
-from paxos.state_machine._typed.versions import parts_of
+from paxos.state_machine._classic.undo import Journal
+from paxos.state_machine._types.versions import parts_of
 
 REVISED_RULES: Final = 7
 VERSION_8: Final = 8

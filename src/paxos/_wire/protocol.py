@@ -12,7 +12,7 @@ PROTOCOL: Final = 2
 """Every frame carries this number, starting with the handshake. Both sides must have the same.
 
 Raising it rules out a rolling upgrade. So add a message instead of changing one, and send it only
-to code with a format level that has it: see `paxos.state_machine._calls.levels`.
+to code with a format level that has it: see `paxos.state_machine._levels`.
 """
 
 MAX_REASON_LENGTH: Final = 1000

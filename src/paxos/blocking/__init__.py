@@ -83,8 +83,8 @@ from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._message_network.network import MessageNetwork
 from paxos.runtime._process.forks import expects_unsafe_forks
 from paxos.state_machine._classes.application import Call, TypedStateMachine
-from paxos.state_machine._typed.cached import cached_property
-from paxos.state_machine._values.serializers import Timeout
+from paxos.state_machine._types.cached import cached_property
+from paxos.state_machine._types.serializers import Timeout
 
 __all__ = [
     "AccessDeniedError",

@@ -40,8 +40,8 @@ from paxos.objects._queues.job_list import JobInfo, JobState
 from paxos.objects._queues.queues import Queue as AsyncQueue
 from paxos.objects._queues.queues import QueueOptions
 from paxos.objects._values.decoding import DecodeError, OnError, report
-from paxos.state_machine._typed.cached import cached_property
-from paxos.state_machine._values.serializers import Timeout
+from paxos.state_machine._types.cached import cached_property
+from paxos.state_machine._types.serializers import Timeout
 
 
 class HasName(Protocol):

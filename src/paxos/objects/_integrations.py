@@ -12,7 +12,7 @@ from paxos.objects._machine.integrations import Hits, admit, hits_after
 from paxos.objects._machine.machine import Objects
 from paxos.objects._queues.queues import Queue
 from paxos.runtime._client.inquiries import ask_metrics
-from paxos.state_machine._typed.durations import milliseconds
+from paxos.state_machine._types.durations import milliseconds
 
 __all__ = [
     "Hits",

@@ -43,8 +43,8 @@ from paxos.state_machine._replica.snapshots import (
     decode_description,
     encode_description,
 )
-from paxos.state_machine._typed.stored_as import StoredAs
-from paxos.state_machine._typed.versions import Since
+from paxos.state_machine._types.stored_as import StoredAs
+from paxos.state_machine._types.versions import Since
 
 __all__ = [
     "ActivateVersion",

@@ -6,7 +6,7 @@ from msgspec import msgpack
 
 from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder
-from paxos.state_machine._typed.versions import OBJECTS_MARK
+from paxos.state_machine._types.versions import OBJECTS_MARK
 
 FENCE_MARK: Final = OBJECTS_MARK + b"\xc1"
 """No other command starts with this. Before version 9, the objects reject it as unknown."""

@@ -47,7 +47,7 @@ from paxos.runtime._config.cluster_file import (
 )
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
 from paxos.state_machine._evaluation.blueprint import IN_TEST
-from paxos.state_machine._typed.durations import milliseconds
+from paxos.state_machine._types.durations import milliseconds
 from paxos.store import create_log_store
 from paxos.testing._gateway import Gateway
 from paxos.testing._replica_check import ReplicaCheck

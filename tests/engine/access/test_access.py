@@ -7,7 +7,7 @@ import pytest
 from paxos._engine.access.policy import STARTUP_PERIOD, AccessPolicy, requirement_of
 from paxos._wire import rpc
 from paxos._wire.grants import Grant, Role
-from paxos.state_machine._typed.versions import (
+from paxos.state_machine._types.versions import (
     ADDED,
     BOOTSTRAP,
     MAX_BESIDE_OBJECTS,

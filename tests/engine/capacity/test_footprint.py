@@ -13,7 +13,7 @@ from paxos.log.messages import AcceptIn, Decisions
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.memory import usage_of
 from paxos.state_machine._calls.composite import Usage
-from paxos.state_machine._disk.storage import Space
+from paxos.state_machine._database.storage import Space
 from paxos.store._snapshot_info import SnapshotInfo
 
 MIB = 1 << 20

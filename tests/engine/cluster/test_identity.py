@@ -24,7 +24,7 @@ from paxos.state_machine._calls.sessions import (
     Origin,
     encode_request,
 )
-from paxos.state_machine._typed.versions import BOOTSTRAP, parts_of, version_of
+from paxos.state_machine._types.versions import BOOTSTRAP, parts_of, version_of
 from support.ledger import Ledger
 
 ORIGIN = Origin(cluster_id=0xABC, position=77)

@@ -9,10 +9,10 @@ from paxos._wire.rpc import AskForMembers, AskToActivate, Declined
 from paxos.log.entries import Commands
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import with_objects
-from paxos.state_machine._calls.levels import LEVEL_1, LEVEL_2, switch_version
 from paxos.state_machine._calls.sessions import Origin, switch_request
+from paxos.state_machine._levels import LEVEL_1, LEVEL_2, switch_version
 from paxos.state_machine._replica.replica import level_of
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 from support.ledger import Ledger
 
 A_WHILE = 4 * TIMING.interval

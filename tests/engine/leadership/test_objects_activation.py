@@ -17,7 +17,7 @@ from paxos.state_machine._calls.sessions import (
     Verdict,
     encode_request,
 )
-from paxos.state_machine._typed.versions import parts_of, version_of
+from paxos.state_machine._types.versions import parts_of, version_of
 from sqlite.solo import app
 from support.ledger import ClassicLedger, Ledger
 

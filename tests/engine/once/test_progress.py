@@ -22,7 +22,7 @@ from paxos.state_machine import (
     encode_request,
 )
 from paxos.state_machine._calls.sessions import CloseSession
-from paxos.state_machine._typed.versions import OBJECTS_MARK
+from paxos.state_machine._types.versions import OBJECTS_MARK
 from paxos.testing import LocalCluster
 
 broken_nodes = []

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from paxos.state_machine._typed.cached import cached_property
+from paxos.state_machine._types.cached import cached_property
 
 
 class Shop:

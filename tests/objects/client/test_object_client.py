@@ -28,7 +28,7 @@ from paxos.objects._client.client import RETRY_DELAY, WARN_AFTER
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import MARK
 from paxos.state_machine import Call
-from paxos.state_machine._typed.versions import parts_of
+from paxos.state_machine._types.versions import parts_of
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, LogLoopback
 

@@ -37,7 +37,7 @@ from paxos.state_machine._calls.sessions import (
 )
 from paxos.state_machine._replica.executor import OutdatedError
 from paxos.state_machine._replica.replica import Replica, adapted
-from paxos.state_machine._typed.versions import BOOTSTRAP, knows, requested, version_of
+from paxos.state_machine._types.versions import BOOTSTRAP, knows, requested, version_of
 from paxos.testing import LocalCluster
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, change_members, log_loopback

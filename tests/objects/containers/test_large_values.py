@@ -37,7 +37,7 @@ from paxos.state_machine._calls.sessions import (
     Verdict,
     encode_request,
 )
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import LogLoopback

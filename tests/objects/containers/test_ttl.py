@@ -12,7 +12,7 @@ import pytest
 from objects.local import on_local_nodes
 from paxos.objects import Changed, CommandError, MisuseError, ObjectInfo
 from paxos.objects._machine.machine import Objects
-from paxos.state_machine._typed.durations import milliseconds
+from paxos.state_machine._types.durations import milliseconds
 from paxos.testing import AsyncLocalCluster, LocalCluster
 
 DAY = 86_400

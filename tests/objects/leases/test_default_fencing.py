@@ -21,7 +21,7 @@ from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import CommandError, TypedStateMachine, command, query
 from paxos.state_machine._fenced_calls import fence_call
 from paxos.state_machine._inspection.logged_calls import name_of_call
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 from paxos.testing import AsyncLocalCluster, LocalCluster
 
 

@@ -11,7 +11,7 @@ from paxos.objects._machine.records import RawChange, Watched
 from paxos.objects._machine.state import ITEM_BYTES, LARGEST, ObjectState
 from paxos.objects._waiting.reader import applied
 from paxos.state_machine import CommandError
-from paxos.state_machine._typed.heaps import uses_heapq
+from paxos.state_machine._classic.heaps import uses_heapq
 from support.scale import newest
 
 STOCK = "stock", "dict[str, int]"

@@ -21,7 +21,7 @@ from paxos.objects._machine.records import Retry, Source, Watched
 from paxos.objects._machine.state import LARGEST, digest_of
 from paxos.state_machine import CommandError, MachineError
 from paxos.state_machine._classes.application import MachineMethod, command, validates_first
-from paxos.state_machine._typed.containers import SPARE_KEYS
+from paxos.state_machine._classic.containers import SPARE_KEYS
 
 LONG_SEEDS = range(1, int(os.environ.get("PAXOS_SEEDS", "3")))
 

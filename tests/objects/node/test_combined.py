@@ -16,7 +16,7 @@ from paxos.state_machine._calls.sessions import ActivateVersion, encode_request
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._replica.executor import OutdatedError
 from paxos.state_machine._replica.replica import Replica
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 from state_machine.machines import Inventory, apply_next, plain, restarted
 
 PUT = plain(MARK + Objects.put.call("stock", "dict[str, int]", b"bolt", b"3").payload)

@@ -29,7 +29,7 @@ from paxos.state_machine import (
     command,
     encode_request,
 )
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 
 FIXTURE = Path(__file__).parents[1] / "fixtures" / "effects-6.json"
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)

@@ -27,7 +27,7 @@ from paxos.objects._node.ticking import (
     interval,
     start_clock,
 )
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 from paxos.testing import run_in_virtual_time
 from runtime.log_loopback import Ledger
 from support.scale import newest

@@ -18,7 +18,7 @@ from objects.local import on_local_nodes
 from paxos import MisuseError
 from paxos.objects import Changed, CommandError, DecodeError, Dict, Queue, Set
 from paxos.objects._values.unknown_fields import UnknownFields
-from paxos.state_machine._values.serializers import Coder
+from paxos.state_machine._types.serializers import Coder
 from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 
 

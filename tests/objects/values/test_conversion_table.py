@@ -35,7 +35,7 @@ from objects.samples import (
 )
 from objects.shared_node import node, shared_node
 from paxos import MisuseError
-from paxos.state_machine._values.serializers import Coder
+from paxos.state_machine._types.serializers import Coder
 from releases import ROOT
 
 __all__ = ["node", "shared_node"]

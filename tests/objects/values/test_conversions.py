@@ -12,7 +12,7 @@ import pytest
 from pydantic import BaseModel, create_model
 
 from paxos import MisuseError
-from paxos.state_machine._values.serializers import Coder
+from paxos.state_machine._types.serializers import Coder
 
 Size = StrEnum("Size", ["SMALL"])
 ApiSize = StrEnum("ApiSize", ["SMALL"])

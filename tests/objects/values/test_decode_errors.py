@@ -9,7 +9,7 @@ from objects.local import in_virtual_time
 from paxos import MisuseError
 from paxos.objects import DecodeError
 from paxos.objects._values.decoding import decode_item, decode_key, decode_value, readable, report
-from paxos.state_machine._values.serializers import Coder
+from paxos.state_machine._types.serializers import Coder
 
 INTEGERS = Coder(int)
 TEA = msgpack.encode("tea")

@@ -3,7 +3,7 @@
 from itertools import product
 
 from objects.drawn_types import is_same
-from paxos.state_machine._values.serializers import Coder
+from paxos.state_machine._types.serializers import Coder
 
 
 def test_each_nan_key_keeps_its_own_value() -> None:

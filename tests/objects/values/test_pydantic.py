@@ -32,7 +32,7 @@ from pydantic import (
 from objects.samples import SAMPLES
 from paxos.blocking import DecodeError, MisuseError
 from paxos.objects._values.unknown_fields import UnknownFields
-from paxos.state_machine._values.serializers import Coder
+from paxos.state_machine._types.serializers import Coder
 from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 
 T = TypeVar("T")

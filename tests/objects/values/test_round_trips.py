@@ -15,7 +15,7 @@ from cli.test_objects import cluster, node, paxos
 from objects.drawn_types import ONLY_IN_MODELS, SCALARS, is_same, writes
 from paxos import MisuseError
 from paxos.objects._machine.machine import Objects
-from paxos.state_machine._values.serializers import Coder
+from paxos.state_machine._types.serializers import Coder
 
 __all__ = ["cluster", "node", "paxos"]
 

@@ -14,8 +14,8 @@ import pytest
 from msgspec import Meta, Struct, defstruct, msgpack
 
 from paxos import MisuseError
-from paxos.state_machine._typed.durations import LONGEST_DELAY, milliseconds
-from paxos.state_machine._values.serializers import Coder, check_integer, check_seconds, check_text
+from paxos.state_machine._types.durations import LONGEST_DELAY, milliseconds
+from paxos.state_machine._types.serializers import Coder, check_integer, check_seconds, check_text
 
 
 class Job(Struct):

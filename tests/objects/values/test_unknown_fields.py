@@ -10,7 +10,7 @@ from msgspec import UNSET, UnsetType, defstruct, field
 from objects.values.test_changing_types import RECORDS, A, B, C, New, Old, rewritten, structs
 from paxos import MisuseError
 from paxos.objects._values.unknown_fields import UnknownFields, differs_only_in_defaults
-from paxos.state_machine._values.serializers import Coder
+from paxos.state_machine._types.serializers import Coder
 
 OLD, NEW = Coder(Old), Coder(New)
 

@@ -12,7 +12,7 @@ from objects.local import on_local_nodes
 from objects.values.test_changing_types import RECORDS, A, B, New, Old
 from paxos import MisuseError
 from paxos.objects._values.unknown_fields import UnknownFields
-from paxos.state_machine._values.serializers import Coder
+from paxos.state_machine._types.serializers import Coder
 
 Envelope = defstruct("Envelope", [("body", Any)], rename="upper")
 Unresolved = make_dataclass("Unresolved", [("body", "Missing")])

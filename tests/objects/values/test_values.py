@@ -27,7 +27,7 @@ from paxos import MisuseError
 from paxos.objects import Changed, Dict, Queue, Set, connect
 from paxos.objects._machine.machine import Objects
 from paxos.runtime import RefusedError
-from paxos.state_machine._values.serializers import Coder
+from paxos.state_machine._types.serializers import Coder
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import LogLoopback

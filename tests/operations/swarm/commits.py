@@ -6,7 +6,7 @@ from weakref import WeakKeyDictionary
 
 from paxos.sqlite._calls.guard import Guard
 from paxos.sqlite._disk.own_tables import RECORDS_FORMAT
-from paxos.state_machine._disk.storage import STORAGE_DIR
+from paxos.state_machine._database.storage import STORAGE_DIR
 
 _execute = Guard.execute
 

@@ -17,7 +17,7 @@ from paxos.runtime._driver.interrupts import QueryTimeout
 from paxos.runtime._monitors import slow_queries
 from paxos.sqlite._calls.classic_guard import ClassicGuard
 from paxos.sqlite._reading.readers import Readers
-from paxos.state_machine._typed import containers, item_index, undo
+from paxos.state_machine._classic import containers, item_index, undo
 from paxos.testing._virtual_network import current_host
 
 ENDLESS = 60

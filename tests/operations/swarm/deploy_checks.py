@@ -11,7 +11,7 @@ from operations.swarm.features import action
 from operations.swarm.operator import COMPARISON_SECONDS
 from paxos import PaxosError
 from paxos.objects._machine.machine import Objects
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 
 
 class Change(NamedTuple):

@@ -109,7 +109,7 @@ THRESHOLDS = {
     "small_record": {"runtime._data_dir.results.MIN_COMPACTED_BYTES": 300},
     "small_chunks": {
         "state_machine._replica.snapshots.CHUNK_BYTES": 700,
-        "state_machine._encoding.chunking.ITEMS_PER_PART": 4,
+        "state_machine._classic.chunking.ITEMS_PER_PART": 4,
         "sqlite._rows.ROWS_BYTES": 100,
         "store._archive.PAGE_BYTES": 2000,
     },

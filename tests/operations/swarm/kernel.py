@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 from paxos.runtime._capacity import allocator, process_memory
 from paxos.runtime._monitors import headroom_driver
-from paxos.state_machine._disk.storage import STORAGE_DIR
+from paxos.state_machine._database.storage import STORAGE_DIR
 
 AMPLE_BYTES = 1 << 40
 BLOCK_BYTES = 512

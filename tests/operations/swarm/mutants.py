@@ -45,13 +45,13 @@ from paxos.sqlite._writing import replay as _replay
 from paxos.sqlite._writing.recording import Recording
 from paxos.sqlite._writing.transaction import OpenSteps
 from paxos.sqlite._writing.writer import Writer
+from paxos.state_machine._classic.item_index import ItemIndex
+from paxos.state_machine._classic.undo import Journal
 from paxos.state_machine._disk.receipts import Receipts
 from paxos.state_machine._evaluation.evaluator import Evaluator
 from paxos.state_machine._inspection import checksums as _checksums
 from paxos.state_machine._tree.tree import Tree
 from paxos.state_machine._trust import Doubt, Trust
-from paxos.state_machine._typed.item_index import ItemIndex
-from paxos.state_machine._typed.undo import Journal
 
 CRASHING_DATABASE = "sqlite one_node frequent_snapshots power_cuts restart crash_before_sync"
 BUSY_DATABASE = "once sqlite slow_code slow_rows frequent_snapshots depose_during_burst"

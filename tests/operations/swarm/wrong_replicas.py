@@ -11,7 +11,7 @@ from operations.swarm.features import action
 from operations.swarm.operator import COMPARISON_SECONDS, VERDICT_SECONDS
 from paxos.runtime import RefusedError
 from paxos.sqlite._disk.files import current_in
-from paxos.state_machine._disk.storage import STORAGE_DIR
+from paxos.state_machine._database.storage import STORAGE_DIR
 
 FOREIGN_ID = 1_000_000
 

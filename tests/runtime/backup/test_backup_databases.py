@@ -9,7 +9,7 @@ import pytest
 from paxos.runtime import BackupError
 from paxos.runtime._backup import create
 from paxos.runtime._backup.database import database_in, pinned
-from paxos.state_machine._disk.storage import STORAGE_DIR
+from paxos.state_machine._database.storage import STORAGE_DIR
 from paxos.store import open_log_store
 from runtime.backup.test_rescue import rescued, run_log
 from runtime.event_loop import in_event_loop

@@ -23,7 +23,7 @@ from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.state_machine import ActivateVersion, ClientRequest, command, encode_request
 from paxos.state_machine._calls.sessions import MAX_POSITION
 from paxos.state_machine._replica.snapshots import machine_parts
-from paxos.state_machine._typed.versions import BOOTSTRAP
+from paxos.state_machine._types.versions import BOOTSTRAP
 from replay.machines import Schedule
 from runtime.backup.test_backup_file import ABOUT
 from runtime.backup.test_rescue import damage, prefix, rescued, run_log, stop, write_votes

@@ -37,7 +37,7 @@ from paxos.runtime import (
 )
 from paxos.runtime._sockets import protocol
 from paxos.state_machine._calls.sessions import ActivateVersion, ClientRequest, encode_request
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 from runtime.access_kit import Issued, Secured, accepts_tokens, has_revoked, make_leader
 from runtime.event_loop import connection, on_real_sockets, until
 from runtime.log_loopback import Ledger, LogLoopback, Speaker

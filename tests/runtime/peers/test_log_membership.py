@@ -31,8 +31,8 @@ from paxos.runtime._server import log_server
 from paxos.runtime._sockets import log_protocol as wire
 from paxos.runtime._sockets import protocol
 from paxos.runtime._sockets.protocol import HANDSHAKE_BYTES
-from paxos.state_machine._calls.levels import NEWEST_LEVEL
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, SessionLimits
+from paxos.state_machine._levels import NEWEST_LEVEL
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import (
     Ledger,

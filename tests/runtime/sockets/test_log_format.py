@@ -24,7 +24,7 @@ from paxos.codec import MalformedError
 from paxos.objects._machine.machine import Objects
 from paxos.runtime._sockets import log_protocol as wire
 from paxos.runtime._sockets.protocol import Frames
-from paxos.state_machine._calls.levels import NEWEST_LEVEL
+from paxos.state_machine._levels import NEWEST_LEVEL
 from runtime.log_samples import CALLS, HANDSHAKES, PARTS, RAISE_PROTOCOL, REPLIES, body, written
 
 FROZEN: dict[str, str] = json.loads(

@@ -5,7 +5,6 @@ import random
 import pytest
 
 from paxos.codec._decision import MAX_VALUE_BYTES
-from paxos.state_machine._calls.levels import LEVEL_1, LEVEL_2
 from paxos.state_machine._calls.sessions import (
     DEFAULT_LIMITS,
     ClientRequest,
@@ -15,6 +14,7 @@ from paxos.state_machine._calls.sessions import (
     Sessions,
     Verdict,
 )
+from paxos.state_machine._levels import LEVEL_1, LEVEL_2
 
 LARGEST = bytes(MAX_VALUE_BYTES)
 

@@ -25,8 +25,8 @@ from paxos.state_machine import (
     query,
 )
 from paxos.state_machine._calls.activation import note_needed_version
-from paxos.state_machine._classes.calls import decode_call, encode_result, named
-from paxos.state_machine._classes.methods import traits_of
+from paxos.state_machine._declarations.calls import decode_call, encode_result, named
+from paxos.state_machine._declarations.methods import traits_of
 from paxos.state_machine._inspection.logged_calls import name_of_call
 
 

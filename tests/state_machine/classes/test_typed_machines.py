@@ -16,7 +16,7 @@ from paxos.state_machine import (
     command,
 )
 from paxos.state_machine import MachineMethod as Operation
-from paxos.state_machine._encoding.chunking import ITEMS_PER_PART
+from paxos.state_machine._classic.chunking import ITEMS_PER_PART
 from state_machine.machines import Inventory
 
 

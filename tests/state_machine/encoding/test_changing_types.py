@@ -8,7 +8,7 @@ import pytest
 from msgspec import Meta, UnsetType, defstruct, field, to_builtins
 
 from paxos.state_machine import Replica, Since, SnapshotError, TypedStateMachine
-from paxos.state_machine._encoding import chunking
+from paxos.state_machine._classic import chunking
 from state_machine.machines import restarted
 
 

@@ -9,7 +9,8 @@ from msgspec import Meta, Struct, json, msgpack
 
 from paxos.errors import MisuseError
 from paxos.state_machine import TypedStateMachine
-from paxos.state_machine._encoding import chunking, encoded
+from paxos.state_machine._classic import chunking
+from paxos.state_machine._types import encoded
 from state_machine.machines import machine_with
 
 

@@ -8,7 +8,7 @@ from msgspec import Meta, Struct, defstruct, msgpack
 
 from paxos import MisuseError
 from paxos.state_machine import Since
-from paxos.state_machine._typed.versions import VersionedCodec, loses
+from paxos.state_machine._types.versions import VersionedCodec, loses
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType, defstruct, field
 
 from paxos.errors import MisuseError
 from paxos.state_machine import CommandError, MachineError, Since, TypedStateMachine, query
-from paxos.state_machine._encoding import chunking
+from paxos.state_machine._classic import chunking
 from state_machine.machines import machine_with
 
 T = TypeVar("T")

@@ -8,9 +8,9 @@ from msgspec import Struct
 
 from paxos.state_machine import Since, TypedStateMachine, command
 from paxos.state_machine._evaluation.blueprint import blueprint_of, schema_of
-from paxos.state_machine._evaluation.conversion import convert
 from paxos.state_machine._evaluation.schema import SchemaError
-from paxos.state_machine._typed.stored_as import StoredAs
+from paxos.state_machine._once.conversion import convert
+from paxos.state_machine._types.stored_as import StoredAs
 from state_machine.evaluation.tree_kit import Leader, exact
 
 LARGE = 17_000

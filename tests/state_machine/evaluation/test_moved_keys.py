@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from paxos.state_machine import TypedStateMachine, command
-from paxos.state_machine._calls.levels import LEVEL_1
+from paxos.state_machine._levels import LEVEL_1
 from paxos.state_machine._tree.changes import MOVE_FIRST
 from paxos.state_machine._tree.tree import Tree
 from state_machine.evaluation.tree_kit import CONTEXT, Leader

@@ -16,7 +16,7 @@ from paxos.errors import MisuseError
 from paxos.state_machine import Since, TypedStateMachine, command
 from paxos.state_machine._evaluation.schema import SchemaError
 from paxos.state_machine._tree.tree import Tree
-from paxos.state_machine._typed.stored_as import StoredAs
+from paxos.state_machine._types.stored_as import StoredAs
 from state_machine.evaluation.tree_kit import Leader
 
 KINDS = {

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from paxos.log.entries import Commands
 from paxos.runtime._backup.format import read_backup
-from paxos.state_machine._calls.levels import LEVEL_1, LEVEL_2, NEWEST_LEVEL
 from paxos.state_machine._calls.sessions import SessionID, SessionLimits, Verdict, switch_request
+from paxos.state_machine._levels import LEVEL_1, LEVEL_2, NEWEST_LEVEL
 from paxos.state_machine._replica.executor import OutdatedError
 from paxos.state_machine._replica.replica import Replica, level_of
 from paxos.state_machine._replica.snapshots import (
@@ -17,7 +17,7 @@ from paxos.state_machine._replica.snapshots import (
     decode_description,
     encode_description,
 )
-from paxos.state_machine._typed.versions import added_as, version_of
+from paxos.state_machine._types.versions import added_as, version_of
 from state_machine.machines import Journal, apply_next, asking
 
 FIXTURE = json.loads((Path(__file__).parents[1] / "fixtures" / "format-level-2.json").read_text())

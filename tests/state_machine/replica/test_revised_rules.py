@@ -15,9 +15,9 @@ from paxos.state_machine._calls.sessions import (
     OpenSession,
     encode_request,
 )
+from paxos.state_machine._declarations.effects import effects_of
 from paxos.state_machine._replica.replica import Replica
-from paxos.state_machine._typed.effects import effects_of
-from paxos.state_machine._typed.versions import BOOTSTRAP, version_of
+from paxos.state_machine._types.versions import BOOTSTRAP, version_of
 from paxos.testing import LocalCluster
 
 

@@ -35,7 +35,7 @@ from paxos.state_machine._replica.snapshots import (
     encode_description,
     parts_in,
 )
-from paxos.state_machine._typed.versions import BOOTSTRAP
+from paxos.state_machine._types.versions import BOOTSTRAP
 from state_machine.machines import Inventory, Journal, apply_next, asking, opening, plain, restarted
 
 MEMBERS = Configuration.of([Member("A", "1"), Member("B", "1"), Member("C", "1")])

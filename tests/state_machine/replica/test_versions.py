@@ -11,7 +11,7 @@ from paxos.log.entries import Commands
 from paxos.state_machine import TypedStateMachine, command
 from paxos.state_machine._calls.sessions import ActivateVersion, Outcome, Verdict, encode_request
 from paxos.state_machine._replica.replica import Replica
-from paxos.state_machine._typed.versions import (
+from paxos.state_machine._types.versions import (
     MAX_ADDED,
     added_as,
     joined,

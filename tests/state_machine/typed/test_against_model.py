@@ -18,8 +18,7 @@ from msgspec.msgpack import decode, encode
 
 from paxos.errors import MisuseError
 from paxos.state_machine import CommandError, TypedStateMachine, command, query
-from paxos.state_machine._encoding import chunking
-from paxos.state_machine._typed import undo
+from paxos.state_machine._classic import chunking, undo
 
 KINDS = (
     *("dict", "dict", "dict", "list", "list", "short list", "tuple", "long tuple", "optional"),

@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from paxos.errors import MisuseError
 from paxos.state_machine import Replica, TypedStateMachine
-from paxos.state_machine._encoding import chunking
+from paxos.state_machine._classic import chunking
 from paxos.state_machine._replica import snapshots
 
 

@@ -15,8 +15,8 @@ from msgspec import Meta, Struct
 from paxos import MisuseError
 from paxos.objects import with_objects
 from paxos.state_machine import CommandError, TypedStateMachine, command
-from paxos.state_machine._typed import heaps
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._classic import heaps
+from paxos.state_machine._types.versions import version_of
 
 
 class Job(Struct, order=True):

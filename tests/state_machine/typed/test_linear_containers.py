@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.state_machine import TypedStateMachine, command
-from paxos.state_machine._typed import undo
-from paxos.state_machine._typed.item_index import ItemIndex
+from paxos.state_machine._classic import undo
+from paxos.state_machine._classic.item_index import ItemIndex
 
 
 @dataclass(order=True)

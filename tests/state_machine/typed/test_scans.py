@@ -7,7 +7,7 @@ from typing import TypedDict
 import pytest
 
 from paxos.state_machine import CommandError, TypedStateMachine, command, query
-from paxos.state_machine._typed.shapes import RecordShape
+from paxos.state_machine._classic.shapes import RecordShape
 
 READ_ONLY = query(read_only=True)
 

@@ -9,7 +9,7 @@ import pytest
 from msgspec import Struct
 from pydantic import BaseModel
 
-from paxos.state_machine._typed.sizes import is_far_larger
+from paxos.state_machine._types.sizes import is_far_larger
 
 HUGE = [bytes(100_000)] * 1000
 

@@ -12,7 +12,7 @@ from typing import Final, assert_never
 from paxos._engine.pacing.timeouts import stretched
 from paxos._wire import rpc
 from paxos._wire.grants import Grant, Role
-from paxos.state_machine._typed.versions import parts_of, version_of
+from paxos.state_machine._types.versions import parts_of, version_of
 from paxos.timing import Timing
 
 STARTUP_PERIOD: Final = 2.0

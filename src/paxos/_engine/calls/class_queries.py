@@ -25,7 +25,7 @@ from paxos.state_machine._errors import MachineError
 from paxos.state_machine._evaluation.evaluator import Evaluator
 from paxos.state_machine._once.recorded import Recorded, recorded_of
 from paxos.state_machine._replica.replica import Replica
-from paxos.state_machine._typed.versions import OBJECTS_MARK
+from paxos.state_machine._types.versions import OBJECTS_MARK
 
 MAX_BATCH: Final = 128
 """How many queries a job takes at most."""

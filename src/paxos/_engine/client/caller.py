@@ -50,7 +50,6 @@ from paxos._wire.rpc import (
 )
 from paxos.heartbeat import NEVER
 from paxos.messages import MAX_NUMBER
-from paxos.state_machine._calls.levels import LEVEL_2
 from paxos.state_machine._calls.sessions import (
     DEFAULT_LIMITS,
     ClientRequest,
@@ -61,6 +60,7 @@ from paxos.state_machine._calls.sessions import (
     decode_request,
     encode_request,
 )
+from paxos.state_machine._levels import LEVEL_2
 
 if TYPE_CHECKING:
     from random import Random

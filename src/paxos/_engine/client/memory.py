@@ -22,7 +22,7 @@ from paxos._wire.rpc import (
     Recall,
     Recalled,
 )
-from paxos.state_machine._calls.levels import LEVEL_2
+from paxos.state_machine._levels import LEVEL_2
 
 START: Final = Position(0, b"")
 

@@ -22,7 +22,6 @@ from paxos._wire.rpc import Identify, LogCall
 from paxos.codec._decision import MalformedError
 from paxos.log.entries import MAX_MEMBERS, Commands, Entry
 from paxos.log.events import Append
-from paxos.state_machine._calls.levels import LEVEL_2
 from paxos.state_machine._calls.sessions import (
     MAX_POSITION,
     ActivateVersion,
@@ -33,7 +32,8 @@ from paxos.state_machine._calls.sessions import (
     encode_request,
     switch_request,
 )
-from paxos.state_machine._typed.versions import BOOTSTRAP, knows, parts_of, version_of
+from paxos.state_machine._levels import LEVEL_2
+from paxos.state_machine._types.versions import BOOTSTRAP, knows, parts_of, version_of
 
 if TYPE_CHECKING:  # clients import this module, too
     from paxos._engine.cluster.upgrade import Upgrade

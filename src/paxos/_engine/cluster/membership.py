@@ -13,7 +13,7 @@ from paxos.log.entries import Configuration, Member
 from paxos.log.events import ChangeMembers
 from paxos.log.log_node import LogNode
 from paxos.messages import Envelope, Heartbeat
-from paxos.state_machine._typed.versions import knows, version_text
+from paxos.state_machine._types.versions import knows, version_text
 
 CHECK_TIMEOUTS = 2.0
 """How long a change waits for a quorum to answer, in election timeouts.

@@ -12,8 +12,8 @@ from typing import Any, Final
 from paxos.heartbeat import NEVER
 from paxos.log.events import Append
 from paxos.log.log_node import LogMachine
-from paxos.state_machine._calls.levels import LEVEL_1
 from paxos.state_machine._calls.sessions import switch_request
+from paxos.state_machine._levels import LEVEL_1
 from paxos.state_machine._replica.replica import Replica, level_of, supported_level_of
 
 PROPOSE_INTERVAL: Final = 1.0

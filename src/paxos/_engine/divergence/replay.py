@@ -16,6 +16,7 @@ from paxos.state_machine._calls.composite import OBJECTS, OWN, Composite, compon
 from paxos.state_machine._calls.markers import ACKNOWLEDGMENT
 from paxos.state_machine._calls.sessions import Outcome, Verdict
 from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._declarations.effects import effect_attributes
 from paxos.state_machine._disk.stored import has_run_commands, is_ahead, rows_of
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._inspection.checksums import (
@@ -38,7 +39,6 @@ from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._replica.replica import Replica, executor_of, is_at_rest
 from paxos.state_machine._replica.snapshots import MAX_COMPARED
 from paxos.state_machine._trust import Doubt
-from paxos.state_machine._typed.effects import effect_attributes
 
 _NOT_DECODED: Final = (Verdict.UNKNOWN_COMMAND, Verdict.MALFORMED)
 

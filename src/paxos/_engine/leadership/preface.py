@@ -21,7 +21,7 @@ from paxos.state_machine._calls.sessions import (
     encode_request,
 )
 from paxos.state_machine._classes.mode import Mode
-from paxos.state_machine._typed.versions import OBJECTS_MARK, parts_of, version_of
+from paxos.state_machine._types.versions import OBJECTS_MARK, parts_of, version_of
 
 if TYPE_CHECKING:  # clients must not load the replica
     from paxos.state_machine._replica.replica import Replica

@@ -10,7 +10,8 @@ from paxos._engine.events import CodeJob
 from paxos.errors import MisuseError
 from paxos.state_machine._calls.error_outcomes import outcome_of_error
 from paxos.state_machine._calls.sessions import Verdict
-from paxos.state_machine._disk.rows import Rows
+from paxos.state_machine._database.rows import Rows
+from paxos.state_machine._declarations.effects import EPOCH, CancelTimer, Effect, PutJob, SetTimer
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._evaluation.evaluator import Context, Evaluation, Evaluator
 from paxos.state_machine._evaluation.limits import release_memory, size_of_effect
@@ -29,7 +30,6 @@ from paxos.state_machine._once.records import (
 )
 from paxos.state_machine._replica.tracing import RunningCall, Tracer
 from paxos.state_machine._tree.tree import Tree
-from paxos.state_machine._typed.effects import EPOCH, CancelTimer, Effect, PutJob, SetTimer
 
 MAX_JOB_BYTES: Final = PART_BYTES // 2
 """A job ends once its steps are this large, so that most records fit into one part."""

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from paxos._engine.once.evaluate import Conditions, Evaluate, Run, Task
 from paxos.state_machine._calls.sessions import Verdict
-from paxos.state_machine._disk.rows import RowsFork, Written
+from paxos.state_machine._database.rows import RowsFork, Written
 from paxos.state_machine._evaluation.evaluator import Context, Evaluation, Evaluator
 from paxos.state_machine._evaluation.limits import (
     MAX_CHANGE_BYTES,

@@ -18,7 +18,7 @@ from paxos.state_machine._calls.sessions import ActivateVersion, AddClass, encod
 from paxos.state_machine._disk.migrations import migrated_version
 from paxos.state_machine._once.switch import is_own_active
 from paxos.state_machine._replica.replica import Replica, executor_of
-from paxos.state_machine._typed.versions import added_of, parts_of
+from paxos.state_machine._types.versions import added_of, parts_of
 
 MAX_ACTIVATIONS: Final = 16
 """How many may wait, and how many results are kept for resent requests."""

@@ -34,17 +34,17 @@ from paxos._wire.rpc import (
 )
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import ActivateVersion, Verdict, encode_request
+from paxos.state_machine._database.scripted import ScriptedStorage
 from paxos.state_machine._disk.migrations import (
     REFUSED,
     request_for,
     scripted_storage_of,
     why_failed,
 )
-from paxos.state_machine._disk.scripted import ScriptedStorage
 from paxos.state_machine._disk.stored import disk_machine_in
 from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._replica.replica import Replica
-from paxos.state_machine._typed.versions import knows, parts_of, version_of
+from paxos.state_machine._types.versions import knows, parts_of, version_of
 
 MAX_CHECKS: Final = 16
 """How many activations may wait for the members."""

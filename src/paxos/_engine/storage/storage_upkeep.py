@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from paxos._engine.calls.requests import PendingRequests
 from paxos.heartbeat import NEVER
+from paxos.state_machine._database.rows import Rows
+from paxos.state_machine._database.storage import Storage
 from paxos.state_machine._disk.receipts import Receipts
-from paxos.state_machine._disk.rows import Rows
-from paxos.state_machine._disk.storage import Storage
 from paxos.state_machine._disk.stored import disk_machine_in, durable_receipts, is_ahead
 from paxos.state_machine._replica.snapshots import decode_description
 from paxos.store._disk_tasks import DiskTask

@@ -30,16 +30,16 @@ from paxos.state_machine._classes.application import (
     MachineMethod,
     TypedStateMachine,
 )
-from paxos.state_machine._classes.codecs import (
+from paxos.state_machine._errors import CommandError, notes_of
+from paxos.state_machine._types.annotations import origin_of
+from paxos.state_machine._types.codecs import (
     container_of,
     refuse_unknown_fields,
     stored_form,
 )
-from paxos.state_machine._classes.rewriting import CONTAINERS
-from paxos.state_machine._encoding.schemas import signature_without_self
-from paxos.state_machine._errors import CommandError, notes_of
-from paxos.state_machine._typed.annotations import origin_of
-from paxos.state_machine._values.models import load_model, to_encodable
+from paxos.state_machine._types.models import load_model, to_encodable
+from paxos.state_machine._types.rewriting import CONTAINERS
+from paxos.state_machine._types.schemas import signature_without_self
 
 _SIMILARITY: Final = 0.8
 """How closely a word with hyphens must resemble a parameter to count as its name, from 0 to 1."""

@@ -32,10 +32,10 @@ from paxos.runtime._config.cluster_file import read_cluster_file
 from paxos.runtime._message_network.settings import on_network
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.key_values import KeyValues
-from paxos.state_machine._disk.storage import STORAGE_DIR
+from paxos.state_machine._database.storage import STORAGE_DIR
 from paxos.state_machine._once.switch import missing_class
 from paxos.state_machine._replica.replica import Make
-from paxos.state_machine._typed.versions import version_text
+from paxos.state_machine._types.versions import version_text
 lazy from paxos.objects._node.combined import EmptyMachine, with_objects
 lazy from paxos.sqlite._node.missing_class import MissingDatabaseClass
 

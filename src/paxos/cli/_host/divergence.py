@@ -29,7 +29,7 @@ from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._recovery.earlier_database import EARLIER_DATABASE, KEEP_FILE
 from paxos.runtime._recovery.repair import repair
 from paxos.runtime._try_deploy.trial import try_deploy
-from paxos.state_machine._disk.storage import STORAGE_DIR
+from paxos.state_machine._database.storage import STORAGE_DIR
 
 
 def try_class(options: argparse.Namespace, out: Output) -> Answer:

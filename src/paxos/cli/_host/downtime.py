@@ -10,7 +10,7 @@ from paxos.objects._machine.timers import CALL, KEY
 from paxos.objects._node.combined import MARK
 from paxos.runtime._backup.metadata import LogBackup
 from paxos.state_machine._replica.snapshots import machine_parts
-from paxos.state_machine._typed.versions import parts_of
+from paxos.state_machine._types.versions import parts_of
 
 
 def describe_overdue(

@@ -16,7 +16,7 @@ from paxos.state_machine._evaluation.schema import SCHEMA
 from paxos.state_machine._fenced_calls import without_fences
 from paxos.state_machine._inspection.logged_calls import typed_name_of
 from paxos.state_machine._once.records import RecordStep, decode_record
-from paxos.state_machine._typed.versions import OBJECTS_MARK
+from paxos.state_machine._types.versions import OBJECTS_MARK
 
 MAX_LENGTH: Final = 200
 """How many characters of a call's arguments are printed. `--json` has all."""

@@ -37,8 +37,8 @@ from paxos.objects._machine.machine import Objects
 from paxos.runtime._backup.format import sync_directory
 from paxos.runtime._process.private_files import for_owner_only
 from paxos.state_machine._classes.application import Call
-from paxos.state_machine._typed.durations import milliseconds
-from paxos.state_machine._values.serializers import check_integer
+from paxos.state_machine._types.durations import milliseconds
+from paxos.state_machine._types.serializers import check_integer
 
 WRITES_PER_COMMAND: Final = 200
 

@@ -50,7 +50,7 @@ from paxos.errors import MisuseError
 from paxos.runtime import Cluster
 from paxos.runtime._capacity.memory_report import describe_memory
 from paxos.runtime._sockets.protocol import text
-from paxos.state_machine._typed.versions import version_text
+from paxos.state_machine._types.versions import version_text
 
 
 class _Report(NamedTuple):

@@ -39,7 +39,7 @@ from paxos.runtime._decision import client
 from paxos.runtime._errors import OtherNodeError
 from paxos.runtime._sockets.dial import CONNECT_TIMEOUT
 from paxos.state_machine._inspection.checksums import differing_names
-from paxos.state_machine._typed.versions import parts_of
+from paxos.state_machine._types.versions import parts_of
 
 LEADER_RETRY_DELAYS = (0.1, 0.2, 0.4, 0.8)
 """Seconds to wait before each retry while a member has no leader."""

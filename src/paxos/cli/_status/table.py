@@ -9,7 +9,7 @@ from paxos._wire.rpc import LogStatus
 from paxos.cli._shell.output import Output
 from paxos.cli._status.load import duration
 from paxos.cli._status.replies import Details, member_ids
-from paxos.state_machine._typed.versions import version_text
+from paxos.state_machine._types.versions import version_text
 
 MAX_WIDTH: Final = 100
 

@@ -12,7 +12,7 @@ from paxos.runtime._monitors.class_report import (
     describe_mixed_sqlite,
 )
 from paxos.state_machine._incidents import describe_drop
-from paxos.state_machine._typed.versions import parts_of
+from paxos.state_machine._types.versions import parts_of
 
 
 def class_findings(

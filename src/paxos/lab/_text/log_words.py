@@ -26,8 +26,8 @@ from paxos.messages import (
 from paxos.proof.sim.log.commands import words_of_call, words_of_request
 from paxos.proof.sim.log.key_value import decode_answer
 from paxos.proof.sim.log.narrator import text_of_entry
-from paxos.state_machine._calls.levels import LEVEL_2, switch_version
 from paxos.state_machine._calls.sessions import Verdict
+from paxos.state_machine._levels import LEVEL_2, switch_version
 
 LONGEST = 30
 """The maximum length of an entry in a caption."""

@@ -49,7 +49,7 @@ from paxos.runtime._errors import (
 from paxos.state_machine._calls.sessions import RequestError
 from paxos.state_machine._classes.application import Call, TypedStateMachine
 from paxos.state_machine._errors import UnknownCommandError
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 lazy from paxos.state_machine._once.reading import read_machine
 
 RETRY_DELAY = 0.1

@@ -56,9 +56,9 @@ from paxos.runtime._process.forks import UWSGI_HOOKS, expects_unsafe_forks
 from paxos.runtime._server.early_imports import import_for_node
 from paxos.state_machine._classes.application import Call, TypedStateMachine
 from paxos.state_machine._errors import shown
-from paxos.state_machine._typed.cached import cached_property
-from paxos.state_machine._typed.durations import milliseconds
-from paxos.state_machine._values.serializers import Timeout, check_seconds
+from paxos.state_machine._types.cached import cached_property
+from paxos.state_machine._types.durations import milliseconds
+from paxos.state_machine._types.serializers import Timeout, check_seconds
 lazy from paxos.runtime._bootstrap import first_start
 lazy from paxos.runtime._data_dir.inspect import holds_log
 lazy from paxos.runtime._server.node_check import (

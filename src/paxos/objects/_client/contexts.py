@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Never
 from paxos.errors import MisuseError
 from paxos.objects._client.deadlines import HasClient, waiting_for_change
 from paxos.objects._client.entries import BlockEntry, OpenEntries, PairedExit, new_entry
-from paxos.state_machine._values.serializers import Timeout, check_seconds
+from paxos.state_machine._types.serializers import Timeout, check_seconds
 
 
 class ReusableContext[T](AsyncContextDecorator, AbstractAsyncContextManager[T]):

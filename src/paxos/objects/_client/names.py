@@ -2,7 +2,7 @@
 
 from paxos.errors import MisuseError
 from paxos.objects._machine.locks import QUEUE
-from paxos.state_machine._values.serializers import check_text, coder_for
+from paxos.state_machine._types.serializers import check_text, coder_for
 
 
 def stored_text(what: str, text: str) -> str:

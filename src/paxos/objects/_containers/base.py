@@ -25,8 +25,8 @@ from paxos.objects._values.past_reads import PastReads
 from paxos.objects._values.stored_coder import StoredCoder, stored_coder_for
 from paxos.objects._waiting.reader import RETRY_DELAY, Entries, ObjectReader, Step, Steps, batches
 from paxos.state_machine._classes.application import Call
-from paxos.state_machine._typed.cached import cached_property
-from paxos.state_machine._values.serializers import Timeout, check_seconds
+from paxos.state_machine._types.cached import cached_property
+from paxos.state_machine._types.serializers import Timeout, check_seconds
 
 Prefix = str | bytes | None
 

@@ -10,7 +10,7 @@ from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import ONLY
 from paxos.objects._values.limits import check_name
-from paxos.state_machine._values.serializers import Coder, Timeout
+from paxos.state_machine._types.serializers import Coder, Timeout
 
 
 class Counter(SharedObject):

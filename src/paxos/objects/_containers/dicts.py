@@ -53,10 +53,10 @@ from paxos.objects._values.unknown_fields import UnknownFields, differs_only_in_
 from paxos.objects._waiting.waits import Subject
 from paxos.runtime._errors import UnreachableError
 from paxos.state_machine._classes.application import Call
-from paxos.state_machine._typed.cached import cached_property
-from paxos.state_machine._typed.durations import milliseconds
-from paxos.state_machine._values.equality import are_equal
-from paxos.state_machine._values.serializers import Timeout, check_integer, check_seconds
+from paxos.state_machine._types.cached import cached_property
+from paxos.state_machine._types.durations import milliseconds
+from paxos.state_machine._types.equality import are_equal
+from paxos.state_machine._types.serializers import Timeout, check_integer, check_seconds
 
 ALWAYS_READABLE = (BoolType(), BytesType(), IntType(), StrType())
 """The types without constraints whose values every client can decode."""

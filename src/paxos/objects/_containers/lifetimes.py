@@ -3,7 +3,7 @@
 from typing import Final, NamedTuple
 
 from paxos.errors import MisuseError
-from paxos.state_machine._typed.durations import milliseconds
+from paxos.state_machine._types.durations import milliseconds
 
 
 class Lifetime(NamedTuple):

@@ -12,8 +12,8 @@ from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._machine.keys import THERE
 from paxos.objects._machine.machine import Objects
 from paxos.objects._values.decoding import DecodeError, OnError, decode_member, readable, report
-from paxos.state_machine._typed.cached import cached_property
-from paxos.state_machine._values.serializers import Coder, Timeout
+from paxos.state_machine._types.cached import cached_property
+from paxos.state_machine._types.serializers import Coder, Timeout
 
 
 class Set[V](SharedObject):

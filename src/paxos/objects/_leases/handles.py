@@ -9,7 +9,7 @@ from paxos.errors import MisuseError
 from paxos.objects._client.fences import Scope
 from paxos.objects._leases.holds import Hold, Holds
 from paxos.objects._leases.lock_handle import HeldLock
-from paxos.state_machine._typed.durations import milliseconds
+from paxos.state_machine._types.durations import milliseconds
 
 OnLost: TypeAlias = Callable[[], object] | None
 

@@ -45,7 +45,7 @@ from paxos.objects._machine.state import LARGEST
 from paxos.objects._queues.queue_hints import QueueHints
 from paxos.objects._values.limits import check_name
 from paxos.state_machine._errors import CommandError
-from paxos.state_machine._values.serializers import Timeout, check_seconds
+from paxos.state_machine._types.serializers import Timeout, check_seconds
 
 LEASE_DURATION: Final = 10.0
 """How many seconds after its last successful renewal a client loses its locks, by default."""

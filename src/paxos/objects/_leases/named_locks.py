@@ -12,7 +12,7 @@ from paxos.objects._leases.lock_handle import HeldLock
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import READ, WRITE, Claim
 from paxos.runtime._client.log_client import answers
-from paxos.state_machine._values.serializers import Timeout, check_seconds
+from paxos.state_machine._types.serializers import Timeout, check_seconds
 
 if TYPE_CHECKING:
     from paxos.objects._client.client import ObjectClient

@@ -14,7 +14,7 @@ from typing import Final
 from paxos.objects._machine.state import RESETS_TIME, SERVES_MACHINES, ObjectState, Timer
 from paxos.objects._machine.timers import CALL
 from paxos.state_machine._classes.application import command, validates_first
-from paxos.state_machine._typed.effects import EPOCH
+from paxos.state_machine._declarations.effects import EPOCH
 
 LATEST_TIME: Final = 253_402_300_799_999
 """The end of the year 9999, and so of `datetime`, in milliseconds."""

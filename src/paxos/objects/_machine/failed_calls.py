@@ -9,7 +9,7 @@ from paxos.codec._decision import UNREADABLE
 from paxos.objects._machine.calls import CallStore
 from paxos.objects._machine.state import KEEPS_FAILED_TIMERS, Timer
 from paxos.state_machine._classes.application import command, query
-from paxos.state_machine._classes.parameters import NAMED
+from paxos.state_machine._declarations.parameters import NAMED
 
 MAX_FAILED: Final = 1000
 MAX_FAILED_BYTES: Final = 4 << 20

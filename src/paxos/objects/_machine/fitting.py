@@ -11,7 +11,7 @@ from msgspec import DecodeError
 from paxos.objects._machine.keys import KeyStore
 from paxos.objects._machine.state import SAFE_DEFAULTS, digest_of
 from paxos.state_machine._classes.application import command, validates_first
-from paxos.state_machine._encoding import encoded
+from paxos.state_machine._types import encoded
 
 MAX_PARTS: Final = 256
 MAX_SHRINKAGE: Final = 1024

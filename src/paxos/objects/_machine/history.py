@@ -20,7 +20,7 @@ from paxos.objects._machine.views import Source
 from paxos.state_machine._classes.application import query, validates_first
 
 if TYPE_CHECKING:
-    from paxos.state_machine._typed.containers import StateDict
+    from paxos.state_machine._classic.containers import StateDict
 
 HISTORY_GROWTH: Final = 16
 """The history holds this many times `max_change_bytes`: 64 of the largest values."""

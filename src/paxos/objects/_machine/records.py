@@ -4,7 +4,7 @@ from typing import Annotated, NamedTuple  # no future annotations: they slow the
 
 from msgspec import Struct
 
-from paxos.state_machine._typed.versions import Since
+from paxos.state_machine._types.versions import Since
 
 
 class Stored(Struct, forbid_unknown_fields=True, gc=False):

@@ -28,10 +28,10 @@ from paxos.objects._machine.sizes import Sizes
 from paxos.objects._machine.takers import Takers
 from paxos.objects._machine.views import Views
 from paxos.state_machine._classes.application import TypedStateMachine
+from paxos.state_machine._classic.undo import Changes
+from paxos.state_machine._classic.untracking import untracker
 from paxos.state_machine._errors import CommandError
-from paxos.state_machine._typed.undo import Changes
-from paxos.state_machine._typed.untracking import untracker
-from paxos.state_machine._typed.versions import Since
+from paxos.state_machine._types.versions import Since
 
 BOUNDED: Final = 3
 """The version that introduced timers, and bounded the work that one command may do."""

@@ -23,16 +23,16 @@ from paxos.objects._node.record_host import ObjectsHost
 from paxos.objects._node.ticking import start_clock
 from paxos.state_machine._calls.composite import Composite, TimerCounts, Usage
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, name_of
-from paxos.state_machine._classes.backing import BACKING
 from paxos.state_machine._classes.collisions import check_identity
 from paxos.state_machine._classes.key_values import KeyValues
+from paxos.state_machine._classic.undo import Changes
+from paxos.state_machine._declarations.backing import BACKING
+from paxos.state_machine._declarations.effects import effect_attributes, effects_of
 from paxos.state_machine._disk.machine import DiskStateMachine
 from paxos.state_machine._errors import UnknownCommandError
 from paxos.state_machine._fenced_calls import split_fences
 from paxos.state_machine._inspection.logged_calls import may_decode, name_of_call
-from paxos.state_machine._typed.effects import effect_attributes, effects_of
-from paxos.state_machine._typed.undo import Changes
-from paxos.state_machine._typed.versions import (
+from paxos.state_machine._types.versions import (
     OBJECTS_MARK,
     added_as,
     added_of,

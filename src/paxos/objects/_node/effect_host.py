@@ -10,10 +10,8 @@ from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.timers import CALL
 from paxos.objects._values.stored_coder import stored_coder_for
 from paxos.state_machine._classes.application import TypedStateMachine
-from paxos.state_machine._disk.receipts import checksum_of_effect
-from paxos.state_machine._errors import CommandError, MachineError, words
-from paxos.state_machine._once.host import JobQueue
-from paxos.state_machine._typed.effects import (
+from paxos.state_machine._classic.undo import Changes
+from paxos.state_machine._declarations.effects import (
     CancelTimer,
     Effect,
     PutJob,
@@ -22,7 +20,9 @@ from paxos.state_machine._typed.effects import (
     effects_of,
     in_fixed_order,
 )
-from paxos.state_machine._typed.undo import Changes
+from paxos.state_machine._disk.receipts import checksum_of_effect
+from paxos.state_machine._errors import CommandError, MachineError, words
+from paxos.state_machine._once.host import JobQueue
 
 
 class EffectHost:

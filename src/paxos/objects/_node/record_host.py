@@ -10,6 +10,7 @@ from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import SAFE_DEFAULTS, Timer
 from paxos.objects._machine.timers import CALL
 from paxos.objects._node.effect_host import change, queues_of, why_not_put
+from paxos.state_machine._declarations.effects import effect_attributes
 from paxos.state_machine._fenced_calls import Fences
 from paxos.state_machine._once.host import RecordHost, Surroundings
 from paxos.state_machine._once.records import (
@@ -19,7 +20,6 @@ from paxos.state_machine._once.records import (
     TimerCanceled,
     TimerSet,
 )
-from paxos.state_machine._typed.effects import effect_attributes
 
 
 class ObjectsHost(RecordHost):

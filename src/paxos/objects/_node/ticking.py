@@ -25,7 +25,7 @@ from paxos.objects._machine.timers import LEASE, LONGEST_TICK, RESOLUTION, waite
 from paxos.state_machine._calls.composite import Composite
 from paxos.state_machine._calls.sessions import ClientRequest, encode_request
 from paxos.state_machine._classes.application import Call
-from paxos.state_machine._typed.versions import OBJECTS_MARK
+from paxos.state_machine._types.versions import OBJECTS_MARK
 
 if TYPE_CHECKING:
     from paxos.runtime._server.log_server import LogServer

@@ -39,7 +39,7 @@ from paxos.objects._waiting.semaphore import FifoSemaphore
 from paxos.objects._waiting.waits import Subject
 from paxos.runtime._client.client_driver import answer_timeout
 from paxos.state_machine._classes.application import Call
-from paxos.state_machine._values.serializers import Coder
+from paxos.state_machine._types.serializers import Coder
 
 UNREADABLE_DELAY: Final = 1.0
 """Seconds that a worker waits after it has failed to decode every item of a queue."""

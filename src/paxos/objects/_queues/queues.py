@@ -25,9 +25,9 @@ from paxos.objects._queues.popping import Popper
 from paxos.objects._transactions.driver import unknown_fields_of
 from paxos.objects._values.decoding import DecodeError, OnError, decode_item, report
 from paxos.objects._values.limits import check_name
-from paxos.state_machine._typed.cached import cached_property
-from paxos.state_machine._typed.durations import milliseconds
-from paxos.state_machine._values.serializers import Coder, Timeout, check_seconds
+from paxos.state_machine._types.cached import cached_property
+from paxos.state_machine._types.durations import milliseconds
+from paxos.state_machine._types.serializers import Coder, Timeout, check_seconds
 
 
 class QueueOptions(TypedDict, total=False):

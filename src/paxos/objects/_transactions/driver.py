@@ -16,7 +16,7 @@ from paxos.runtime._client.inquiries import ONE_TRY_TIMEOUT
 from paxos.runtime._errors import UnknownOutcomeError
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._errors import CommandError
-from paxos.state_machine._values.serializers import Timeout, check_seconds
+from paxos.state_machine._types.serializers import Timeout, check_seconds
 
 FIRST_BACKOFF: Final = 0.005
 MAX_BACKOFF: Final = 0.2

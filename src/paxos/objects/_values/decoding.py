@@ -10,7 +10,7 @@ from msgspec import msgpack
 from paxos.codec._decision import UNREADABLE
 from paxos.errors import MisuseError
 from paxos.objects._values.stored_coder import UndeclaredChangeError
-from paxos.state_machine._values.serializers import Coder
+from paxos.state_machine._types.serializers import Coder
 
 
 class DecodeError(MisuseError):

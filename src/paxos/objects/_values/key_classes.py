@@ -14,8 +14,8 @@ from msgspec import UNSET
 
 from paxos.errors import MisuseError
 from paxos.objects._values.stored_coder import StoredCoder
-from paxos.state_machine._encoding import encoded
-from paxos.state_machine._values.layouts import name_of
+from paxos.state_machine._types import encoded
+from paxos.state_machine._types.layouts import name_of
 
 _REMEDY: Final = "read the entries with `copy`, and write them to a new object"
 

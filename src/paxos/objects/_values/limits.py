@@ -3,7 +3,7 @@
 from typing import Final
 
 from paxos.errors import MisuseError
-from paxos.state_machine._encoding import encoded
+from paxos.state_machine._types import encoded
 
 MAX_VALUE_BYTES: Final = 256 << 10
 """The size of a key, a value or a job, without its MessagePack header."""

@@ -11,8 +11,8 @@ from paxos.errors import MisuseError
 from paxos.objects._values.decode_reasons import reason_of
 from paxos.objects._values.limits import check_stored
 from paxos.state_machine._errors import shown
-from paxos.state_machine._values.layouts import OPAQUE, Difference, LayoutBuilder, name_of
-from paxos.state_machine._values.serializers import Coder, encode_in_order
+from paxos.state_machine._types.layouts import OPAQUE, Difference, LayoutBuilder, name_of
+from paxos.state_machine._types.serializers import Coder, encode_in_order
 
 
 class StoredCoder[T](Coder[T]):

@@ -20,10 +20,10 @@ from msgspec import inspect
 
 from paxos.errors import MisuseError
 from paxos.objects._values.value_tree import ValueNode, infer_type, matches_some_reading, parse
-from paxos.state_machine._encoding import encoded
-from paxos.state_machine._encoding.encoded import Slot
-from paxos.state_machine._values.layouts import name_of, removed_slots
-from paxos.state_machine._values.serializers import Coder
+from paxos.state_machine._types import encoded
+from paxos.state_machine._types.encoded import Slot
+from paxos.state_machine._types.layouts import name_of, removed_slots
+from paxos.state_machine._types.serializers import Coder
 
 
 class _Stored(NamedTuple):

@@ -9,12 +9,12 @@ from typing import Any, cast
 from msgspec import UNSET, inspect
 
 from paxos.codec._decoders import type_info
-from paxos.state_machine._encoding import encoded
-from paxos.state_machine._encoding.encoded import Record, Slot
-from paxos.state_machine._typed.cached import cached_property
-from paxos.state_machine._values.equality import Fields, fields_of
-from paxos.state_machine._values.layouts import LayoutBuilder, stored_fields
-from paxos.state_machine._values.models import as_record, dump_model, encode_part, is_model_class
+from paxos.state_machine._types import encoded
+from paxos.state_machine._types.cached import cached_property
+from paxos.state_machine._types.encoded import Record, Slot
+from paxos.state_machine._types.equality import Fields, fields_of
+from paxos.state_machine._types.layouts import LayoutBuilder, stored_fields
+from paxos.state_machine._types.models import as_record, dump_model, encode_part, is_model_class
 
 
 @dataclass(eq=False)

@@ -22,7 +22,7 @@ from paxos.objects._waiting.query_polls import QueryPolls, fail, wake
 from paxos.objects._waiting.semaphore import FifoSemaphore
 from paxos.objects._waiting.watch import CLOSED, ChangePoller, Changes
 from paxos.state_machine._classes.application import Call
-from paxos.state_machine._values.serializers import Timeout, check_seconds
+from paxos.state_machine._types.serializers import Timeout, check_seconds
 
 MAX_OWN_POLLS: Final = 64
 """While this many polls are in flight, further waiters sleep in the client if they can."""

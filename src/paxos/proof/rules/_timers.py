@@ -3,7 +3,7 @@
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.effect_host import EffectHost, change
 from paxos.state_machine._classes.application import command
-from paxos.state_machine._typed.effects import Effect, PutJob
+from paxos.state_machine._declarations.effects import Effect, PutJob
 
 
 class KeepsFiredTimers(Objects):

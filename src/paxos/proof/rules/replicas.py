@@ -11,9 +11,9 @@ from paxos._engine.client.dialer import Dialer
 from paxos._wire.rpc import LogStatus
 from paxos.proof.sim.log.key_value import KeyValueMachine, RecordMachine
 from paxos.state_machine._calls.sessions import ClientRequest, Outcome, Sessions, answered
+from paxos.state_machine._classic.undo import Changes, State
 from paxos.state_machine._replica.executor import Executor
 from paxos.state_machine._replica.replica import Replica
-from paxos.state_machine._typed.undo import Changes, State
 
 
 class _SessionsWithoutCache(Sessions):

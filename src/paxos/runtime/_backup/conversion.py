@@ -12,7 +12,7 @@ from paxos.runtime._backup.survivor import Survivor
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import StartRecords, decode_requests
 from paxos.state_machine._classes.application import StateMachine, name_of
-from paxos.state_machine._classes.backing import HEAD
+from paxos.state_machine._declarations.backing import HEAD
 from paxos.state_machine._once.switch import MissingClass, SwitchError
 from paxos.state_machine._replica.replica import Replica, executor_of
 from paxos.state_machine._replica.snapshots import machine_parts

@@ -6,7 +6,7 @@ from pathlib import Path
 lazy import sqlite3
 
 from paxos.runtime._backup.format import BackupError
-from paxos.state_machine._disk.storage import STORAGE_DIR
+from paxos.state_machine._database.storage import STORAGE_DIR
 
 
 def database_in(data_dir: Path) -> Path | None:

@@ -34,7 +34,7 @@ from paxos.runtime._backup.padding import Padding
 from paxos.runtime._backup.scratch import exclusive, scratch_dir
 from paxos.runtime._process.large_files import sync_periodically
 from paxos.runtime._process.private_files import for_owner_only
-from paxos.state_machine._calls.levels import LEVEL_1, NEWEST_LEVEL, split_level
+from paxos.state_machine._levels import LEVEL_1, NEWEST_LEVEL, split_level
 from paxos.state_machine._replica.snapshots import (
     CHUNK_BYTES,
     DIGEST_BYTES,

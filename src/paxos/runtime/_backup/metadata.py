@@ -7,8 +7,8 @@ from msgspec.structs import asdict
 
 from paxos.immutable import Immutable
 from paxos.messages import Name, Number
-from paxos.state_machine._calls.levels import LEVEL_1
 from paxos.state_machine._calls.sessions import SessionLimits
+from paxos.state_machine._levels import LEVEL_1
 from paxos.state_machine._replica.snapshots import DIGEST_BYTES
 
 

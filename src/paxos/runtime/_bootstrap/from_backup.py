@@ -29,8 +29,8 @@ from paxos.runtime._driver.loading import made_on_the_loop, read_on_the_loop, re
 from paxos.runtime._recovery.recover import OtherMachineError
 from paxos.state_machine._calls.composite import Composite
 from paxos.state_machine._classes.application import StateMachine, name_of
+from paxos.state_machine._database.storage import STORAGE_DIR, Place
 from paxos.state_machine._disk import stored
-from paxos.state_machine._disk.storage import STORAGE_DIR, Place
 from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._replica.replica import Make, Replica, adapted
 from paxos.state_machine._replica.snapshots import Description

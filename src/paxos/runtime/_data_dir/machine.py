@@ -11,7 +11,7 @@ from paxos.messages import Proposal
 from paxos.state_machine._calls.sessions import ClientRequest, RecordPart, Request, decode_requests
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._classes.key_values import KeyValues
-from paxos.state_machine._disk.storage import STORAGE_DIR, Place
+from paxos.state_machine._database.storage import STORAGE_DIR, Place
 from paxos.state_machine._errors import CommandError, MalformedCommandError, UnknownCommandError
 from paxos.state_machine._fenced_calls import is_for_objects, without_fences
 from paxos.state_machine._replica.replica import Make, adapted

@@ -29,7 +29,7 @@ from paxos.runtime._metrics.queue_lengths import QueueLengths, longest_queues
 from paxos.runtime._process.background_output import dropped_lines
 from paxos.state_machine._calls.composite import Composite, TimerCounts
 from paxos.state_machine._calls.journals import incidents_of
-from paxos.state_machine._typed.versions import version_text
+from paxos.state_machine._types.versions import version_text
 
 DISK_TIMEOUT = 0.5
 """Seconds to wait for the disk usage. If the disk hangs, its two metrics are omitted."""

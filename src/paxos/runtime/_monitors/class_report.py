@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from datetime import timedelta
 
 from paxos._wire.reports import ClassReport
-from paxos.state_machine._disk.scripted import NEW_INDEX_RELEASE
+from paxos.state_machine._database.scripted import NEW_INDEX_RELEASE
 
 
 def describe_inactive(supported: int, active: int) -> str:

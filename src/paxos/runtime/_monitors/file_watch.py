@@ -13,7 +13,7 @@ from paxos.durable.errors import LostError, StorageError
 from paxos.machine import Tick
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._process.log_once import log_once
-from paxos.state_machine._disk.storage import Storage
+from paxos.state_machine._database.storage import Storage
 from paxos.state_machine._disk.stored import durable_receipts
 from paxos.state_machine._trust import Doubt
 from paxos.store._log_store import LogStore, files_of

@@ -20,7 +20,7 @@ from paxos.runtime._capacity.free_memory import free_addresses, free_pages, resi
 from paxos.runtime._capacity.memory_report import describe_shortage
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._sockets import log_protocol as wire
-from paxos.state_machine._disk.storage import STORAGE_DIR
+from paxos.state_machine._database.storage import STORAGE_DIR
 from paxos.store._archive import Archive
 
 OBSERVE_INTERVAL: Final = 0.05

@@ -15,7 +15,7 @@ from paxos.runtime._recovery.earlier_state import copy_log
 from paxos.state_machine._calls.sessions import ClientRequest, StartRecords, decode_requests
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.mode import Mode
-from paxos.state_machine._disk.storage import STORAGE_DIR
+from paxos.state_machine._database.storage import STORAGE_DIR
 from paxos.state_machine._errors import is_from_signal, words
 from paxos.state_machine._fenced_calls import is_for_objects
 from paxos.state_machine._once.recorded import recorded_of

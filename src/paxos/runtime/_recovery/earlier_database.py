@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos.runtime._data_dir.small_files import read_small_file, write_small_file
-from paxos.state_machine._disk.storage import STORAGE_DIR
+from paxos.state_machine._database.storage import STORAGE_DIR
 
 EARLIER_DATABASE: Final = "earlier-database.sqlite"
 """The kept database, in the data directory."""

@@ -11,7 +11,7 @@ from typing import Final
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.errors import StorageError
 from paxos.runtime._data_dir.small_files import read_small_file, write_small_file
-from paxos.state_machine._disk.storage import STORAGE_DIR
+from paxos.state_machine._database.storage import STORAGE_DIR
 from paxos.store._snapshot_info import SnapshotInfo
 
 OWN_COPY_FILE: Final = "own-copy"

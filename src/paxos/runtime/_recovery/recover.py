@@ -41,8 +41,8 @@ from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.collisions import check_identity, collisions_of, warnings_of
 from paxos.state_machine._classes.mode import Mode
+from paxos.state_machine._database.storage import Place
 from paxos.state_machine._disk import stored
-from paxos.state_machine._disk.storage import Place
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._replica.replica import Make, Replica, executor_of

@@ -25,7 +25,7 @@ from paxos.runtime._recovery.earlier_database import files_to_keep
 from paxos.runtime._recovery.earlier_state import has_earlier_state
 from paxos.runtime._recovery.kept_copies import keep_replaced_database, keep_state
 from paxos.runtime._recovery.own_copy import forget_own_copy
-from paxos.state_machine._disk.storage import STORAGE_DIR
+from paxos.state_machine._database.storage import STORAGE_DIR
 from paxos.state_machine._replica.snapshots import decode_description
 from paxos.store import LogStore, open_log_store
 from paxos.store._snapshot_info import SnapshotInfo

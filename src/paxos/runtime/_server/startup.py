@@ -16,8 +16,8 @@ from paxos.runtime._recovery.recover import Recovered, UnknownMachineError, reco
 from paxos.state_machine._calls.composite import WithObjects
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._declarations.effects import check_needs_no_objects
 from paxos.state_machine._replica.replica import Make, adapted
-from paxos.state_machine._typed.effects import check_needs_no_objects
 
 
 @contextmanager

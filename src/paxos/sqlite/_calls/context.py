@@ -5,9 +5,9 @@ from datetime import UTC, datetime
 from typing import cast
 from weakref import proxy
 
+from paxos.state_machine._declarations.effects import Effects, effect_attributes, effects_of
 from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 from paxos.state_machine._disk.receipts import Receipts
-from paxos.state_machine._typed.effects import Effects, effect_attributes, effects_of
 
 
 class Context:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from paxos.state_machine._disk.storage import REMEDY
+from paxos.state_machine._database.storage import REMEDY
 from paxos.state_machine._errors import CommandError, MachineError, words
 
 CALLBACK_DEPTH: Final = 10

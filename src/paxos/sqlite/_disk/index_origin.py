@@ -24,7 +24,7 @@ from paxos.sqlite._disk.fork_delay import ForkDelay
 from paxos.sqlite._language.schema import Schema
 from paxos.sqlite._language.search import SearchTable
 from paxos.sqlite._language.sql import quoted
-from paxos.state_machine._disk.scripted import NEW_INDEX_RELEASE
+from paxos.state_machine._database.scripted import NEW_INDEX_RELEASE
 
 log = logging.getLogger("paxos.runtime")
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from paxos.sqlite._disk.files import CREATE_COUNTERS
-from paxos.state_machine._disk.storage import REMEDY
+from paxos.state_machine._database.storage import REMEDY
 from paxos.state_machine._errors import MachineError
 
 type Execute = Callable[..., Iterable[Any]]

@@ -26,7 +26,7 @@ from paxos.sqlite._disk.files import begin_load
 from paxos.sqlite._language.rules import OWN_TABLES
 from paxos.sqlite._language.search import search_table_in
 from paxos.sqlite._language.sql import ROWID_NAMES, quoted, words_in
-from paxos.state_machine._disk.storage import LOCAL_HEAD
+from paxos.state_machine._database.storage import LOCAL_HEAD
 from paxos.state_machine._errors import MachineError
 
 ROWS_BYTES: Final = 64 << 10

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from paxos.state_machine._disk.storage import JOURNAL_BYTES
+from paxos.state_machine._database.storage import JOURNAL_BYTES
 
 LIMIT_WAL: Final = f"pragma journal_size_limit = {JOURNAL_BYTES}"
 

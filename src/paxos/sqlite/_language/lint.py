@@ -8,7 +8,7 @@ from paxos.sqlite._language.rules import CHECKED_FUNCTIONS, CLOCKS, why_refuse_c
 from paxos.sqlite._language.schema import Schema
 from paxos.sqlite._language.search import SEARCH_FUNCTIONS
 from paxos.sqlite._language.sql import calls_in, folded, unquoted, words_in
-from paxos.state_machine._typed.effects import EPOCH
+from paxos.state_machine._declarations.effects import EPOCH
 
 
 def warnings_about(before: Schema, after: Schema, *, has_clock: bool, runs_once: bool) -> list[str]:

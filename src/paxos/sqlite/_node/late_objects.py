@@ -10,7 +10,7 @@ from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import MachineWithObjects
 from paxos.state_machine._classes.application import name_of
 from paxos.state_machine._disk.machine import DiskStateMachine, LateObjects
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 
 
 class _Wrapper(MachineWithObjects, LateObjects):

@@ -10,10 +10,10 @@ from paxos.sqlite._calls.database import Database
 from paxos.sqlite._dbapi.current import current
 from paxos.sqlite._node.storage import SQLiteStorage
 from paxos.state_machine._classes.application import StateMachine, command
+from paxos.state_machine._classic.undo import Changes
+from paxos.state_machine._database.storage import Place, Storage
+from paxos.state_machine._declarations.running import RUNNING
 from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
-from paxos.state_machine._disk.storage import Place, Storage
-from paxos.state_machine._typed.running import RUNNING
-from paxos.state_machine._typed.undo import Changes
 lazy from paxos.sqlite._node.late_objects import with_late_objects
 
 _NO_READER: Final = "a command or query cannot open a reader: use self.db"

@@ -64,9 +64,9 @@ from paxos.sqlite._writing.scripts import (
 )
 from paxos.sqlite._writing.trials import try_on_copy, try_without_rows
 from paxos.sqlite._writing.writer import Writer
-from paxos.state_machine._disk.rows import Rows
-from paxos.state_machine._disk.scripted import MigrationTrial, ScriptedStorage, lacks_migration
-from paxos.state_machine._disk.storage import REMEDY, Place, Progress, Space
+from paxos.state_machine._database.rows import Rows
+from paxos.state_machine._database.scripted import MigrationTrial, ScriptedStorage, lacks_migration
+from paxos.state_machine._database.storage import REMEDY, Place, Progress, Space
 from paxos.state_machine._errors import CommandError, MachineError, words
 from paxos.store._task_results import TaskRefusedError
 

@@ -9,10 +9,10 @@ from paxos.runtime._backup.scratch import scratch_dir
 from paxos.sqlite._disk import index_origin as _index_origin
 from paxos.sqlite._disk import rows as _rows
 from paxos.sqlite._disk.files import building
-from paxos.state_machine._classes.backing import HEAD
+from paxos.state_machine._declarations.backing import HEAD
 from paxos.state_machine._disk.receipts import WHOLE_HEAD
 from paxos.state_machine._replica.snapshots import machine_parts
-from paxos.state_machine._typed.versions import OBJECTS_MARK
+from paxos.state_machine._types.versions import OBJECTS_MARK
 
 
 def export_backup(backup: Path | str, target: Path | str) -> None:

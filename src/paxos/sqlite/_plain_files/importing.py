@@ -24,8 +24,8 @@ from paxos.sqlite._language.sql import folded, quoted
 from paxos.sqlite._node.machine import SQLiteStateMachine
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
 from paxos.state_machine._classes.application import name_of
+from paxos.state_machine._database.storage import Place
 from paxos.state_machine._disk import stored
-from paxos.state_machine._disk.storage import Place
 from paxos.state_machine._once.recorded import Recorded
 from paxos.state_machine._once.switch import Switch
 from paxos.state_machine._tree.tree import Tree

@@ -13,7 +13,7 @@ from paxos.sqlite._writing.recording import Recording
 from paxos.sqlite._writing.replay import MismatchError
 from paxos.sqlite._writing.scripts import ScriptError
 from paxos.sqlite._writing.transaction import OpenSteps, WriterStorage
-from paxos.state_machine._disk.rows import RowsFork, Written
+from paxos.state_machine._database.rows import RowsFork, Written
 from paxos.state_machine._errors import CommandError, MachineError
 
 

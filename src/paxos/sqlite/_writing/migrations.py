@@ -4,7 +4,7 @@ import logging
 from collections.abc import Sequence
 
 from paxos.sqlite._writing.scripts import checksum_of
-from paxos.state_machine._disk.scripted import lacks_migration
+from paxos.state_machine._database.scripted import lacks_migration
 from paxos.state_machine._errors import MachineError
 
 log = logging.getLogger("paxos.runtime")

@@ -13,8 +13,8 @@ from paxos.sqlite._calls.guard import Guard
 from paxos.sqlite._steps.changes import is_migration
 from paxos.sqlite._writing.recording import Recording
 from paxos.sqlite._writing.replay import replay
-from paxos.state_machine._disk.rows import step_mark
-from paxos.state_machine._disk.storage import Progress, Space
+from paxos.state_machine._database.rows import step_mark
+from paxos.state_machine._database.storage import Progress, Space
 
 
 class WriterStorage(Protocol):

@@ -15,7 +15,7 @@ from paxos.sqlite._language.lint import warnings_about
 from paxos.sqlite._steps.changes import decode
 from paxos.sqlite._writing.recording import Recording
 from paxos.sqlite._writing.scripts import ClassicScripts, ScriptError, batch_size, compile_script
-from paxos.state_machine._disk.scripted import MigrationTrial
+from paxos.state_machine._database.scripted import MigrationTrial
 
 SCHEMA_STEPS: Final = 200_000
 """A trial without rows ends at a statement with this many steps, which must be generating rows."""

@@ -15,8 +15,8 @@ from paxos.sqlite._steps.changes import is_migration
 from paxos.sqlite._writing.fork import Fork
 from paxos.sqlite._writing.replay import MismatchError
 from paxos.sqlite._writing.transaction import OpenSteps, WriterStorage
-from paxos.state_machine._disk.rows import Rows, RowsFork
-from paxos.state_machine._disk.storage import Progress
+from paxos.state_machine._database.rows import Rows, RowsFork
+from paxos.state_machine._database.storage import Progress
 from paxos.state_machine._errors import MachineError
 from paxos.store._task_results import TaskRefusedError
 

@@ -14,7 +14,7 @@ from uuid import UUID
 from msgspec import msgpack
 
 from paxos.codec._decoders import convert, msgpack_decoder
-from paxos.state_machine._typed.containers import StateDict, StateList
+from paxos.state_machine._classic.containers import StateDict, StateList
 
 _COLLECTIONS: Final[dict[str, Any]] = {
     kind.__name__: kind for kind in (dict, frozenset, list, set, tuple)

@@ -4,10 +4,10 @@ from paxos._history.rules import select_rules
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import Origin
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, changes_of
-from paxos.state_machine._classes.backing import BACKING
+from paxos.state_machine._classic.inactive import InactiveParts
+from paxos.state_machine._classic.undo import Journal
+from paxos.state_machine._declarations.backing import BACKING
 from paxos.state_machine._incidents import Incidents
-from paxos.state_machine._typed.inactive import InactiveParts
-from paxos.state_machine._typed.undo import Journal
 
 
 def journal_of(machine: StateMachine) -> Journal | None:

@@ -30,13 +30,13 @@ from paxos.errors import MisuseError, PaxosError
 from paxos.immutable import Encodable
 from paxos.messages import Number
 from paxos.state_machine._calls.error_details import describe_error, rebuild_error
-from paxos.state_machine._calls.levels import LEVEL_1, LEVEL_2, switch_version
 from paxos.state_machine._errors import (
     MAX_REASON_LENGTH,
     CommandError,
     MalformedCommandError,
     UnknownCommandError,
 )
+from paxos.state_machine._levels import LEVEL_1, LEVEL_2, switch_version
 
 REQUEST_VERSION: Final = b"\x01"
 """The first byte of every request. A second version must be activated by the log, like the versions

@@ -31,14 +31,25 @@ from paxos._removed_names import refuse_removed_names
 from paxos.codec._decoders import type_info
 from paxos.errors import MisuseError
 from paxos.messages import MAX_NAME_LENGTH
-from paxos.state_machine._classes.backing import BACKING, Backing
-from paxos.state_machine._classes.declaration import Declaration, declaration_of, other_attributes
-from paxos.state_machine._classes.initial_values import (
+from paxos.state_machine._classes.shared_state import check_state_not_shared
+from paxos.state_machine._classes.without_log import WithoutLog
+from paxos.state_machine._classic.chunking import encode_lazily
+from paxos.state_machine._classic.joining import Strings, hold_parts, join_parts
+from paxos.state_machine._classic.shapes import Shape
+from paxos.state_machine._classic.undo import Changes, State
+from paxos.state_machine._declarations.backing import BACKING, Backing
+from paxos.state_machine._declarations.declaration import (
+    Declaration,
+    declaration_of,
+    other_attributes,
+)
+from paxos.state_machine._declarations.effects import effect_attributes
+from paxos.state_machine._declarations.initial_values import (
     empty_special_dicts,
     untracked_attributes,
     untracked_jobs,
 )
-from paxos.state_machine._classes.methods import (
+from paxos.state_machine._declarations.methods import (
     AnyMethod,
     Call,
     MachineMethod,
@@ -53,23 +64,16 @@ from paxos.state_machine._classes.methods import (
     traits_of,
     validates_first,
 )
-from paxos.state_machine._classes.shared_state import check_state_not_shared
-from paxos.state_machine._classes.without_log import WithoutLog
-from paxos.state_machine._encoding.chunking import encode_lazily
-from paxos.state_machine._encoding.joining import Strings, hold_parts, join_parts
-from paxos.state_machine._encoding.schemas import (
+from paxos.state_machine._declarations.running import stored_vars
+from paxos.state_machine._errors import (
+    UnknownCommandError,
+)
+from paxos.state_machine._types.schemas import (
     add_effect_attributes,
     attributes_of,
     classic_jobs,
 )
-from paxos.state_machine._errors import (
-    UnknownCommandError,
-)
-from paxos.state_machine._typed.effects import effect_attributes
-from paxos.state_machine._typed.running import stored_vars
-from paxos.state_machine._typed.shapes import Shape
-from paxos.state_machine._typed.undo import Changes, State
-from paxos.state_machine._typed.versions import loses
+from paxos.state_machine._types.versions import loses
 
 __all__ = [
     "AnyMethod",

@@ -17,7 +17,7 @@ from typing import Any
 
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.application import MachineMethod, StateMachine, TypedStateMachine
-from paxos.state_machine._typed.effects import EffectAttribute, effect_attributes
+from paxos.state_machine._declarations.effects import EffectAttribute, effect_attributes
 
 
 def check_identity(cls: type) -> None:

@@ -4,8 +4,8 @@ from enum import Enum, auto
 from typing import Any
 
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
-from paxos.state_machine._classes.declaration import Declaration, other_attributes
-from paxos.state_machine._encoding.schemas import state_annotations
+from paxos.state_machine._declarations.declaration import Declaration, other_attributes
+from paxos.state_machine._types.schemas import state_annotations
 
 
 class Mode(Enum):

@@ -4,9 +4,9 @@ from importlib import import_module
 from typing import Any, Protocol
 
 from paxos._history.running_rules import is_in_replica
-from paxos.state_machine._classes.declaration import other_attributes
-from paxos.state_machine._typed.running import stored_vars
-from paxos.state_machine._typed.undo import Changes, Journal
+from paxos.state_machine._classic.undo import Changes, Journal
+from paxos.state_machine._declarations.declaration import other_attributes
+from paxos.state_machine._declarations.running import stored_vars
 
 
 class DirectCalls(Protocol):

@@ -9,7 +9,7 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from paxos.errors import MisuseError
-from paxos.state_machine._typed.contents import is_mutable
+from paxos.state_machine._types.contents import is_mutable
 
 MAX_DEPTH: Final = 4
 MAX_OBJECTS: Final = 100_000

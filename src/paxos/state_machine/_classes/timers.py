@@ -6,22 +6,22 @@ from typing import Any, cast
 from msgspec import msgpack
 
 from paxos.errors import MisuseError
-from paxos.state_machine._classes.calls import decode_call, named
-from paxos.state_machine._classes.codecs import INVALID, Codec
-from paxos.state_machine._classes.methods import Call
 from paxos.state_machine._classes.plain_instances import runs_once
-from paxos.state_machine._errors import CommandError, shown
-from paxos.state_machine._typed.durations import milliseconds
-from paxos.state_machine._typed.effects import (
+from paxos.state_machine._classic.shapes import Shape
+from paxos.state_machine._classic.undo import NEWEST
+from paxos.state_machine._declarations.calls import decode_call, named
+from paxos.state_machine._declarations.effects import (
     MAX_BYTES,
     CancelTimer,
     EffectHandle,
     PutJob,
     SetTimer,
 )
-from paxos.state_machine._typed.shapes import Shape
-from paxos.state_machine._typed.sizes import is_far_larger
-from paxos.state_machine._typed.undo import NEWEST
+from paxos.state_machine._declarations.methods import Call
+from paxos.state_machine._errors import CommandError, shown
+from paxos.state_machine._types.codecs import INVALID, Codec
+from paxos.state_machine._types.durations import milliseconds
+from paxos.state_machine._types.sizes import is_far_larger
 
 
 class Timers(EffectHandle):

@@ -10,12 +10,12 @@ from typing import Any
 from msgspec import msgpack
 
 from paxos.codec._decision import UNREADABLE
-from paxos.state_machine._classes.calls import decode_call, encode_result
 from paxos.state_machine._classes.plain_instances import is_plain
-from paxos.state_machine._encoding.encoded import items_of
+from paxos.state_machine._classic.shapes import Shape
+from paxos.state_machine._classic.undo import NEWEST, Changes
+from paxos.state_machine._declarations.calls import decode_call, encode_result
 from paxos.state_machine._errors import MachineError
-from paxos.state_machine._typed.shapes import Shape
-from paxos.state_machine._typed.undo import NEWEST, Changes
+from paxos.state_machine._types.encoded import items_of
 
 
 class WithoutLog:

@@ -1,1 +1,1 @@
-"""Machines whose state is on disk: the `Storage` interface, receipts and migrations. No I/O."""
+"""Machines whose state is in a database, with their receipts and migrations. No I/O."""

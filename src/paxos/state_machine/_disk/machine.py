@@ -10,10 +10,10 @@ from typing import Self
 from paxos._history.running_rules import is_in_replica
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
+from paxos.state_machine._classic.undo import Changes, State
+from paxos.state_machine._database.storage import Place, Storage
+from paxos.state_machine._declarations.effects import effects_of
 from paxos.state_machine._disk.receipts import Receipts
-from paxos.state_machine._disk.storage import Place, Storage
-from paxos.state_machine._typed.effects import effects_of
-from paxos.state_machine._typed.undo import Changes, State
 
 
 class _StoredChanges(Changes):

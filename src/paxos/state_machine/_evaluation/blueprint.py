@@ -6,10 +6,9 @@ from decimal import getcontext
 from typing import Any, Final
 
 from paxos.errors import MisuseError
-from paxos.state_machine._classes.codecs import field_hints, parts_of
-from paxos.state_machine._classes.declaration import other_attributes
-from paxos.state_machine._classes.methods import changes_of, parameters_of
 from paxos.state_machine._classes.mode import state_hints
+from paxos.state_machine._declarations.declaration import other_attributes
+from paxos.state_machine._declarations.methods import changes_of, parameters_of
 from paxos.state_machine._evaluation.cache import ScanCache
 from paxos.state_machine._evaluation.descriptions import cached_properties
 from paxos.state_machine._evaluation.instances import ended_class, running_class
@@ -17,9 +16,10 @@ from paxos.state_machine._evaluation.kept import Kept
 from paxos.state_machine._evaluation.layout import Layout
 from paxos.state_machine._evaluation.schema import SCHEMA
 from paxos.state_machine._tree.nodes import Root, join
-from paxos.state_machine._typed.annotations import origin_of
-from paxos.state_machine._typed.cached import cached_property
-from paxos.state_machine._values.models import is_model_class
+from paxos.state_machine._types.annotations import origin_of
+from paxos.state_machine._types.cached import cached_property
+from paxos.state_machine._types.codecs import field_hints, parts_of
+from paxos.state_machine._types.models import is_model_class
 
 IN_COMMAND: Final = ContextVar("in_command", default=False)
 """Whether this thread is running a command of a class with attributes that are not state."""

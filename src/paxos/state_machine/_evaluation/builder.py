@@ -15,7 +15,6 @@ from uuid import UUID
 from msgspec import NODEFAULT, UNSET, Meta
 
 from paxos.errors import MisuseError
-from paxos.state_machine._classes.codecs import INVALID
 from paxos.state_machine._evaluation.containers import (
     Container,
     DictShape,
@@ -43,9 +42,10 @@ from paxos.state_machine._evaluation.shapes import (
     encode,
 )
 from paxos.state_machine._evaluation.unions import LabeledUnion, Union
-from paxos.state_machine._typed.contents import SCALARS
-from paxos.state_machine._typed.stored_as import StoredAs, removed_from
-from paxos.state_machine._typed.versions import since_in
+from paxos.state_machine._types.codecs import INVALID
+from paxos.state_machine._types.contents import SCALARS
+from paxos.state_machine._types.stored_as import StoredAs, removed_from
+from paxos.state_machine._types.versions import since_in
 
 _KINDS: Final[dict[Any, tuple[str, str]]] = {
     NoneType: ("None", "nil"),

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.descriptions import cached_properties
-from paxos.state_machine._typed.contents import SCALARS, Contents, class_of, is_mutable
+from paxos.state_machine._types.contents import SCALARS, Contents, class_of, is_mutable
 
 FREE_ITEMS: Final = 1000
 """A value of at most this size is compared in every command."""

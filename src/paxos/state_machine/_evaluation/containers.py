@@ -9,10 +9,10 @@ from msgspec import ValidationError, msgpack
 
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
-from paxos.state_machine._classes.codecs import INVALID
 from paxos.state_machine._evaluation.key_index import KeyIndexes
 from paxos.state_machine._evaluation.shapes import Seen, Shape, View, encode
 from paxos.state_machine._tree.nodes import NIL, Node, array_of, entries_of, items_of, map_of
+from paxos.state_machine._types.codecs import INVALID
 
 _BOUND: Final = 1
 """The MessagePack extension type that holds a deque's `maxlen`."""

@@ -11,7 +11,7 @@ from typing import Annotated, Any, NamedTuple, NotRequired, Required, get_origin
 from msgspec import NODEFAULT, UNSET, Struct, structs
 
 from paxos.state_machine._evaluation.shapes import encode
-from paxos.state_machine._values.models import is_model_class
+from paxos.state_machine._types.models import is_model_class
 
 
 class Declared(NamedTuple):

@@ -12,6 +12,8 @@ from msgspec import Struct
 from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._declarations.effects import Effect
+from paxos.state_machine._declarations.running import RUNNING
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._evaluation.blueprint import IN_COMMAND, Blueprint
 from paxos.state_machine._evaluation.class_attributes import ClassAttributes
@@ -33,8 +35,6 @@ from paxos.state_machine._evaluation.tasks import Function, Invocation, Task
 from paxos.state_machine._evaluation.writing import Changes
 from paxos.state_machine._tree.changes import SET
 from paxos.state_machine._tree.nodes import LEAF_BYTES, NIL, Path, Root
-from paxos.state_machine._typed.effects import Effect
-from paxos.state_machine._typed.running import RUNNING
 
 __all__ = ["Context", "Evaluation", "Evaluator", "SchemaError"]
 

@@ -9,10 +9,9 @@ from typing import Any, Final
 from msgspec import Struct
 
 from paxos.errors import MisuseError
-from paxos.state_machine._calls.levels import NEWEST_LEVEL
-from paxos.state_machine._classes.codecs import INVALID
-from paxos.state_machine._classes.methods import traits_of
-from paxos.state_machine._disk.rows import Rows
+from paxos.state_machine._database.rows import Rows
+from paxos.state_machine._declarations.effects import Effect
+from paxos.state_machine._declarations.methods import traits_of
 from paxos.state_machine._evaluation.cache import MIN_RUN, ScanCache
 from paxos.state_machine._evaluation.containers import ListShape
 from paxos.state_machine._evaluation.costs import report_decoding
@@ -30,6 +29,7 @@ from paxos.state_machine._evaluation.shapes import Shape
 from paxos.state_machine._evaluation.undo import Undo
 from paxos.state_machine._evaluation.views import BaseView
 from paxos.state_machine._evaluation.without_views import without_views
+from paxos.state_machine._levels import NEWEST_LEVEL
 from paxos.state_machine._tree.nodes import (
     Node,
     Path,
@@ -41,7 +41,7 @@ from paxos.state_machine._tree.nodes import (
     join,
 )
 from paxos.state_machine._tree.watches import CLOCK
-from paxos.state_machine._typed.effects import Effect
+from paxos.state_machine._types.codecs import INVALID
 
 WHOLE_MODEL_BYTES: Final = 64 << 10
 """A smaller Pydantic model gets no views, because its serializer would warn about them."""

@@ -14,7 +14,7 @@ from paxos.state_machine._evaluation.descriptions import cached_properties
 from paxos.state_machine._evaluation.execution import Execution
 from paxos.state_machine._evaluation.records import RecordShape
 from paxos.state_machine._evaluation.shapes import Seen, Shape, View
-from paxos.state_machine._typed.contents import Contents
+from paxos.state_machine._types.contents import Contents
 
 MAX_OBJECTS: Final = 256
 """Each command compares this many of the latest objects from commands, and from queries."""

@@ -10,7 +10,7 @@ from paxos.state_machine._evaluation.schema import SCHEMA, Schema
 from paxos.state_machine._evaluation.shapes import Shape, encode
 from paxos.state_machine._evaluation.writing import encoded
 from paxos.state_machine._tree.nodes import Path, Root, split
-from paxos.state_machine._typed.stored_as import removed_from
+from paxos.state_machine._types.stored_as import removed_from
 
 
 class Layout:

@@ -5,8 +5,8 @@ from typing import Final
 
 from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.errors import MisuseError
-from paxos.state_machine._typed.effects import CancelTimer, Effect, PutJob, SetTimer
-from paxos.state_machine._typed.sizes import is_far_larger
+from paxos.state_machine._declarations.effects import CancelTimer, Effect, PutJob, SetTimer
+from paxos.state_machine._types.sizes import is_far_larger
 
 MAX_CHANGE_BYTES: Final = 32 << 20
 """The size limit for the changes, SQL, timers and jobs of one command."""

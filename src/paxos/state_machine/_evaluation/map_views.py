@@ -9,7 +9,6 @@ from itertools import chain, dropwhile, filterfalse, islice, takewhile, tee
 from types import MappingProxyType
 from typing import Any, ClassVar, Final, Self
 
-from paxos.state_machine._calls.levels import LEVEL_2
 from paxos.state_machine._evaluation.containers import Keyed
 from paxos.state_machine._evaluation.operators import Operand, SetOperand
 from paxos.state_machine._evaluation.shapes import encode
@@ -22,6 +21,7 @@ from paxos.state_machine._evaluation.views import (
     on_a_copy,
     run_lengths,
 )
+from paxos.state_machine._levels import LEVEL_2
 from paxos.state_machine._tree.nodes import Node, Path
 
 _MISSING: Final[Any] = object()

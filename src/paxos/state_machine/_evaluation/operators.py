@@ -8,7 +8,7 @@ from sys import _getframe  # pyright: ignore[reportPrivateUsage] - Python docume
 from typing import Any, Final
 
 from paxos.state_machine._evaluation.shapes import View
-from paxos.state_machine._typed.contents import class_of
+from paxos.state_machine._types.contents import class_of
 
 type _Function = Callable[[Any, Any], Any]
 

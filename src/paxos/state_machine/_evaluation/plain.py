@@ -16,8 +16,11 @@ from msgspec.structs import asdict
 
 from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.errors import MisuseError
-from paxos.state_machine._classes.methods import AnyMethod, parameters_of, traits_of
-from paxos.state_machine._disk.rows import Rows
+from paxos.state_machine._classic.undo import Changes
+from paxos.state_machine._database.rows import Rows
+from paxos.state_machine._declarations.effects import Effect, effects_of
+from paxos.state_machine._declarations.methods import AnyMethod, parameters_of, traits_of
+from paxos.state_machine._declarations.running import stored_vars
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._evaluation.blueprint import (
     Blueprint,
@@ -36,10 +39,7 @@ from paxos.state_machine._evaluation.tasks import Invocation
 from paxos.state_machine._evaluation.writing import encoded
 from paxos.state_machine._tree.nodes import LEAF_BYTES, join, split
 from paxos.state_machine._tree.tree import Tree
-from paxos.state_machine._typed.contents import Contents
-from paxos.state_machine._typed.effects import Effect, effects_of
-from paxos.state_machine._typed.running import stored_vars
-from paxos.state_machine._typed.undo import Changes
+from paxos.state_machine._types.contents import Contents
 
 
 class _DirectCall(Invocation):

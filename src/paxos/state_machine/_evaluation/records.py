@@ -21,8 +21,8 @@ from paxos.state_machine._tree.nodes import (
     join,
     map_of,
 )
-from paxos.state_machine._typed.cached import cached_property
-from paxos.state_machine._values.models import without_parameters
+from paxos.state_machine._types.cached import cached_property
+from paxos.state_machine._types.models import without_parameters
 
 type Step = bytes | int
 """The encoded name of a field, or its index if the record is stored as an array."""

@@ -15,8 +15,8 @@ from msgspec import ValidationError, msgpack
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
 from paxos.state_machine._tree.nodes import Node, array_of, items_of
-from paxos.state_machine._typed.contents import SCALARS
-from paxos.state_machine._values.builtin_types import as_base_class, as_builtin_number
+from paxos.state_machine._types.builtin_types import as_base_class, as_builtin_number
+from paxos.state_machine._types.contents import SCALARS
 
 type Seen = dict[int, tuple[Any, Shape]]
 """The objects that a command leaves in the state, by ID, each before those that it contains."""

@@ -7,6 +7,9 @@ from typing import Any, Final, NoReturn
 from weakref import finalize
 
 from paxos.errors import MisuseError
+from paxos.state_machine._classic.undo import Changes
+from paxos.state_machine._declarations.effects import Effect
+from paxos.state_machine._declarations.running import RUNNING
 from paxos.state_machine._evaluation.blueprint import IN_COMMAND, Blueprint, kept_from_init
 from paxos.state_machine._evaluation.evaluator import Evaluator
 from paxos.state_machine._evaluation.execution import Context, Execution, Plan
@@ -14,9 +17,6 @@ from paxos.state_machine._evaluation.instances import subclass_of
 from paxos.state_machine._evaluation.without_views import without_views
 from paxos.state_machine._tree.nodes import LEAF_BYTES, is_smaller, join
 from paxos.state_machine._tree.tree import Tree
-from paxos.state_machine._typed.effects import Effect
-from paxos.state_machine._typed.running import RUNNING
-from paxos.state_machine._typed.undo import Changes
 
 MAX_COPY_BYTES: Final = 256 << 10
 """A smaller attribute is returned as a plain copy, and a larger one as a view."""

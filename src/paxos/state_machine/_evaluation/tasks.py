@@ -6,15 +6,15 @@ from operator import length_hint
 from typing import Any, Final, Protocol
 
 from paxos.errors import MisuseError
-from paxos.state_machine._classes.calls import decode_call, encode_result
-from paxos.state_machine._classes.codecs import in_order
-from paxos.state_machine._classes.methods import traits_of
-from paxos.state_machine._classes.traits import Traits
+from paxos.state_machine._declarations.calls import decode_call, encode_result
+from paxos.state_machine._declarations.methods import traits_of
+from paxos.state_machine._declarations.traits import Traits
 from paxos.state_machine._evaluation.execution import Execution
 from paxos.state_machine._evaluation.limits import MAX_CHANGE_BYTES, measured
 from paxos.state_machine._evaluation.shapes import View
 from paxos.state_machine._evaluation.without_views import without_views
-from paxos.state_machine._typed.contents import SCALARS
+from paxos.state_machine._types.codecs import in_order
+from paxos.state_machine._types.contents import SCALARS
 
 _DEFAULT_TRAITS: Final = Traits()
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager
 
 from paxos.state_machine._evaluation.shapes import View
-from paxos.state_machine._typed.contents import SCALARS, Contents
+from paxos.state_machine._types.contents import SCALARS, Contents
 
 
 class Undo:

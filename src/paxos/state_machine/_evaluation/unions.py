@@ -7,9 +7,9 @@ from typing import Union as TypingUnion
 
 from msgspec import ValidationError
 
-from paxos.state_machine._classes.codecs import INVALID
 from paxos.state_machine._evaluation.shapes import Seen, Shape, encode
 from paxos.state_machine._tree.nodes import NIL, Node, entries_of, map_of
+from paxos.state_machine._types.codecs import INVALID
 
 
 class Union(Shape):

@@ -6,7 +6,7 @@ from operator import is_
 from typing import Any
 
 from paxos.state_machine._evaluation.shapes import View
-from paxos.state_machine._typed.contents import SCALARS, Contents, class_of
+from paxos.state_machine._types.contents import SCALARS, Contents, class_of
 
 
 def without_views(value: Any) -> Any:

@@ -8,7 +8,6 @@ from typing import Any, Final
 from msgspec import UNSET
 
 from paxos.errors import MisuseError
-from paxos.state_machine._classes.codecs import INVALID
 from paxos.state_machine._evaluation.containers import SetShape
 from paxos.state_machine._evaluation.limits import MAX_CHANGE_BYTES, too_many_changes
 from paxos.state_machine._evaluation.records import ORIGINS, RecordShape, entries_in
@@ -16,7 +15,8 @@ from paxos.state_machine._evaluation.shapes import Anything, Shape, encode
 from paxos.state_machine._evaluation.views import BaseView
 from paxos.state_machine._tree.changes import DELETE, MOVE_FIRST, SET, SPLICE, Change, differences
 from paxos.state_machine._tree.nodes import Node, Path, join, size_of, split
-from paxos.state_machine._typed.sizes import CONTAINERS, is_far_larger
+from paxos.state_machine._types.codecs import INVALID
+from paxos.state_machine._types.sizes import CONTAINERS, is_far_larger
 
 _MAX_SHRINKAGE: Final = 2
 """Decoding and encoding never makes a value this many times smaller."""

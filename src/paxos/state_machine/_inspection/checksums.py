@@ -24,15 +24,15 @@ from paxos.state_machine._classes.application import (
     changes_of,
     name_of,
 )
-from paxos.state_machine._classes.backing import BACKING, HEAD
 from paxos.state_machine._classes.mode import why_not_classic
+from paxos.state_machine._classic.shapes import Shape
+from paxos.state_machine._database.storage import LOCAL_HEAD
+from paxos.state_machine._declarations.backing import BACKING, HEAD
 from paxos.state_machine._disk.machine import DiskStateMachine
 from paxos.state_machine._disk.receipts import PARTIAL_HEAD
-from paxos.state_machine._disk.storage import LOCAL_HEAD
 from paxos.state_machine._errors import MachineError, is_from_signal, words
 from paxos.state_machine._inspection.type_checksums import meanings_in, schema_of
-from paxos.state_machine._typed.shapes import Shape
-from paxos.state_machine._typed.versions import OBJECTS_MARK
+from paxos.state_machine._types.versions import OBJECTS_MARK
 
 
 class Key(NamedTuple):

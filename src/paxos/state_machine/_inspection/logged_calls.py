@@ -17,16 +17,16 @@ from paxos.state_machine._classes.application import (
     command_table_of,
     traits_of,
 )
-from paxos.state_machine._classes.backing import BACKING
-from paxos.state_machine._classes.calls import decode_call
 from paxos.state_machine._classes.mode import why_not_classic
-from paxos.state_machine._classes.parameters import NAMED, split_map
+from paxos.state_machine._declarations.backing import BACKING
+from paxos.state_machine._declarations.calls import decode_call
+from paxos.state_machine._declarations.parameters import NAMED, split_map
 from paxos.state_machine._disk.machine import DiskStateMachine
-from paxos.state_machine._encoding.encoded import items_of
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._fenced_calls import is_for_objects, without_fences
 from paxos.state_machine._inspection.type_checksums import signature_of
-from paxos.state_machine._typed.versions import OBJECTS_MARK
+from paxos.state_machine._types.encoded import items_of
+from paxos.state_machine._types.versions import OBJECTS_MARK
 
 MAX_NAME_LENGTH = 100
 

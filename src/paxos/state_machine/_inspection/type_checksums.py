@@ -10,8 +10,8 @@ from msgspec import Struct, structs
 from msgspec.inspect import EnumType, Field, NamedTupleType, StructType
 
 from paxos.codec._decoders import type_info
-from paxos.state_machine._typed.annotations import origin_of
-from paxos.state_machine._typed.versions import since_in
+from paxos.state_machine._types.annotations import origin_of
+from paxos.state_machine._types.versions import since_in
 
 _NOT_ENCODED: Final = frozenset({"name", "default", "default_factory"})
 _BOUNDS: Final = frozenset(

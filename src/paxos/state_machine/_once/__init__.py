@@ -16,7 +16,7 @@ The life of such a command:
    again, on a new fork.
 
 With a database, the fork is an open transaction, and a step carries SQL statements
-(`_disk/rows.py`). Applying it queues them for a worker thread.
+(`_database/rows.py`). Applying it queues them for a worker thread.
 
 So the body of a command may run more than once, but it takes effect exactly once.
 """

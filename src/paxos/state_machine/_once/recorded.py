@@ -13,11 +13,12 @@ from paxos.messages import Number
 from paxos.state_machine._calls.composite import Composite, own_machine
 from paxos.state_machine._calls.sessions import RecordPart, StepID
 from paxos.state_machine._classes.application import StateMachine
-from paxos.state_machine._classes.backing import BACKING, HEAD
+from paxos.state_machine._database.rows import Rows
+from paxos.state_machine._database.scripted import lacks_migration
+from paxos.state_machine._declarations.backing import BACKING, HEAD
+from paxos.state_machine._declarations.effects import EPOCH
 from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 from paxos.state_machine._disk.receipts import Receipts
-from paxos.state_machine._disk.rows import Rows
-from paxos.state_machine._disk.scripted import lacks_migration
 from paxos.state_machine._errors import MachineError, UnknownCommandError
 from paxos.state_machine._evaluation.blueprint import Blueprint
 from paxos.state_machine._evaluation.evaluator import Context, Evaluator
@@ -29,7 +30,6 @@ from paxos.state_machine._once.host import RecordHost
 from paxos.state_machine._once.records import NO_STEP
 from paxos.state_machine._tree.changes import DELETE, Change
 from paxos.state_machine._tree.tree import Tree
-from paxos.state_machine._typed.effects import EPOCH
 
 FORMAT: Final = 1
 

@@ -12,17 +12,17 @@ from paxos.errors import FaultError
 from paxos.state_machine._calls.composite import Composite, own_machine
 from paxos.state_machine._calls.sessions import Boundary, Seal
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, name_of
-from paxos.state_machine._classes.backing import HEAD
-from paxos.state_machine._classes.calls import named
 from paxos.state_machine._classes.mode import Mode, mode_of, why_classic, why_not_classic
+from paxos.state_machine._declarations.backing import HEAD
+from paxos.state_machine._declarations.calls import named
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 from paxos.state_machine._evaluation.blueprint import Blueprint, blueprint_of, schema_of
-from paxos.state_machine._evaluation.conversion import convert
+from paxos.state_machine._once.conversion import convert
 from paxos.state_machine._once.recorded import Conversion, Recorded, recorded_of
 from paxos.state_machine._tree.nodes import LEAF_BYTES
 from paxos.state_machine._tree.tree import Tree
-from paxos.state_machine._typed.versions import MAX_ADDED, OBJECTS_MARK
+from paxos.state_machine._types.versions import MAX_ADDED, OBJECTS_MARK
 
 DIGEST_BYTES: Final = 32
 

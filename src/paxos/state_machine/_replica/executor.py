@@ -20,7 +20,6 @@ from paxos.errors import FaultError
 from paxos.log.entries import Entry
 from paxos.state_machine._calls.composite import Composite, Fired, WithObjects
 from paxos.state_machine._calls.journals import follow_log, journal_of
-from paxos.state_machine._calls.levels import LEVEL_1, NEWEST_LEVEL, split_level
 from paxos.state_machine._calls.sessions import (
     MAX_POSITION,
     NO_REQUEST,
@@ -50,6 +49,7 @@ from paxos.state_machine._calls.sessions import (
     decode_requests,
 )
 from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._declarations.effects import check_needs_no_objects
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.migrations import apply_migrations, why_refused, without_migrations
 from paxos.state_machine._errors import (
@@ -71,14 +71,14 @@ from paxos.state_machine._fenced_calls import is_for_objects
 from paxos.state_machine._incidents import FailedTimer, Incidents
 from paxos.state_machine._inspection.checksums import Checksummer
 from paxos.state_machine._inspection.logged_calls import name_of_call, why_slow
+from paxos.state_machine._levels import LEVEL_1, NEWEST_LEVEL, split_level
 from paxos.state_machine._once.applier import Applier, RecordListener
 from paxos.state_machine._once.recorded import CallAmongRecordsError, recorded_of
 from paxos.state_machine._once.switch import Switch, SwitchError, is_own_active
 from paxos.state_machine._replica.snapshots import PartKind, Savepoint, SnapshotStream, chunks_of
 from paxos.state_machine._replica.tracing import RunningCall, Tracer
 from paxos.state_machine._trust import Trust
-from paxos.state_machine._typed.effects import check_needs_no_objects
-from paxos.state_machine._typed.versions import (
+from paxos.state_machine._types.versions import (
     BOOTSTRAP,
     joined,
     knows,

@@ -35,8 +35,8 @@ from paxos.state_machine._calls.sessions import (
     Sessions,
 )
 from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._database.storage import LOCAL_HEAD, Place
 from paxos.state_machine._disk import stored
-from paxos.state_machine._disk.storage import LOCAL_HEAD, Place
 from paxos.state_machine._errors import MachineError, is_from_signal, words
 from paxos.state_machine._inspection.checksums import (
     Checksummer,
@@ -62,7 +62,7 @@ from paxos.state_machine._replica.snapshots import (
     machine_parts,
     parts_in,
 )
-from paxos.state_machine._typed.versions import knows, version_text
+from paxos.state_machine._types.versions import knows, version_text
 
 type Make[M: StateMachine] = Callable[[], M]
 """A factory for a machine in its initial state: a class, or a function without arguments."""

@@ -22,10 +22,10 @@ from paxos.immutable import Immutable
 from paxos.log.entries import Configuration, Configurations
 from paxos.messages import Number
 from paxos.state_machine._calls.journals import follow_log
-from paxos.state_machine._calls.levels import LEVEL_1, split_level, with_level
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._errors import CommandError, MachineError, is_from_signal, words
+from paxos.state_machine._levels import LEVEL_1, split_level, with_level
 
 DESCRIPTION_VERSION: Final = 1
 """The format version of snapshot descriptions and streams."""

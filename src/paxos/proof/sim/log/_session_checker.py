@@ -8,7 +8,6 @@ from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.log.entries import Commands
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.commands import Applied
-from paxos.state_machine._calls.levels import LEVEL_2, switch_version
 from paxos.state_machine._calls.sessions import (
     ANSWER_OVERHEAD,
     WHOLE_RESULTS,
@@ -24,6 +23,7 @@ from paxos.state_machine._calls.sessions import (
     decode_requests,
     without_answer,
 )
+from paxos.state_machine._levels import LEVEL_2, switch_version
 
 NOT_APPLIED = (Verdict.SESSION_EXPIRED, Verdict.FORGOTTEN, Verdict.TOO_FAR_AHEAD)
 """The verdicts of a command that its session did not pass to the state machine."""

@@ -26,7 +26,7 @@ from paxos.state_machine._calls.sessions import (
     command_in,
     decode_requests,
 )
-from paxos.state_machine._classes.calls import decode_call
+from paxos.state_machine._declarations.calls import decode_call
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._evaluation.blueprint import Blueprint, blueprint_of
 from paxos.state_machine._evaluation.evaluator import Evaluator

@@ -13,8 +13,8 @@ from paxos.proof.sim.log.workload import LogWorkload
 from paxos.proof.sim.plan import Injection, rng_for
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.timeline import Action
-from paxos.state_machine._calls.levels import LEVEL_2
 from paxos.state_machine._calls.sessions import switch_request
+from paxos.state_machine._levels import LEVEL_2
 from paxos.state_machine._replica.replica import level_of
 
 CLAIM: Final = "switch-waits-for-all"

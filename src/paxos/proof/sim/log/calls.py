@@ -51,7 +51,7 @@ from paxos.proof.sim.log.plan import ClientProfile, LogPlan
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.server import Server
 from paxos.proof.sim.timeline import Action
-from paxos.state_machine._calls.levels import LEVEL_2
+from paxos.state_machine._levels import LEVEL_2
 
 LATENCY = 0.002
 """The maximum one-way latency between a client and a node, in seconds."""

@@ -15,7 +15,7 @@ from paxos.proof.rules.breakage import Breakage
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, command
 from paxos.state_machine._classes.timers import Outbox, Timers
 from paxos.state_machine._errors import CommandError, MalformedCommandError
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._types.versions import version_of
 
 
 class KeyValueAsk(NamedTuple):

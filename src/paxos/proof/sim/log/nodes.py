@@ -60,7 +60,6 @@ from paxos.proof.sim.log.watched_machine import watched_machine
 from paxos.proof.sim.process import SimulatedProcess
 from paxos.proof.sim.server import NeverSentError, Nodes, Server
 from paxos.proof.sim.simulated_disk import SimulatedDisk
-from paxos.state_machine._calls.levels import LEVEL_1, LEVEL_2
 from paxos.state_machine._calls.sessions import (
     ANSWER_OVERHEAD,
     REQUEST_OVERHEAD,
@@ -68,6 +67,7 @@ from paxos.state_machine._calls.sessions import (
     SessionID,
     SessionLimits,
 )
+from paxos.state_machine._levels import LEVEL_1, LEVEL_2
 from paxos.state_machine._replica.replica import Replica, Restored, executor_of
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES
 from paxos.store import create_log_store, open_log_store

@@ -27,8 +27,8 @@ from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.key_value import WITH_OBJECTS, WITH_TIMERS
 from paxos.proof.sim.log.triggers import Trigger
 from paxos.proof.sim.plan import WINDOW
-from paxos.state_machine._calls.levels import LEVEL_1
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
+from paxos.state_machine._levels import LEVEL_1
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES
 
 MESSAGE_TYPES: tuple[type, ...] = (*LOG_MESSAGES, *get_args(Part))

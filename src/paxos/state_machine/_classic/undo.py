@@ -1,0 +1,537 @@
+"""The undo log that makes the commands of a typed machine atomic.
+
+Dicts and lists in the state log how to undo each change. Records (structs and dataclasses) cannot,
+so their fields are saved when a command first accesses them. When the command finishes, it is
+*settled*: each new value is replaced by a copy, as a snapshot would restore it. The state is
+therefore the same before and after a restart. A value that cannot be encoded fails one command,
+instead of failing the next snapshot on every node.
+
+The library's own most frequent commands need neither undo nor checks: see `validates_first`.
+"""
+
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from math import inf
+from operator import is_
+from traceback import clear_frames
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from paxos._history.running_rules import is_in_replica, runs_commands
+from paxos.errors import MisuseError
+from paxos.state_machine._classic.item_index import ItemIndex
+from paxos.state_machine._classic.untracking import stay_tracked
+from paxos.state_machine._errors import CommandError, MachineError, Reach, TooEarlyError, reach_of
+from paxos.state_machine._incidents import Incidents
+
+if TYPE_CHECKING:
+    from paxos.state_machine._classic.containers import StateDict
+    from paxos.state_machine._classic.heaps import HeapGuard
+    from paxos.state_machine._classic.shapes import RecordShape, Shape, View
+    from paxos.state_machine._types.versions import VersionedCodec
+
+
+State: TypeAlias = dict[str, Any]
+"""The attributes of a machine: its `vars`."""
+
+Step: TypeAlias = tuple[Callable[..., object], *tuple[Any, ...]]
+"""A deferred call: a function, the object that it changes or checks, and more arguments."""
+
+SavedRecord: TypeAlias = tuple["RecordShape", Any, Sequence[Any], State | None]
+"""A record's shape, the record, and its fields and `__dict__` before the command."""
+
+NEWEST: Final = 1 << 62
+"""The version that applies outside of commands. It allows all fields."""
+
+MISSING: Final = object()
+
+SMALL_DICT: Final = 1000
+"""Undo restores the order of a dict with at most this many keys immediately."""
+
+
+class Journal:
+    """A record of what the running command has read and changed."""
+
+    def __init__(self) -> None:
+        self.is_open = False
+        """Whether a command or query is running with undo."""
+
+        self.version = NEWEST
+        """The active version, while a command runs."""
+
+        self.is_bypassed = False
+        """Whether a command is running whose changes are neither logged nor checked."""
+
+        self.is_read_only = False
+        """Whether a query is running that changes no record, so that none has to be saved."""
+
+        self.undo: list[Step] = []
+        """How to undo each change of a dict or list, oldest first."""
+
+        self.unsettled: list[Step] = []
+        """How to check and copy each new value that can still change."""
+
+        self.records: list[SavedRecord] = []
+        """The records that the command has accessed, outermost first."""
+
+        self.seen: dict[int, tuple[Any, Any, Any]] = {}
+        """The mutable values that the command has accessed, by ID, each with its parent and its
+        key, index or field name. A value that the command added has no parent, and is never saved
+        or restored.
+        """
+
+        self.savers: tuple[Callable[[object], None], ...] = ()
+        """For each running atomic call, how to save a value that `undo_after` would miss."""
+
+        self.indexes: dict[int, ItemIndex] = {}
+        """The indexes of the lists that were searched since their last change, by ID."""
+
+        self.reduced = set[int]()
+        """The IDs of the dicts from which the command has removed keys."""
+
+        self.disordered: dict[int, StateDict[Any, Any]] = {}
+        """Dicts in which undo has reinserted a key at the end instead of at its position, by ID."""
+
+        self.views: tuple[View, ...] = ()
+        """The snapshots that are being encoded."""
+
+        self.untrack: Callable[[object], None] = stay_tracked
+        """Called with each container of the state, and with its copies: see `untracking`."""
+
+        self.heaps: HeapGuard | None = None
+        """Checks the changes that the running command makes with `heapq`, which are not logged."""
+
+        self.checks_heaps = True
+        """False for entries that may push invalid values: see `paxos._history.heap_checks`."""
+
+        self.has_revised_rules = True
+        """False until the log has activated them: see `paxos._history.rules`."""
+
+        self.was_made_in_replica = is_in_replica()
+        self.has_version_8 = not self.was_made_in_replica
+        """Likewise for version 8. It stays false if a user's wrapper hides the machine."""
+
+        self.has_restored_heap = False
+        """Whether that check has changed the effect of a command. `is_ambiguous` resets it."""
+
+        self.incidents: Incidents | None = None
+        """Those of the machine's replica. A plain instance has none."""
+
+        self.drops_early_uses = False
+        """Whether to drop what a command uses before its activation, and not to raise."""
+
+        self.reset_inactive: Callable[[State, Journal], None] | None = None
+        """`InactiveParts.reset`, while the state has such parts."""
+
+    @property
+    def may_drop(self) -> bool:
+        """Whether a command is running that must not raise `TooEarlyError`."""
+        if self.incidents is None or self.version == NEWEST:
+            return False
+        return self.drops_early_uses or self.heaps is not None  # a rerun would push twice
+
+    def drop(self, name: str, since: int) -> None:
+        """Report that a command's use of this name is dropped, because it needs this version."""
+        if self.incidents is not None:
+            self.incidents.record_drop(name, since)
+
+    def without_inactive(self, codec: VersionedCodec[Any], value: object) -> bytes:
+        """Encode a value whose encoding has raised `TooEarlyError`, and report what it loses."""
+        self.restore_order(inf)
+        data, lost = codec.encode_lossily(value, self.version)
+        for name, since in lost.items():
+            self.drop(name, since)
+        return data
+
+    def encode(self, codec: VersionedCodec[Any], value: object, version: int) -> bytes:
+        """Encode a value that may contain dicts of the state, with their keys in order."""
+        try:
+            data = codec.encode(value, version)
+        except TooEarlyError:
+            if not self.may_drop:
+                raise
+            return self.without_inactive(codec, value)
+        # msgspec bypasses a dict's methods. A dict in the output has at most one key per byte.
+        if self.disordered and self.restore_order(len(data)):
+            return codec.encode(value, version)
+        return data
+
+    def restore_order(self, max_keys: float) -> bool:
+        """Restore key order in dicts up to this size. Return whether any dict needed it."""
+        found = [items for items in self.disordered.values() if len(items) <= max_keys]
+        for items in found:
+            items.restore_order()
+        return bool(found)
+
+    def save(self, view: View, value: object, contents: object) -> None:
+        """Keep the original contents of a value for a snapshot, unless it has them."""
+        self.untrack(view.setdefault(id(value), (value, contents)))
+
+    def index_of(self, items: list[Any]) -> ItemIndex:
+        """Return the index of a list of the state."""
+        if id(items) not in self.indexes:
+            self.indexes[id(items)] = ItemIndex(items)
+        return self.indexes[id(items)]
+
+    def was_removed(self, value: object) -> bool:
+        """Whether the command has detached this value, or its container, from its parent."""
+        _, parent, place = self.seen.get(id(value), (None, None, None))
+        if parent is None:
+            return False
+        kind = parent.__class__
+        if issubclass(kind, dict):
+            is_there = dict[Any, Any].get(parent, place) is value
+        elif issubclass(kind, deque):
+            is_there = any(item is value for item in deque[Any].__iter__(parent))
+        elif issubclass(kind, list):
+            is_there = self.index_of(parent).nearest(value, place) is not None
+        else:
+            is_there = issubclass(kind, tuple) or getattr(parent, place, None) is value
+        return not is_there or self.was_removed(parent)
+
+    def undo_after(self, steps: int, records: int, max_reordered: float) -> Exception | None:
+        """Undo all but this many steps and records. Reorder dicts of up to `max_reordered` keys.
+
+        Returns the error of a step that did not fit, because a container's methods were bypassed.
+        """
+        misfit = None
+        try:
+            for undo, *arguments in reversed(self.undo[steps:]):
+                try:
+                    undo(*arguments)
+                except (KeyError, ValueError) as error:
+                    misfit = error
+            for shape, record, before, attributes in reversed(self.records[records:]):
+                shape.restore(record, before, attributes)
+            if self.reduced:  # undo has put removed keys back, but at the end of their dicts
+                self.restore_order(max_reordered)
+        except BaseException as error:
+            raise _cannot_undo(error) from error
+        return misfit
+
+    def close(self) -> None:
+        """Reset the journal after a command."""
+        self.is_open = False
+        self.version = NEWEST
+        self.undo = []
+        self.records = []
+        self.seen = {}
+        self.savers = ()
+        self.indexes = {}
+        self.reduced.clear()
+        self.heaps = None
+
+
+class Changes:
+    """Runs the commands and queries of one machine as transactions.
+
+    `state` is `vars(machine)`. This object is stored in it, under a key that is not an identifier.
+    """
+
+    KEY: Final = "(changes)"
+
+    __slots__ = (
+        "_failed",
+        "_is_settled_stale",
+        "_names",
+        "_settled",
+        "_shapes",
+        "_unlogged_attributes",
+        "always_undoes",
+        "direct_calls",
+        "effects",
+        "initial_kinds",
+        "journal",
+        "others",
+    )
+
+    def __init__(self, attributes: Mapping[str, Shape], *, always_undoes: bool = False) -> None:
+        """Track the changes of these attributes."""
+        self.always_undoes = always_undoes
+        """Whether even a method that validates first must run with undo."""
+
+        self.journal = Journal()
+        self.effects: object = None
+        """What the machine's `Timers` and `Outbox` have recorded: see `effects_of`."""
+
+        self.direct_calls: Any = None
+        """What runs the calls of a plain instance: see `direct_calls_of`."""
+
+        self.others = frozenset[str]()
+        """The attributes that are not state, and that no command may assign."""
+
+        self.initial_kinds: dict[str, Any] = {}
+        """For each `dict` attribute whose initial value is a `defaultdict`, a `Counter` or an
+        `OrderedDict`, an empty one. The attribute itself is a plain dict, as in a classic class.
+        """
+
+        self._shapes = attributes
+        self._names = {*attributes, "active_version", self.KEY}
+        """The only keys that `state` may have."""
+
+        self._unlogged_attributes = [
+            shape for shape in attributes.values() if shape.is_read_with_parent
+        ]
+        """The attributes to save before each command, because their changes are not logged."""
+
+        self._settled: State = {}
+        """The state after the last command."""
+
+        self._is_settled_stale = False
+        """Whether commands have run without undo, and so without updating `_settled`."""
+
+        self._failed: list[SavedRecord] = []
+        """The records that the last command accessed, if it failed. Its generators may still run.
+        """
+
+    @property
+    def attributes(self) -> Mapping[str, Shape]:
+        """The shape of each attribute."""
+        return self._shapes
+
+    @property
+    def settled(self) -> State:
+        """The attributes as they were before the running command."""
+        return self._settled
+
+    def storage_savepoint(self) -> AbstractContextManager[None]:
+        """Undo what a block that raises has done to the machine's storage, if it has one."""
+        return nullcontext()
+
+    def change_storage[R](self, version: int, command: Callable[[], R]) -> R:
+        """Run a command in a transaction of the machine's storage, if it has one."""
+        return command()
+
+    def read_storage[R](self, version: int, query: Callable[[], R]) -> R:
+        """Likewise for a query."""
+        return query()
+
+    def has_changed_storage(self) -> bool:
+        """Whether the running command has changed the machine's storage, if it has one."""
+        return False
+
+    @property
+    def has_revised_rules(self) -> bool:
+        return self.journal.has_revised_rules
+
+    @runs_commands
+    def run[R](self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
+        """Run a command, and undo its changes if it fails. Commands may call each other.
+
+        `run(*args)` is the command. Afterward, its changes are *settled*: each new value is checked
+        and copied. A `CommandError` does not count as a failure.
+        """
+        journal = self.journal
+        if journal.is_open:  # a nested call is part of the outer transaction
+            return run(*args)
+        self._failed = []
+        self._begin(state)
+        is_settled = False
+        try:
+            journal.version = state["active_version"]
+            try:
+                answer = run(*args)
+            except CommandError:
+                self.settle(state)
+                is_settled = True
+                raise
+            self.settle(state)
+            return answer
+        except BaseException:
+            if not is_settled:  # also after a `CommandError` from `__post_init__`
+                self._failed = journal.records
+                self._undo_all(state, max_reordered=SMALL_DICT)
+            raise
+        finally:
+            journal.close()
+
+    def run_without_undo[R](
+        self, state: State, run: Callable[..., R], args: tuple[object, ...]
+    ) -> R:
+        """Run a command marked `@validates_first`, without logging or checking its changes."""
+        journal = self.journal
+        if journal.is_open:  # the outer command may still fail
+            return run(*args)
+        journal.is_bypassed = True
+        self._is_settled_stale = True
+        self._failed.clear()
+        try:
+            return run(*args)
+        except BaseException as error:
+            # Memory or stack can run out halfway, and a retry would repeat the earlier changes.
+            if reach_of(error) in {Reach.DEEP, Reach.SHORT}:
+                raise _cannot_undo(error) from error
+            raise
+        finally:
+            journal.is_bypassed = False
+            if journal.unsettled:
+                self._track_new_values(state)
+
+    def _track_new_values(self, state: State) -> None:
+        """Replace the new dicts, lists and records with copies whose changes can be undone."""
+        try:
+            self._settle_values(state)
+        except BaseException as error:
+            raise _cannot_undo(error) from error
+        self.journal.close()
+
+    def run_and_undo[R](
+        self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()
+    ) -> R:
+        """Run a query, and undo its changes, because the other nodes do not run it."""
+        if self.journal.is_open:
+            return run(*args)
+        self._begin(state)
+        try:
+            return run(*args)
+        except BaseException as error:
+            clear_frames(error.__traceback__)  # closes its generators while undo still applies
+            raise
+        finally:
+            try:
+                self._undo_all(state, inf)  # even the raw order of dicts must match other replicas
+            finally:  # or all later calls would count as nested, and run without undo
+                self.journal.close()
+
+    def isolated[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
+        """Wrap a direct read, if it could leave settings of a storage behind."""
+        return function
+
+    def clean_up(self, state: State, run: Callable[[], object]) -> None:
+        """Like `run_and_undo`, for code that may reference the last failed command's records."""
+        self.journal.records += self._failed
+        self.run_and_undo(state, run)
+
+    def _begin(self, state: State) -> None:
+        """Open the journal, and save the attributes whose changes would not be logged."""
+        journal = self.journal
+        if self._is_settled_stale:
+            self.accept(state)
+        if journal.unsettled or state != self._settled:
+            # The state was changed outside of a command, as in tests. Check those changes first.
+            try:
+                self.settle(state)
+            except MisuseError as error:  # fatal, because other nodes may not have the changes
+                text = f"the state was changed outside of a command: {error}"
+                raise MachineError(text) from error
+            journal.close()
+        journal.is_open = True
+        try:
+            for shape in self._unlogged_attributes:
+                if shape.is_opaque:  # it cannot be tracked, so the command gets a copy
+                    checked_copy = shape.check(state[shape.name], journal)
+                    state[shape.name] = checked_copy
+                else:
+                    shape.visit(state[shape.name], journal, parent=state, place=shape.name)
+        except BaseException:
+            self._undo_all(state, max_reordered=inf)
+            journal.close()
+            raise
+
+    def settle(self, state: State) -> None:
+        """Check that the state can be stored in a snapshot. Raises `MisuseError` if not."""
+        journal = self.journal
+        if journal.reset_inactive is not None:
+            journal.reset_inactive(state, journal)
+        if journal.unsettled or journal.records:
+            self._settle_values(state)
+        if journal.heaps is not None:
+            journal.heaps.check()
+        # Equal values may be stored differently: 1 and 1.0, or dicts in another order.
+        settled = self._settled
+        if state != settled or not all(map(is_, state.values(), settled.values())):
+            self._settle_attributes(state)
+            self.accept(state)
+        if journal.heaps is not None:
+            journal.heaps.normalize()
+            journal.unsettled.clear()  # it changes no length
+
+    def _settle_values(self, state: State) -> None:
+        """Check and copy the command's new values, and then the fields of the records it accessed.
+
+        Each check can add more values and records to the journal, so this loops until none is left.
+        """
+        journal = self.journal
+        record_checks: list[Step] = []
+        records_queued = 0
+        while True:
+            for shape, record, before, _ in journal.records[records_queued:]:
+                record_checks.append((shape.settle, record, before, journal))
+            records_queued = len(journal.records)
+            if journal.unsettled:
+                batch = journal.unsettled
+                journal.unsettled = []
+            elif record_checks:
+                batch = [record_checks.pop()]  # inner records first: outer ones may depend on them
+            else:
+                return
+            for check, value, *arguments in batch:
+                try:
+                    check(value, *arguments)
+                except Exception:
+                    # An invalid value does not matter if the command has removed it again. Record
+                    # where the attributes were, so that `was_removed` notices a replaced one.
+                    for name, attribute in self._settled.items():
+                        journal.seen[id(attribute)] = (attribute, state, name)
+                    if not journal.was_removed(value):  # if it has moved, its copy is checked
+                        raise
+
+    def _settle_attributes(self, state: State) -> None:
+        if state.keys() != self._names:
+            wrong = ", ".join(sorted(state.keys() ^ self._names))
+            raise MisuseError(
+                f"{wrong} is not annotated in the class, or was deleted. Snapshots hold only "
+                "annotated attributes: declare it with its type, as in "
+                "`names: dict[str, int]`"
+            )
+        settled = self._settled
+        journal = self.journal
+        for name in self.others if journal.is_open else ():
+            if state[name] is not settled[name]:
+                raise MisuseError(
+                    f"{name} is not state, so a command cannot assign it: annotate it"
+                )
+        for name, shape in self._shapes.items():
+            if state[name] is not settled.get(name, MISSING):
+                state[name] = shape.adopt(state[name], journal)
+
+    def allow(self, names: set[str], *, may_assign: bool) -> None:
+        """Let the instance have these attributes, which are not state."""
+        self._names |= names
+        if not may_assign:
+            self.others |= names
+
+    def stop_tracking(self) -> None:
+        """Forget all values. The next command that runs here checks and copies them again."""
+        self.journal.unsettled.clear()
+        self.journal.close()
+        self.accept({})
+
+    def accept(self, state: State) -> None:
+        """Accept the state without checks, as when it comes from a snapshot."""
+        self._settled = state.copy()
+        self._is_settled_stale = False
+
+    def _undo_all(self, state: State, max_reordered: float) -> None:
+        """Undo the running command. Restore the order of dicts with up to `max_reordered` keys."""
+        journal = self.journal
+        journal.unsettled.clear()
+        try:
+            misfit = journal.undo_after(0, 0, max_reordered)
+            state.update(self._settled)  # the attributes as they were before the command
+            if len(state) > len(self._settled):  # the command has added attributes
+                for added in state.keys() - self._settled.keys():
+                    del state[added]
+            if journal.heaps is not None:
+                journal.heaps.repair()
+        except BaseException as error:
+            raise _cannot_undo(error) from error
+        # A command leaves the same changes on all nodes, but a query only on this one.
+        if misfit is not None and journal.version == NEWEST:
+            raise _cannot_undo(misfit) from misfit
+
+
+def _cannot_undo(error: BaseException) -> MachineError:
+    if isinstance(error, MachineError):
+        return MachineError(str(error))
+    return MachineError(f"a command cannot be undone: {error!r}")

@@ -1,0 +1,1 @@
+"""What a typed class declares: its commands, queries, attributes, timers and outboxes."""

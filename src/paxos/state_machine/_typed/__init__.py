@@ -1,1 +1,0 @@
-"""The state of a typed machine: its containers, versions and undo log."""

@@ -1,0 +1,1 @@
+"""The supported types: how their values are described, encoded, checked and compared."""

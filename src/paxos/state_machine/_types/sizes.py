@@ -1,0 +1,77 @@
+"""Estimates the size of a value's encoding, without encoding it.
+
+`[text] * n` is small, but its encoding has a copy for each item. And if msgspec runs out of memory,
+it crashes the process.
+"""
+
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import fields, is_dataclass
+from functools import lru_cache
+from itertools import batched, chain, compress, repeat
+from math import inf
+from operator import is_
+from typing import Any, Final
+
+from msgspec import Struct
+
+from paxos.state_machine._types.contents import SCALARS
+
+_DICTS: Final = frozenset[type]({Counter, OrderedDict, defaultdict, dict})
+
+CONTAINERS: Final = _DICTS | frozenset[type]({deque, frozenset, list, set, tuple})
+
+_SIZED: Final = CONTAINERS | frozenset[type]({bytearray, bytes, str})
+
+_MARGIN: Final = 32 << 20
+"""Not all fields of a record are stored: it may omit its defaults."""
+
+_MAX_DEPTH: Final = 100
+"""A value may contain itself."""
+
+_BATCH: Final = 4096
+"""How many items of each level are listed at a time, so that the estimate needs little memory."""
+
+_values_of: Final[Callable[[Any], Iterable[Any]]] = vars(dict)["values"]
+
+
+def is_far_larger(value: object, limit: int) -> bool:
+    """Whether a value has far more items, characters and bytes than this, with all its parts."""
+    return _room_after((value,), limit + max(limit, _MARGIN), 0) < 0
+
+
+def _room_after(batch: tuple[Any, ...], room: float, depth: int) -> float:
+    """Subtract the size of some values. The loops over items run in C."""
+    kinds = list(map(type, batch))
+    if not _SIZED.isdisjoint(kinds):
+        room -= sum(map(len, compress(batch, map(_SIZED.__contains__, kinds))))
+    if room < 0 or SCALARS.issuperset(kinds):
+        return room
+    if depth == _MAX_DEPTH:
+        return inf  # ends the estimate
+    parts: list[Iterable[Any]] = [*compress(batch, map(CONTAINERS.__contains__, kinds))]
+    if not _DICTS.isdisjoint(kinds):
+        parts += map(_values_of, compress(batch, map(_DICTS.__contains__, kinds)))
+    for kind in filter(_fields_of, set(kinds)):
+        records = list(compress(batch, map(is_, kinds, repeat(kind))))
+        room -= len(records)
+        parts += [map(getattr, records, repeat(it), repeat(None)) for it in _fields_of(kind)]
+    for inner in batched(chain.from_iterable(parts), _BATCH, strict=False):
+        room = _room_after(inner, room, depth + 1)
+        if not 0 <= room < inf:
+            break
+    return room
+
+
+@lru_cache(maxsize=1024)
+def _fields_of(kind: Any) -> Sequence[str]:
+    """Return the fields of a record class. Its other attributes may refer to anything."""
+    if is_dataclass(kind):
+        return [field.name for field in fields(kind)]
+    if issubclass(kind, Struct):
+        return list(kind.__struct_fields__)
+    if tuple in kind.__mro__:
+        return getattr(kind, "_fields", ())
+    if hasattr(kind, "__attrs_attrs__"):
+        return [field.name for field in kind.__attrs_attrs__]
+    return list(getattr(kind, "__pydantic_fields__", ()))

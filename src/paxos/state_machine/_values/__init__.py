@@ -1,1 +1,0 @@
-"""How values of a declared type are encoded, checked and compared."""
