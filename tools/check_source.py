@@ -31,8 +31,6 @@ from pathlib import Path
 MAX_FUNCTION_LINES = 70
 
 ALLOWED_BACK_IMPORTS: dict[str, set[str]] = {
-    # A connection calls most methods of its owner, so a protocol would only repeat that class.
-    "paxos.runtime._net.connection": {"inbound"},
     # One recursive type: a container has a shape and a journal, which both refer to containers.
     "paxos.state_machine._classic.containers": {"shapes"},
     "paxos.state_machine._classic.undo": {"containers", "heaps", "shapes"},

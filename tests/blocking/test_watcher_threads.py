@@ -2,7 +2,6 @@
 
 import subprocess
 import sys
-import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -72,23 +71,6 @@ def test_a_watcher_thread_can_catch_the_end_of_its_cluster(file):
         with blocking.connect(file) as cluster:
             rest = threads.submit(list, WATCHES["dict"](cluster))
         assert isinstance(rest.exception(), blocking.ClosedError)
-
-
-def test_only_a_watch_that_began_before_the_close_ends_silently(file, monkeypatch):
-    reported = []
-    monkeypatch.setattr(threading, "excepthook", lambda args: reported.append(args.thread.name))
-    with blocking.connect(file) as cluster:
-        early = WATCHES["dict"](cluster)
-    targets = {
-        "early": lambda: list(early),
-        "late": lambda: list(WATCHES["dict"](cluster)),
-        "write": cluster.counter("hits").add,
-    }
-    for name, target in targets.items():
-        thread = threading.Thread(target=target, name=name)
-        thread.start()
-        thread.join()
-    assert reported == ["late", "write"]
 
 
 PROGRAM = """

@@ -26,9 +26,6 @@ FORKED = "this call or test cluster belongs to the process from which this one w
 class ClosedError(MisuseError):
     """The cluster is closed, or the call was started by the parent of this forked process."""
 
-    _is_expected = False
-    """Whether it only ends a watch. A thread that does not catch it then prints no traceback."""
-
 
 class Gate(Protocol):
     """The owner of a group of calls. New calls are refused once it is closing."""

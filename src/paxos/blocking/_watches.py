@@ -3,7 +3,6 @@
 # pyright: reportPrivateUsage=false
 
 import asyncio
-import threading
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from typing import Any
 
@@ -45,7 +44,6 @@ class _Source[B]:
         self._portal = portal
         self._keep_alive: KeepAlive | None = portal.keep_alive()
         self._batches = batches
-        self._began_open = not portal.is_closing
         self._waiter: asyncio.Task[Any] | None = None
 
     def items[T](self, unpack: Callable[[B], Iterable[T]]) -> Generator[T]:
@@ -58,12 +56,10 @@ class _Source[B]:
                     yield item
         except StopAsyncIteration:
             return
-        except ClosedError as error:
+        except ClosedError:
             if self.is_stopped:  # the cancellation of the call
                 return
             self._portal.end_thread_at_exit()
-            if self._began_open:
-                _hide_if_uncaught(error)
             raise
         finally:  # the garbage collector may run this in any thread
             self.stop()
@@ -89,24 +85,3 @@ class _Source[B]:
             await self._batches.aclose()
         elif waiter.get_loop() is asyncio.get_running_loop():  # not that of a fork's parent
             waiter.cancel()
-
-
-class _QuietHook:
-    """A `threading.excepthook` that prints nothing for a watch that has ended with its cluster."""
-
-    def __init__(self, previous: Callable[[threading.ExceptHookArgs], object]) -> None:
-        self._previous = previous
-
-    def __call__(self, uncaught: threading.ExceptHookArgs) -> None:
-        error = uncaught.exc_value
-        if not (isinstance(error, ClosedError) and error._is_expected):
-            self._previous(uncaught)
-
-
-def _hide_if_uncaught(error: ClosedError) -> None:
-    """Let this error end a thread silently. The program can still catch it."""
-    if threading.current_thread() is threading.main_thread():
-        return
-    error._is_expected = True
-    if not isinstance(threading.excepthook, _QuietHook):
-        threading.excepthook = _QuietHook(threading.excepthook)

@@ -86,7 +86,7 @@ def _start_quickly(options: argparse.Namespace) -> None:
     gc.set_threshold(_OBJECTS_PER_COLLECTION)
     atexit.register(gc.freeze)
     if _may_import_lazily(options):
-        sys.set_lazy_imports_filter(_is_own_module)
+        sys.set_lazy_imports_filter(_may_be_lazy)
         sys.set_lazy_imports("all")
 
 
@@ -97,8 +97,9 @@ def _may_import_lazily(options: argparse.Namespace) -> bool:
     return options.command in {"objects", "restore", "status"}
 
 
-def _is_own_module(importer: str | None, _name: str, _from_list: object) -> bool:
-    return importer is not None and importer.startswith("paxos.")
+def _may_be_lazy(importer: str | None, _name: str, _from_list: object) -> bool:
+    # The filter also applies to `lazy import`, with which `concurrent.futures` defers its pools.
+    return importer == "concurrent.futures" or str(importer).startswith("paxos.")
 
 
 def _run_node(options: argparse.Namespace) -> int:

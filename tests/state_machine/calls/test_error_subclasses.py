@@ -144,11 +144,11 @@ def test_an_attribute_keeps_its_type_and_value(error):
 
 
 @pytest.mark.parametrize("seats", [[Seat(9)] * 300, "9" * 2000, 1 << 70, object()], ids=type)
-def test_a_dataclass_keeps_its_class_and_a_repr_if_a_field_is_not_sent(seats):
+def test_a_dataclass_keeps_its_class_if_a_field_is_not_sent(seats):
     details = describe_error(TakenError(seats), CommandError, "taken")
     error = rebuild_error(details, CommandError, "taken")
     assert type(error) is TakenError
-    assert repr(error) == "TakenError('taken')"
+    assert str(error) == "taken"
     assert not hasattr(error, "seats")
 
 
@@ -160,7 +160,7 @@ def test_a_missing_field_does_not_affect_later_errors():
 
 
 @pytest.mark.parametrize("options", [{}, {"slots": True}, {"eq": False}], ids=str)
-def test_a_missing_field_defines_no_class_and_wraps_the_repr_once(options):
+def test_a_missing_field_neither_defines_nor_changes_a_class(options):
     @dataclass(**options)
     class FullError(ShopError):
         seats: list[int]
@@ -170,11 +170,9 @@ def test_a_missing_field_defines_no_class_and_wraps_the_repr_once(options):
 
     details = describe_error(FullError([9] * 2000), CommandError, "full")
     original = FullError.__repr__
-    for _ in range(2):
-        error = rebuild_error(details, CommandError, "full")
-        assert repr(error) == "FullError('full')"
+    assert type(rebuild_error(details, CommandError, "full")) is FullError
     assert not FullError.__subclasses__()
-    assert FullError.__repr__.__wrapped__ is original
+    assert FullError.__repr__ is original
 
 
 def test_the_class_of_an_error_changes_no_digest_and_no_outcome():

@@ -10,7 +10,6 @@ from paxos._wire import handshakes
 from paxos._wire.protocol import RefusalKind
 from paxos.messages import Envelope
 from paxos.runtime._net.access_control import AccessControl
-from paxos.runtime._net.connection import Connection
 from paxos.store._disk_tasks import DiskTask
 
 PeerHandshake: TypeAlias = handshakes.AnyPeerHandshake
@@ -20,10 +19,10 @@ AnyEnvelope: TypeAlias = Envelope[Any]
 
 
 @dataclass(frozen=True, slots=True)
-class ServerHooks[D: Hashable, E]:
+class ServerHooks[D: Hashable, E, C]:
     """The callbacks through which the transport and the driver call into a server.
 
-    `D` is the durable state of its node, and `E` the type of its events.
+    `D` is the durable state of its node, `E` the type of its events, and `C` a connection.
 
     Hooks that receive remote data raise `MalformedError` to close the connection.
     """
@@ -53,10 +52,10 @@ class ServerHooks[D: Hashable, E]:
     on_frames: Callable[[Any, Iterable[bytes]], None]
     """Handles frames from the peer with this handshake."""
 
-    on_call: Callable[[Connection, bytes], None]
+    on_call: Callable[[C, bytes], None]
     """Handles a client request. May also raise `MisuseError`."""
 
-    lost: Callable[[Connection], None]
+    lost: Callable[[C], None]
     """Called when a client disconnects, or when the last connection from a peer closes."""
 
     call_bytes: int

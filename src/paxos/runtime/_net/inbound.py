@@ -42,7 +42,7 @@ class Connections:
         self,
         cluster: Cluster,
         name: str,
-        hooks: ServerHooks[Any, Any],
+        hooks: ServerHooks[Any, Any, Connection],
         peers: Peers,
         tls: TLS | None,
         leader: Callable[[], str],

@@ -84,7 +84,7 @@ class Peers:
         self,
         identity: Identity,
         addresses: Mapping[str, Address],
-        hooks: ServerHooks[Any, Any],
+        hooks: ServerHooks[Any, Any, Any],
         tasks: asyncio.TaskGroup,
         jitter: Callable[[], float],
         tls: ssl.SSLContext | None,

@@ -364,7 +364,9 @@ class LogServer[M: StateMachine = StateMachine](Embedding[M]):
             warn_of_ignored_settings(cluster, node.node_id, node.log.configurations.newest)
         return replace(node, contacts=tuple(cluster.addresses))
 
-    def _hooks(self, recovered: Recovered) -> ServerHooks[LogState[bytes], LogEvent[bytes]]:
+    def _hooks(
+        self, recovered: Recovered
+    ) -> ServerHooks[LogState[bytes], LogEvent[bytes], Connection]:
         return ServerHooks(
             save=self._save,
             work=recovered.perform,

@@ -10,7 +10,6 @@ the network, and calls no `__init__`, whose parameters it could only guess.
 import builtins
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import wraps
 from types import NoneType
 from typing import Final, NamedTuple, TypeAlias, cast
 
@@ -147,7 +146,7 @@ def rebuild_error(description: bytes, base: type[Exception], message: str) -> Ex
         cls = _find(name, known)
         if cls is None:
             continue
-        with suppress(Exception):  # `str` and `repr` may need an attribute that was not sent
+        with suppress(Exception):  # `str` may need an attribute that was not sent
             error = cls.__new__(cls)
             error.args = (message,) if details.args is None else details.args
             vars(error).update(details.attributes)
@@ -155,7 +154,6 @@ def rebuild_error(description: bytes, base: type[Exception], message: str) -> Ex
                 with suppress(Exception):
                     vars(error)[attribute] = rebuild_attribute(cls, attribute, tagged)
             if str(error) == message:
-                _repair_repr(error)
                 return error
     return None
 
@@ -192,27 +190,6 @@ def _find_exception(name: _ClassName) -> type[Exception] | None:
     if isinstance(built_in, type) and issubclass(built_in, Exception):
         return built_in  # the search below visits every class of the process
     return _find(name, list(_subclasses(Exception)))
-
-
-def _repair_repr(error: Exception) -> None:
-    """The `repr` of a dataclass needs every field. Let it show only the message if one is missing.
-
-    This changes the user's class, because a subclass would break `type(error)` and `pickle`.
-    """
-    cls = type(error)
-    original = cls.__repr__
-
-    @wraps(original)
-    def repr_or_message(self: Exception) -> str:
-        try:
-            return original(self)
-        except Exception:  # noqa: BLE001 - it is the user's code
-            return f"{type(self).__name__}({str(self)!r})"
-
-    try:
-        repr(error)
-    except Exception:  # noqa: BLE001 - it is the user's code
-        setattr(cls, "__repr__", repr_or_message)  # noqa: B010 - type checkers forbid the assignment
 
 
 def _subclasses(base: type[Exception]) -> Iterator[type[Exception]]:
