@@ -4,6 +4,8 @@ pytest loads this plugin on every run. To keep that fast, it lives outside the `
 imports the package only for tests that use the fixture.
 """
 
+from __future__ import annotations  # for `inspect.signature`, as a type is not imported
+
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, cast
 

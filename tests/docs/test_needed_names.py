@@ -2,6 +2,7 @@
 
 import inspect
 import re
+from annotationlib import Format
 from functools import cache
 from importlib import import_module
 from typing import get_args
@@ -62,7 +63,7 @@ def functions_of(module):
 
 def needed_by(function):
     """Return the private classes in the types of the required arguments and of the result."""
-    signature = inspect.signature(function)
+    signature = inspect.signature(function, annotation_format=Format.STRING)
     required = [each for each in signature.parameters.values() if each.default is each.empty]
     types = [signature.return_annotation, *(each.annotation for each in required)]
     names = private_classes().intersection(re.findall(r"\w+", str(types))) - OPAQUE.keys()
@@ -79,6 +80,12 @@ def test_signatures_need_only_public_classes(package):
     needs = {path: needed_by(function) for path, function in functions_of(import_module(package))}
     is_internal = re.compile("|".join(INTERNAL)).fullmatch
     assert {path: names for path, names in needs.items() if names and not is_internal(path)} == {}
+
+
+@pytest.mark.parametrize("package", PINNED)
+def test_every_signature_can_be_inspected(package):
+    for path, function in functions_of(import_module(package)):
+        assert isinstance(inspect.signature(function), inspect.Signature), path
 
 
 def test_the_guides_name_only_public_classes():

@@ -22,7 +22,6 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import redirect_stdout
 from importlib import import_module
-from typing import TYPE_CHECKING
 
 from paxos._redaction import MISPLACED_CREDENTIAL, contains_credential
 from paxos.cli._arguments import program
@@ -43,9 +42,7 @@ from paxos.errors import PaxosError
 lazy from paxos.cli._host.hangup import survive_hangups
 lazy from paxos.cli._shell.logs import node_output
 lazy from paxos.proof.rules.own_code import place_in
-
-if TYPE_CHECKING:
-    from paxos.runtime import MessageNetwork
+lazy from paxos.runtime import MessageNetwork
 
 __all__ = ["main"]
 

@@ -6,13 +6,14 @@ import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID
+lazy from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
 
 from paxos._wire.grants import Grant
 from paxos.cli._access.token_records import Issuer, key_id_of, record_replacement
@@ -30,10 +31,6 @@ from paxos.runtime._config.tls import (
 )
 from paxos.runtime._config.tokens import Access, encode_token
 from paxos.runtime._process.git_ignore import hide_directory_from_git, hide_file_from_git
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
-
 
 LIFETIME = timedelta(days=3650)
 

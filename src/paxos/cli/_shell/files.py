@@ -4,17 +4,15 @@ import argparse
 import re
 from collections.abc import Iterable
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Final
+from typing import IO, Final
 
 from paxos._printable import printable
 from paxos.cli._shell.output import Output
 from paxos.errors import MisuseError
 lazy from paxos.proof.scenario import diagram
 lazy from paxos.proof.scenario.cluster import ClusterModel
-
-if TYPE_CHECKING:
-    from paxos.proof.scenario.trace import TraceEvent
-    from paxos.proof.sim.failure_report import AnyCluster
+lazy from paxos.proof.scenario.trace import TraceEvent
+lazy from paxos.proof.sim.failure_report import AnyCluster
 
 _KIND: Final = re.compile(r"(?:#.*\n|\s)*+(<svg [^>]*class=\S+|\w+ *=?)")
 """How a file begins, apart from comments. The sign tells a cluster file from a scenario."""

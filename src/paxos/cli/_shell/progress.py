@@ -4,16 +4,14 @@ import argparse
 import os
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from rich.console import Console
 from rich.live import Live
 from rich.text import Text
 
 from paxos.cli._shell.output import stop_if_killed
-
-if TYPE_CHECKING:  # slow to import
-    from paxos.proof.verify import Progress
+lazy from paxos.proof.verify import Progress
 
 SECONDS_A_LINE = 10.0
 

@@ -8,7 +8,7 @@ import argparse
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 from msgspec import to_builtins
 
@@ -45,13 +45,9 @@ from paxos.proof.verify.explore import LogResult, invariant_of
 from paxos.proof.verify.lamport import EXACT_COUNT
 from paxos.proof.verify.log_invariants import FRESH_READS, SAFE_REMOVAL
 from paxos.proof.verify.verdicts import DECIDES, NO_ERROR, Violation
-lazy from paxos.proof.scenario.trace import Broke
-lazy from paxos.proof.sim.player import play
+lazy from paxos.proof.scenario.trace import Broke, TraceEvent
+lazy from paxos.proof.sim.player import Player, play
 lazy from paxos.proof.verify.log_scenario import scenario_of
-
-if TYPE_CHECKING:
-    from paxos.proof.scenario.trace import TraceEvent
-    from paxos.proof.sim.player import Player
 
 AnyResult: TypeAlias = Result | LogResult
 

@@ -13,7 +13,7 @@ from inspect import isawaitable, markcoroutinefunction
 from itertools import groupby
 from operator import attrgetter
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Never, Protocol, Unpack, cast
+from typing import Any, Final, Never, Protocol, Unpack, cast
 
 from msgspec.structs import replace
 
@@ -66,11 +66,6 @@ lazy from paxos.runtime._server.node_check import (
     check_once,
 )
 lazy from paxos.runtime._server.shared_node import SharedNode
-
-if TYPE_CHECKING:
-    from paxos.runtime._server.node_check import NodeCheck
-    from paxos.runtime._server.shared_node import SharedNode
-
 
 TOKENS_PER_READ: Final = 100
 """How many holders `list_locks` asks about in one query, which then takes less than 1 kB."""

@@ -3,7 +3,7 @@
 from collections.abc import AsyncGenerator
 from contextlib import AbstractAsyncContextManager, aclosing
 from functools import partial
-from typing import TYPE_CHECKING, Never
+from typing import Never
 
 from paxos.objects._client.contexts import timed
 from paxos.objects._client.names import Named, lock_name
@@ -13,9 +13,7 @@ from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import READ, WRITE, Claim
 from paxos.runtime._client.log_client import answers
 from paxos.state_machine._types.serializers import Timeout, check_seconds
-
-if TYPE_CHECKING:
-    from paxos.objects._client.client import ObjectClient
+lazy from paxos.objects._client.client import ObjectClient
 
 
 class _NamedLock(Named):

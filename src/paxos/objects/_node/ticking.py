@@ -5,6 +5,8 @@ ticks at each deadline. Without a leader, log time stops. Each tick also has the
 clocks, by which all timers but leases make up for that.
 """
 
+from __future__ import annotations  # for `inspect.signature`, as a type is not imported
+
 import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager

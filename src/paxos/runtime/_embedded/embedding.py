@@ -3,7 +3,9 @@
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, cast
+from typing import cast
+
+lazy from prometheus_client.core import Metric
 
 from paxos.runtime._embedded.callbacks import ChangeCallbacks
 from paxos.runtime._errors import OverloadedError, RefusedError, UnreachableError
@@ -11,10 +13,6 @@ from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk.stored import as_given
 from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._replica.replica import Replica
-
-if TYPE_CHECKING:
-    from prometheus_client.core import Metric
-
 
 RETRY_DELAY = 0.25
 """Seconds between two attempts to catch up."""

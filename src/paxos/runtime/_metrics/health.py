@@ -15,7 +15,6 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from paxos.errors import MisuseError
 from paxos.runtime._config.address import Address
@@ -27,9 +26,6 @@ from paxos.runtime._sockets.http import TEXT, Page, encode_page
 from paxos.runtime._sockets.listen import listen_at, stop_listening
 from paxos.state_machine._errors import words
 lazy from paxos.runtime._metrics.prometheus import Metrics
-
-if TYPE_CHECKING:
-    from paxos.runtime._metrics.prometheus import Metrics  # needs the optional prometheus-client
 
 TIMEOUT = 5.0
 """Seconds allowed for a request and its response together."""

@@ -1,6 +1,8 @@
 """What monitoring reads from a node, and what it reports to `paxos status`."""
 
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
+
+lazy from prometheus_client import Metric
 
 from paxos._engine.divergence.monitor import Monitor
 from paxos._engine.reports.stats import Stats
@@ -16,9 +18,6 @@ from paxos.runtime._metrics.readiness import reason_to_report
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._replica.replica import Replica
 from paxos.state_machine._trust import Doubt, Trust
-
-if TYPE_CHECKING:  # an optional dependency
-    from prometheus_client import Metric
 
 
 class MonitoredServer(Protocol):
