@@ -12,6 +12,8 @@ from typing import Final, assert_never
 from paxos._engine.pacing.timeouts import stretched
 from paxos._wire import rpc
 from paxos._wire.grants import Grant, Role
+from paxos.state_machine._calls.sessions import command_in
+from paxos.state_machine._inspection.logged_calls import typed_name_of
 from paxos.state_machine._types.versions import parts_of, version_of
 from paxos.timing import Timing
 
@@ -22,9 +24,11 @@ TOKEN_ID: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,54}-[0-9a-f]{8}")
 """A token's ID: the name that it was issued for, and a random number. It is not secret."""
 
 
-def requirement_of(call: rpc.LogCall) -> tuple[Role, str]:
+def requirement_of(call: rpc.LogCall, migrations: Collection[str] = ()) -> tuple[Role, str]:
     """Return the role that a request needs, and what the request does."""
     match call:
+        case rpc.Submit() if migrations and _command_name(call) in migrations:
+            return Role.ADMIN, "running a migration"
         case rpc.Submit():
             return Role.WRITER, "writing"
         case rpc.Ask() | rpc.Poll() | rpc.AskAppliedBelow() | rpc.Inquiry():
@@ -43,6 +47,10 @@ def requirement_of(call: rpc.LogCall) -> tuple[Role, str]:
             return _role_to_activate(call.version), "activating this version"
         case _:
             assert_never(call)
+
+
+def _command_name(call: rpc.Submit) -> str:
+    return typed_name_of(command_in(call.request) or b"")
 
 
 def _role_to_activate(version: int) -> Role:
@@ -67,6 +75,9 @@ class AccessPolicy:
     """Decides which requests of token holders one node serves."""
 
     def __init__(self, node_id: str, now: float) -> None:
+        self.migrations: Collection[str] = ()
+        """The names of the commands that are marked with `@migration`."""
+
         self._started = now
         self._startup_period = STARTUP_PERIOD
         self._enforces = {node_id: True}
@@ -135,7 +146,7 @@ class AccessPolicy:
         """Return why the holder of this token may not make this request, or an empty string."""
         if grant.token_id in self._revoked:
             return self.why_revoked(grant)
-        needed, action = requirement_of(call)
+        needed, action = requirement_of(call, self.migrations)
         if grant.role.includes(needed):
             return ""
         return (

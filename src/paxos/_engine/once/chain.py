@@ -106,7 +106,9 @@ class Chain:
         self.records.append(proposed)
         self._clocks.append(self._clock)
         self._fork_bytes += sum(map(len, map(_changes_of, proposed.steps)))
-        if self._fork_bytes >= MAX_FORK_BYTES or isinstance(proposed.steps[0].cause, Migration):
+        first = proposed.tasks[0]
+        has_migrated = first.migration_seconds or isinstance(first.cause, Migration)
+        if has_migrated or self._fork_bytes >= MAX_FORK_BYTES:
             self.is_closed = True
 
     def take_commands(self) -> list[bytes]:

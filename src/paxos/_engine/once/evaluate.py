@@ -53,6 +53,9 @@ class Task(Struct, gc=False):
     was_proposed: bool = False
     """Whether an earlier run is in the log, or on its way there."""
 
+    migration_seconds: float = 0.0
+    """The time limit of a `@migration`, which is the only task of its job and of its record."""
+
 
 class Run(Struct, frozen=True):
     """What has become of a task."""

@@ -82,7 +82,7 @@ class EvaluateOnRows(Evaluate):
             return evaluations[0].is_undone
 
         used_before = self._rows.used_bytes() if self.conditions.is_full else 0
-        written = self._rows.run(run_command, context.now)
+        written = self._rows.run(run_command, context.now, migrates=task.migration_seconds > 0)
         self._written = Written()
         self._kept_error = None
         if not evaluations:

@@ -40,6 +40,8 @@ from paxos.state_machine._disk.migrations import next_batch, scripted_storage_of
 from paxos.state_machine._errors import MachineError, words
 from paxos.state_machine._evaluation.schema import SchemaError
 from paxos.state_machine._fenced_calls import FENCE_MARK, Fences, is_for_objects, split_fences
+from paxos.state_machine._inspection.logged_calls import typed_name_of
+from paxos.state_machine._inspection.migration_methods import migration_limits
 from paxos.state_machine._once.applier import StepOutcomes
 from paxos.state_machine._once.recorded import Recorded, recorded_of
 from paxos.state_machine._once.records import (
@@ -114,6 +116,7 @@ class Pipeline:
         self._executor.on_record = self._on_part
         has_database = scripted_storage_of(requests.replica.machine) is not None
         self._upkeep = RowsUpkeep(requests, out) if has_database else None
+        self._migration_limits = migration_limits(requests.replica.machine)
         self._answered = 0
         self.due = NEVER
         """When `advance` must be called."""
@@ -131,13 +134,23 @@ class Pipeline:
         self._has_hook_failed = False
         """Whether `on_new_cluster` or a due migration has. It then runs again only for a call."""
 
+    @property
+    def _is_migrating(self) -> bool:
+        return bool(self._activations.pending) or self._runner.migration is not None
+
+    def running_migration(self, now: float) -> tuple[str, float]:
+        """Return the name of the migration that this node is running, or "", and its seconds."""
+        task = self._runner.migration
+        return ("", 0.0) if task is None else (name_of_task(task), now - self._runner.started_at)
+
     def wake(self) -> None:
         """Have `advance` look at the time, the leadership and the replica again."""
         self.has_work = True
 
     def review(self) -> None:
         """Look for work after an entry, which may have made a timer due, or voided a record."""
-        if self._upkeep is not None and (self._upkeep.has_work or self._activations.pending):
+        upkeep = self._upkeep
+        if upkeep is not None and (upkeep.has_work or self._is_migrating):
             self.has_work = True
         elif not self.has_work and self._requests.is_leading:
             chain = self._runner.chain
@@ -159,7 +172,7 @@ class Pipeline:
         """Do what is possible now. New calls wait for a leader, unless `held_until` is `NEVER`."""
         runner = self._runner
         admission = self.admission
-        if now >= runner.due or self._activations.pending:
+        if now >= runner.due or runner.migration or self._activations.pending:
             self._enforce_limits(now, leads=leads)
             self._answer_activations(now)  # or an overdue one would begin, and have no limit
         if held_until != NEVER:
@@ -196,8 +209,10 @@ class Pipeline:
         return self._activations.advance(now, may_time_out=may_time_out)
 
     def _enforce_limits(self, now: float, *, leads: bool) -> None:
-        """End a command or migration that has run out of time."""
+        """End a command or migration that has run out of time, or is in vain."""
         runner = self._runner
+        if runner.migration is not None:
+            self._end_vain_migration(runner.migration, now, leads=leads)
         if now >= runner.due:
             runner.abandon_job(now)
         if not leads:
@@ -208,6 +223,17 @@ class Pipeline:
         if self._activations.is_overdue(running.first, now):
             runner.start_over()
             self._activations.fail(running.first, _TIMED_OUT.format(running.last))
+
+    def _end_vain_migration(self, task: Task, now: float, *, leads: bool) -> None:
+        """Abandon a `@migration` whose record could not take effect, because commands wait."""
+        call = task.cause
+        if not isinstance(call, ClientCall):
+            return
+        if not leads:
+            self._runner.start_over()
+            self._runner.abandon_migration("this node no longer leads", now)
+        elif self._executor.sessions.is_settled(call.session, call.sequence):
+            self._runner.abandon_migration("its caller has left", now)
 
     def _is_active(self, migration: Migration) -> bool:
         """Whether calls need this migration, because its version is active already."""
@@ -272,7 +298,10 @@ class Pipeline:
             if command.startswith(FENCE_MARK):
                 fences, command = split_fences(command)
             cause = ClientCall(session, sequence, acknowledged_below, fences)
-            self._runner.waiting.append(Task(cause, command, data))
+            task = Task(cause, command, data)
+            if self._migration_limits:
+                task.migration_seconds = self._migration_limits.get(typed_name_of(command), 0.0)
+            self._runner.waiting.append(task)
 
     def _lead(self, now: float) -> None:
         runner = self._runner
@@ -307,7 +336,7 @@ class Pipeline:
             self._forward(self._runner.waiting.popleft().request)
         if route is Route.REFUSE:
             self._activations.fail(0, self._routing.refusal)
-            requests = [task.request for task in self._take_calls()]
+            requests = [task.request for task in self._take_calls(len(self._runner.waiting))]
             self._clients.give_up(requests, partial(Declined, reason=self._routing.refusal))
             self._answered += len(requests)
 
@@ -358,20 +387,26 @@ class Pipeline:
 
     def _take_tasks(self, chain: Chain) -> list[Task]:
         """Return the calls and then the timers, which get a job of their own every other time."""
+        waiting = self._runner.waiting
+        count = len(waiting)
+        if self._migration_limits:
+            count = next((n for n, task in enumerate(waiting) if task.migration_seconds), count)
+            if waiting and not count:  # a migration must be the only step that is not chosen
+                return [] if chain.records else self._take_calls(1)
         if not chain.recorded.host.has_due_timers():
             self._were_timers_behind = False
-            return self._take_calls()
+            return self._take_calls(count)
         timers = self._due_timers(chain)
-        calls = [] if timers and self._were_timers_behind else self._take_calls()
+        calls = [] if timers and self._were_timers_behind else self._take_calls(count)
         self._were_timers_behind = bool(calls and timers)
         return calls + timers
 
-    def _take_calls(self) -> list[Task]:
-        """Return the waiting calls, apart from those that their sessions would not run."""
+    def _take_calls(self, count: int) -> list[Task]:
+        """Return the first waiting calls, apart from those that their sessions would not run."""
         waiting = self._runner.waiting
         sessions = self._executor.sessions
         tasks: list[Task] = []
-        while waiting:
+        for _ in range(count):
             task = waiting.popleft()
             call = task.cause
             if isinstance(call, ClientCall) and sessions.is_settled(call.session, call.sequence):

@@ -3,7 +3,7 @@
 from collections import deque
 from typing import Final, Protocol
 
-from paxos._engine.events import Abandon, Outputs
+from paxos._engine.events import Abandon, Note, Outputs
 from paxos._engine.once.bug_log import BugLog
 from paxos._engine.once.chain import Chain, Proposed
 from paxos._engine.once.evaluate import OUT_OF_MEMORY, Evaluate, Run, Task, failed_run
@@ -44,6 +44,12 @@ class Runner:
         self.due = NEVER
         """When the job is overdue."""
 
+        self.migration: Task | None = None
+        """The task of the job, if that is a `@migration` or the scripts of an activation."""
+
+        self.started_at = 0.0
+        """When the latest migration began."""
+
         self._callers = callers
         self._out = out
         self._time_limit = time_limit
@@ -76,9 +82,20 @@ class Runner:
         """Have the world run a job of the present chain."""
         self.job = job
         self._is_job_wanted = True
-        is_migration = isinstance(job.tasks[0].cause, Migration)
-        self.due = NEVER if is_migration else now + self._time_limit
-        self._out.jobs.append(self.job)
+        self._out.jobs.append(job)
+        task = job.tasks[0]
+        if task.migration_seconds:
+            job.time_limit = task.migration_seconds
+            self.due = now + task.migration_seconds
+            text = f"running the migration {name_of_task(task)}, for which commands wait"
+            self._out.notes.append(Note(text))
+        elif isinstance(task.cause, Migration):
+            self.due = NEVER
+        else:
+            self.due = now + self._time_limit
+            return
+        self.migration = task
+        self.started_at = now
 
     def end_job(self, job: Evaluate, now: float) -> None:
         """Record the runs of a job that has ended. Raises `MachineError` to stop the node."""
@@ -87,6 +104,11 @@ class Runner:
 
     def abandon_job(self, now: float) -> None:
         """Fail the command that has run out of time. Its thread may still be running."""
+        task = self.migration
+        if task is not None:
+            reason = f"it has run for more than {task.migration_seconds:g} s. Raise its max_seconds"
+            self.abandon_migration(reason, now)
+            return
         job = self.job
         index = None if job is None else job.running
         if job is None or index is None:
@@ -100,8 +122,17 @@ class Runner:
         )
         self._abandon(job, index, error, now)
 
+    def abandon_migration(self, reason: str, now: float) -> None:
+        """Fail the running `@migration`. If it has yet to begin, a later call must do that."""
+        job = self.job
+        if job is None or job.running is None:
+            self.due = now + OVERTIME
+            return
+        error = MisuseError(f"the migration {name_of_task(job.tasks[0])} was undone: {reason}")
+        self._abandon(job, 0, error, now)
+
     def on_low_memory(self, job: Evaluate, now: float) -> None:
-        """Fail the running command. A migration goes on, as it does without a time limit."""
+        """Fail the running command. Scripts go on, as they do without a time limit."""
         index = job.running
         if job is self.job and index is not None and self.due != NEVER:
             self._abandon(job, index, MemoryError(OUT_OF_MEMORY), now)
@@ -114,6 +145,7 @@ class Runner:
 
     def _record(self, job: Evaluate, runs: list[Run], now: float) -> None:
         self.job = None
+        self.migration = None
         self.due = NEVER
         chain = self.chain
         if chain is None or not self._is_job_wanted:

@@ -33,7 +33,7 @@ from paxos.heartbeat import NEVER
 from paxos.log.entries import Member
 from paxos.messages import MAX_NUMBER
 from paxos.runtime._client.client_driver import UNNUMBERED, ClientDriver
-from paxos.runtime._client.inquiries import allowing_one_try
+from paxos.runtime._client.inquiries import allowing_one_try, ask_applied_below
 from paxos.runtime._client.member_wait import MemberWait
 from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._errors import (
@@ -49,6 +49,7 @@ from paxos.runtime._sockets.dial import CONNECT_TIMEOUT
 from paxos.state_machine._calls.activation import note_needed_version
 from paxos.state_machine._calls.sessions import Verdict
 from paxos.state_machine._classes.application import Call
+from paxos.state_machine._declarations.methods import migration_seconds_of
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._fenced_calls import Fences, fence_call
 
@@ -89,9 +90,12 @@ class LogClient(ClientDriver):
     async def call[R](self, call: Call[R], *, timeout: float = DEFAULT_TIMEOUT) -> R:
         """Apply a command of a typed state machine, and return its result.
 
-        This is the typed form of `command`, and raises the same errors.
+        This is the typed form of `command`, and raises the same errors. A `@migration` may take
+        its `max_seconds` longer than the timeout.
         """
         _check_call("command", call)
+        if migration_seconds_of(call):
+            return await self._call_apart(call, timeout, None)
         try:
             result = await self.command(call.payload, timeout=timeout)
         except CommandError as error:
@@ -104,6 +108,9 @@ class LogClient(ClientDriver):
         _check_call("command", call)
         command = fence_call(fences, call.payload) if fences else call.payload
         self._cluster.require_value(command)
+        if seconds := migration_seconds_of(call):  # a caller that leaves would undo it
+            await ask_applied_below(self, timeout=timeout)  # fail early without a leader
+            timeout += seconds
         operation = PendingOperation(_UNSENT, command, priority=_SLOW)
         try:
             result = _result(await self._execute(operation, timeout))

@@ -251,8 +251,11 @@ class CodeThread:
         def wake() -> None:
             self._loop.call_soon_threadsafe(self._end_slow_job, worker, job)
 
+        pacing = self._pacing
+        if pacing.extra_wait and job.time_limit:
+            pacing = pacing._replace(extra_wait=job.time_limit)
         worker.begin(job)
-        if worker.wait(self._pacing, wake):
+        if worker.wait(pacing, wake):
             self._done(job, worker.error)
         else:
             self._slow_job = job

@@ -40,8 +40,11 @@ class RowsFork(ABC):
         """Run the chosen steps that are queued. Unless stale, then let a function run commands."""
 
     @abstractmethod
-    def run(self, command: Callable[[], bool], now: datetime) -> Written:
-        """Run a command, which returns whether it is undone, and never raises. `end` follows."""
+    def run(self, command: Callable[[], bool], now: datetime, *, migrates: bool = False) -> Written:
+        """Run a command, which returns whether it is undone, and never raises. `end` follows.
+
+        One that `migrates` must be the only step that is not chosen.
+        """
 
     @abstractmethod
     def migrate(self, first: int, last: int, now: datetime, *, is_new: bool) -> Written:

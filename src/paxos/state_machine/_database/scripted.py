@@ -1,7 +1,7 @@
 """The interface to a storage whose migrations are scripts, which an entry can carry."""
 
 from abc import abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from paxos.state_machine._database.rows import Rows
@@ -33,6 +33,10 @@ class ScriptedStorage(Storage):
     @abstractmethod
     def script(self, version: int) -> str:
         """Return this code's migration to a version."""
+
+    @abstractmethod
+    def change_tables(self, method: Callable[[], object]) -> None:
+        """Run a `@migration` of a plain instance, and commit it unless it fails."""
 
     @abstractmethod
     def new_rows(self, progress: Progress) -> Rows:

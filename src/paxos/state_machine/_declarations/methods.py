@@ -452,6 +452,12 @@ def traits_of(method: AnyMethod) -> Traits:
     return method._traits  # pyright: ignore[reportPrivateUsage] - same module
 
 
+def migration_seconds_of(call: Call[Any]) -> float:
+    """Return the time limit of a call of a `@migration`, or 0 for any other call."""
+    method = call._method  # pyright: ignore[reportPrivateUsage] - same module
+    return 0.0 if method is None else traits_of(method).migration_seconds
+
+
 def prepare(method: AnyMethod, cls: type) -> None:
     """Read a method's annotations for a class. Raises `MisuseError` for an unsupported type."""
     method.__get__(None, cls)

@@ -17,6 +17,9 @@ class Traits:
     is_atomic: bool | None = None
     """Whether a `CommandError` undoes its changes, or None if the user has not said."""
 
+    migration_seconds: float = 0.0
+    """The time limit of a `@migration`, or 0 for any other method."""
+
     check_fields: Callable[[bytes], object] | None = None
     """Rejects a call with unknown fields, if its decoder cannot. `resolve` sets it."""
 

@@ -84,6 +84,10 @@ class _OwnRows:
     def savepoint(self) -> AbstractContextManager[None]:
         return cast("Changes", self._changes).storage_savepoint()
 
+    def migrate(self, version: int, method: Callable[[], None]) -> None:
+        self._changes.receipts.prepare(version)
+        self._changes.receipts.storage.change_tables(method)
+
     def request_scan(self) -> None:
         """There are no other nodes to compare with."""
 
@@ -156,7 +160,10 @@ class PlainInstance:
 
         try:
             self._is_in_command = True
-            changes.change_storage(machine.active_version, run)
+            if call.traits.migration_seconds:
+                _OwnRows(machine).migrate(machine.active_version, run)
+            else:
+                changes.change_storage(machine.active_version, run)
         except CommandError:
             for evaluation in evaluations:
                 self._apply(machine, call, evaluation)
