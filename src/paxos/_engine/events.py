@@ -157,6 +157,9 @@ class CodeJob:  # `isinstance` is slow with an `ABC`
     is_query: ClassVar[bool] = False
     """Queries and commands each have one job at a time, and must not wait for each other."""
 
+    time_limit = 0.0
+    """In seconds, if the job has its own."""
+
     @abstractmethod
     def perform(self, must_stop: Callable[[], bool]) -> None:
         """Do the work, or a part of it if `must_stop` says so. The job keeps its own results."""

@@ -94,6 +94,7 @@ from paxos.runtime._sockets import log_protocol as wire
 from paxos.state_machine._calls.composite import Composite
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, SessionLimits
 from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._inspection.migration_methods import migration_limits
 from paxos.state_machine._replica.replica import (
     Make,
     Replica,
@@ -254,6 +255,8 @@ class LogServer[M: StateMachine = StateMachine](Embedding[M]):
             )
         policy = None if self._access is None else self._access.policy
         self._guard = ClusterGuard(self._service, found.binding)
+        if policy is not None:
+            policy.migrations = migration_limits(found.replica.machine)
         self._log_peers = self._new_log_peers(found.peer_disks, policy)
         self._peer_gate = self._log_peers.gate
         self.world = AsyncioWorld(

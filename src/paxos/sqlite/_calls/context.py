@@ -8,6 +8,7 @@ from weakref import proxy
 from paxos.state_machine._declarations.effects import Effects, effect_attributes, effects_of
 from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 from paxos.state_machine._disk.receipts import Receipts
+from paxos.state_machine._inspection.migration_methods import migration_limits
 
 
 class Context:
@@ -62,7 +63,8 @@ class Context:
                 f"{machine.version}`"
             )
         if not self.is_plain_instance or machine.active_version >= machine.version:
-            return ""
+            name = next(iter(migration_limits(machine)), "")
+            return name and f"If the tables are out of date, call a migration, such as {name}"
         return (
             f"This instance has run only {machine.active_version} of its {machine.version} "
             "migrations. To run all, set `instance.active_version = instance.version`"

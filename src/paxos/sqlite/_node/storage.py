@@ -52,6 +52,7 @@ from paxos.sqlite._language.lint import warnings_about
 from paxos.sqlite._language.schema import Schema
 from paxos.sqlite._node.copies import build_copy, dump_uncommitted
 from paxos.sqlite._reading.readers import Readers
+from paxos.sqlite._writing.migration_recording import MigrationRecording
 from paxos.sqlite._writing.migrations import Migrations
 from paxos.sqlite._writing.preview import Preview
 from paxos.sqlite._writing.recording import Recording
@@ -507,6 +508,20 @@ class SQLiteStorage(ScriptedStorage):
             if self._acts_as_leader:
                 return self._change_as_leader(command)
             return self._change_classic(command)
+
+    @delaying_forks()
+    def change_tables(self, method: Callable[[], object]) -> None:
+        self.context.commit()
+        self.reconnect()
+        self._has_run_command = True
+        try:
+            self.is_in_use = True
+            MigrationRecording(self.guard, self.context.now(), randbits(63)).run_directly(method)
+            self.context.commit()
+        finally:
+            self.is_in_use = False
+            if self.guard.failure is None:
+                self.reconnect()
 
     def _change_as_leader[R](self, command: Callable[[], R]) -> R:
         """Give the command a transaction of its own, because a failure may roll that back."""

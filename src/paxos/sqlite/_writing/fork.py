@@ -9,6 +9,7 @@ from secrets import randbits
 from typing import Protocol, override
 
 from paxos._forks import delaying_forks
+from paxos.sqlite._writing.migration_recording import MigrationRecording
 from paxos.sqlite._writing.recording import Recording
 from paxos.sqlite._writing.replay import MismatchError
 from paxos.sqlite._writing.scripts import ScriptError
@@ -77,16 +78,17 @@ class Fork(RowsFork):
             self._storage.guard.failure = None
             self._transaction.is_torn = True
 
-    def _new_recording(self, now: datetime) -> Recording:
+    def _new_recording(self, now: datetime, cls: type[Recording] = Recording) -> Recording:
         self.wants_scan = False
-        self._recording = Recording(self._storage.guard, now, randbits(63))
+        self._recording = cls(self._storage.guard, now, randbits(63))
         if self.is_stale:  # `abandon` may have missed it
             self._recording.revoke()
         return self._recording
 
     @override
-    def run(self, command: Callable[[], bool], now: datetime) -> Written:
-        self._writer.use(self._unless_stale, self._open_run, now)
+    def run(self, command: Callable[[], bool], now: datetime, *, migrates: bool = False) -> Written:
+        begin = self._open_migration if migrates else self._open_run
+        self._writer.use(self._unless_stale, begin, now)
         recording = self._recording
         if recording is None:
             return Written()
@@ -103,17 +105,27 @@ class Fork(RowsFork):
         self._begins_series = False
         self._new_recording(now)
 
+    def _open_migration(self, now: datetime) -> None:
+        if self._reserve_connection():
+            self._new_recording(now, MigrationRecording)
+
+    def _reserve_connection(self) -> bool:
+        """Give a migration a new connection, and return whether it may still run."""
+        self._writer.commit()
+        if self.is_stale:
+            return False
+        self._storage.reconnect()
+        self._transaction.begin_migration()
+        self._is_migrating = True
+        return True
+
     @override
     def migrate(self, first: int, last: int, now: datetime, *, is_new: bool) -> Written:
         return self._writer.use(partial(self._migrate, first, last, now, is_new=is_new))
 
     def _migrate(self, first: int, last: int, now: datetime, *, is_new: bool) -> Written:
-        self._writer.commit()
-        if self.is_stale:
+        if not self._reserve_connection():
             return Written()
-        self._storage.reconnect()
-        self._transaction.begin_migration()
-        self._is_migrating = True
         recording = self._new_recording(now)
         try:
             self._storage.migrate_with(recording, first, last, is_new=is_new)

@@ -109,7 +109,7 @@ class Recording(DatabaseCall):
 
         self._last_rowid: int | None = 0
         self._error: BaseException | None = None
-        self._violation: sqlite3.IntegrityError | None = None
+        self._violation: Exception | None = None
         self._orm_refusal = ""
         self._read_inputs = ReadInputs(Statement(0, []), self._now, seed, -1)
 
@@ -264,8 +264,7 @@ class Recording(DatabaseCall):
                 self.cursor().execute(f"release {quoted(self.savepoints[0])}")
             if guard.has_search or guard.has_changed_schema:
                 guard.check_written()
-            if guard.written and self._has_orphans():
-                self._violation = deferred_violation(guard.written, guard.schema)
+            self._violation = self._find_violation()
         except Exception as error:
             if self.is_revoked:
                 raise
@@ -273,6 +272,13 @@ class Recording(DatabaseCall):
         finally:
             self._write = None  # that of a failed command, which is in a reference cycle
             self._end()
+
+    def _find_violation(self) -> Exception | None:
+        """Return why a run that has returned cannot be kept."""
+        guard = self.guard
+        if guard.written and self._has_orphans():
+            return deferred_violation(guard.written, guard.schema)
+        return None
 
     def _has_orphans(self) -> bool:
         """Whether a commit would fail on a deferred foreign key."""
