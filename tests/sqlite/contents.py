@@ -16,7 +16,7 @@ def contents(db, without=()):
         if kind == "table":
             columns = [it for _, it, *_ in db.execute(f'pragma table_xinfo("{name}")')]
             names = [f'"{it}"' for it in columns if f"{name}.{it}" not in without]
-            if name != "sqlite_sequence" and "WITHOUT ROWID" not in sql:
+            if name != "sqlite_sequence" and "without rowid" not in sql.lower():
                 names.insert(0, "rowid")
             select = f'select {", ".join(names)} from "{name}" order by 1'
             found[f"rows of {name}"] = db.execute(select).fetchall()

@@ -18,9 +18,10 @@ from paxos.cli import main
 from paxos.objects import join
 from paxos.runtime import BackupError, restore
 from paxos.runtime._backup.format import read_backup, write_backup
-from paxos.sqlite import export_backup, import_database
+from paxos.sqlite import SQLiteStateMachine, export_backup, import_database, migration
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import log_loopback
+from sqlite.contents import contents_in
 from sqlite.solo import App, app
 
 SCHEMA = """
@@ -223,3 +224,33 @@ def test_a_backup_without_a_database_is_not_exported(tmp_path):
     write_backup(tmp_path / "other", read_backup(imported(tmp_path, "")), [b"in memory"])
     with pytest.raises(MisuseError, match="has no database"):
         export_backup(tmp_path / "other", tmp_path / "new.sqlite")
+
+
+class WithTool(SQLiteStateMachine):
+    @migration
+    def migrate(self) -> None: ...
+
+
+def test_a_class_with_a_migration_method_takes_the_definitions_of_the_file(tmp_path):
+    script = """
+        create index by_n on p(n);
+        create view "Large" as select * from p where n > 1;
+        create virtual table Search using fts5(text);
+        insert into p(n) values (1), (2); delete from c where p = 1; delete from p where id = 1;
+        insert into Search values ('green tea');
+        analyze
+    """
+    with closing(sqlite3.connect(tmp_path / "old.sqlite", autocommit=True)) as connection:
+        connection.executescript(SCHEMA + script)
+        import_database(tmp_path / "old.sqlite", tmp_path / "backup", WithTool)
+        connection.executescript("drop table sqlite_stat1; drop table if exists sqlite_stat4")
+    export_backup(tmp_path / "backup", tmp_path / "new.sqlite")
+    assert contents_in(tmp_path / "new.sqlite") == contents_in(tmp_path / "old.sqlite")
+
+
+def test_the_definitions_of_a_file_must_follow_the_rules_for_a_migration(tmp_path):
+    with closing(sqlite3.connect(tmp_path / "old.sqlite")) as connection:
+        connection.execute("create virtual table areas using rtree(id, low, high)")
+    with pytest.raises(MisuseError, match="refused for rtree"):
+        import_database(tmp_path / "old.sqlite", tmp_path / "backup", WithTool)
+    assert not (tmp_path / "backup").exists()

@@ -7,7 +7,7 @@ import sqlite3
 import time
 from contextlib import closing
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 from paxos.errors import MisuseError
 from paxos.runtime._backup.format import IMPORTED_CLUSTER, BackupError, write_backup
@@ -24,8 +24,11 @@ from paxos.sqlite._language.sql import folded, quoted
 from paxos.sqlite._node.machine import SQLiteStateMachine
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
 from paxos.state_machine._classes.application import name_of
+from paxos.state_machine._database.scripted import ScriptedStorage
 from paxos.state_machine._database.storage import Place
 from paxos.state_machine._disk import stored
+from paxos.state_machine._disk.machine import receipts_of
+from paxos.state_machine._inspection.migration_methods import migration_limits
 from paxos.state_machine._once.recorded import Recorded
 from paxos.state_machine._once.switch import Switch
 from paxos.state_machine._tree.tree import Tree
@@ -62,11 +65,12 @@ def import_database(
     """Write the rows of an SQLite file to a backup, from which a cluster can be restored.
 
     The class's migrations create the tables, and all count as active. The file's rows replace any
-    that they insert, and fire no triggers. Its `user_version` is dropped. This call blocks, and
-    does not change the file.
+    that they insert, and fire no triggers. A class with a `@migration` also takes the file's other
+    tables, indexes, views and triggers. Its `user_version` is dropped. This call blocks, and does
+    not change the file.
 
     Args:
-        source: A database with the tables and columns that the migrations create.
+        source: A database with the tables and columns that the class's migrations create.
         backup: The file to create. Its directory needs room for three times the database.
         machine: Your class.
 
@@ -86,6 +90,8 @@ def import_database(
                 blueprint = Switch(instance).blueprint
                 instance.active_version = machine.version
                 instance.open_reader().close()  # runs the migrations
+                if migration_limits(instance):
+                    _take_definitions(Path(source), instance)
                 _copy(Path(source), current_in(scratch))
                 if blueprint is not None:  # otherwise, each node would run `on_new_cluster`
                     Recorded(Tree()).attach(instance, blueprint)
@@ -112,6 +118,26 @@ def _metadata_of(machine: SQLiteStateMachine) -> LogBackup:
         active_version=machine.version,
         limits=DEFAULT_LIMITS,
     )
+
+
+def _take_definitions(source: Path, instance: SQLiteStateMachine) -> None:
+    """Create what only the file has, under the rules for a migration."""
+    with closing(connect(source, "ro")) as file, closing(instance.open_reader()) as reader:
+        given = Schema(file)
+        present = {folded(name) for _, name, _, _ in Schema(reader).definitions}
+    omitted = present.union(map(folded, given.shadows))
+    missing = [
+        sql
+        for _, name, _, sql in given.definitions
+        if folded(name) not in omitted and not name.startswith("sqlite_")
+    ]
+
+    def create() -> None:
+        for sql in missing:
+            instance.db.execute(sql)
+
+    if missing:
+        cast("ScriptedStorage", receipts_of(instance).storage).change_tables(create)
 
 
 def _copy(source: Path, target: Path) -> None:
