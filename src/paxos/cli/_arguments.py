@@ -37,7 +37,7 @@ TIMEOUT_HELP = "how long to wait for a reply (default: 10)"
 SEPARATE_STORE = "To share data with Python programs, use `paxos objects` instead."
 
 GROUPS = {
-    "use a cluster": "objects call timers lock locks decide",
+    "use a cluster": "objects call state sql timers lock locks decide",
     "operate a cluster": (
         "node init status members transfer activate backup restore inspect secret certs tokens"
     ),
@@ -69,6 +69,7 @@ def program(command: str | None = None) -> Command:
         _add_tokens: "tokens",
         _add_client_commands: "status decide put get watch members transfer activate",
         _add_call: "call",
+        _add_state_commands: "state sql",
         _add_timers: "timers",
         _add_objects: "objects",
         _add_lock_commands: "locks lock",
@@ -399,6 +400,30 @@ def _add_call(commands: Subparsers) -> None:
     _add_flag(call, "--stale", "query any node, even without a quorum; the result may be old")
     _add(call, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration, default=10.0)
     _add_connection(call)
+
+
+def _add_state_commands(commands: Subparsers) -> None:
+    text = "list the attributes of your own state machine, or print or correct one value"
+    state = _command(commands, "state", "_client.state:state", text, example="orders 1042")
+    state.takes_text = True
+    text = "an attribute, and then keys, indexes and fields, as JSON; a string needs no quotes"
+    _add(state, "PATH", text, nargs="*", default=[])
+    correction = state.add_mutually_exclusive_group()
+    _add(correction, "--set VALUE", "store this JSON at the path; a string needs no quotes")
+    _add_flag(correction, "--delete", "delete the key or item at the path")
+    _add_flag(state, "--all", "let a correction replace or delete a whole container")
+
+    text = "run one SQL statement on your own SQLite state machine, and print its rows as JSON"
+    sql = _command(commands, "sql", "_client.state:sql", text, '"select count(*) from orders"')
+    _add(sql, "STATEMENT", "the SQL, in quotes")
+    _add_flag(sql, "--write", "run it as a command, which may change rows")
+
+    for command in (state, sql):
+        _add_flag(command, "--dry-run", "check and show a correction, but change nothing")
+        text = "read this data directory or backup instead of a running cluster"
+        _add(command, "--from DIR|FILE", text, dest="source", type=file_name)
+        _add(command, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration, default=10.0)
+    _add_connection(state, sql)
 
 
 def _add_timers(commands: Subparsers) -> None:

@@ -13,7 +13,9 @@ from paxos._engine.pacing.timeouts import stretched
 from paxos._wire import rpc
 from paxos._wire.grants import Grant, Role
 from paxos.state_machine._calls.sessions import command_in
+from paxos.state_machine._fenced_calls import without_fences
 from paxos.state_machine._inspection.logged_calls import typed_name_of
+from paxos.state_machine._operator.calls import COMMAND_HEADS, COMMON_PART, QUERY_HEADS
 from paxos.state_machine._types.versions import parts_of, version_of
 from paxos.timing import Timing
 
@@ -27,10 +29,10 @@ TOKEN_ID: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,54}-[0-9a-f]{8}")
 def requirement_of(call: rpc.LogCall, migrations: Collection[str] = ()) -> tuple[Role, str]:
     """Return the role that a request needs, and what the request does."""
     match call:
-        case rpc.Submit() if migrations and _command_name(call) in migrations:
-            return Role.ADMIN, "running a migration"
         case rpc.Submit():
-            return Role.WRITER, "writing"
+            return _requirement_of_command(call, migrations)
+        case rpc.Ask() if call.query.startswith(QUERY_HEADS):
+            return Role.ADMIN, "reading the state without a query"
         case rpc.Ask() | rpc.Poll() | rpc.AskAppliedBelow() | rpc.Inquiry():
             return Role.READER, "reading"
         case rpc.AskToCompare():
@@ -49,8 +51,20 @@ def requirement_of(call: rpc.LogCall, migrations: Collection[str] = ()) -> tuple
             assert_never(call)
 
 
+def _requirement_of_command(call: rpc.Submit, migrations: Collection[str]) -> tuple[Role, str]:
+    if COMMON_PART in call.request and _is_correction(call.request):
+        return Role.ADMIN, "correcting the state"
+    if migrations and _command_name(call) in migrations:
+        return Role.ADMIN, "running a migration"
+    return Role.WRITER, "writing"
+
+
 def _command_name(call: rpc.Submit) -> str:
     return typed_name_of(command_in(call.request) or b"")
+
+
+def _is_correction(request: bytes) -> bool:
+    return without_fences(command_in(request) or b"").startswith(COMMAND_HEADS)
 
 
 def _role_to_activate(version: int) -> Role:

@@ -28,6 +28,8 @@ from paxos.state_machine._once.records import (
     TimerCanceled,
     TimerSet,
 )
+from paxos.state_machine._operator.calls import COMMAND_HEADS
+from paxos.state_machine._operator.running import run_correction
 from paxos.state_machine._replica.tracing import RunningCall, Tracer
 from paxos.state_machine._tree.tree import Tree
 
@@ -145,6 +147,8 @@ class Evaluate(CodeJob):
     def _evaluate(self, task: Task, context: Context) -> Evaluation:
         if isinstance(task.cause, NewCluster):
             return self._evaluator.new_cluster(self._fork.root, task.cause.position, context)
+        if task.command.startswith(COMMAND_HEADS) and isinstance(task.cause, ClientCall):
+            return run_correction(self._evaluator, self._fork.root, task.command, context)
         return self._evaluator.command(self._fork.root, task.command, context)
 
     def _evaluate_traced(self, tracer: Tracer, index: int, context: Context) -> Evaluation:

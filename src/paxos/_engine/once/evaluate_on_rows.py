@@ -17,6 +17,7 @@ from paxos.state_machine._evaluation.limits import (
     too_many_changes,
 )
 from paxos.state_machine._once.records import Migration, RecordStep
+from paxos.state_machine._operator.calls import DRY_RUN_HEADS
 from paxos.state_machine._tree.tree import Tree
 
 
@@ -95,6 +96,8 @@ class EvaluateOnRows(Evaluate):
         effect_bytes = sum(map(size_of_effect, evaluation.effects))
         if len(written.statements) + effect_bytes > MAX_CHANGE_BYTES:
             return Evaluation(error=too_many_changes())
+        if task.command.startswith(DRY_RUN_HEADS):
+            return evaluation
         self._written = written
         self._kept_error = evaluation.error
         growth = len(written.statements)

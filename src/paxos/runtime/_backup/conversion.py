@@ -24,7 +24,7 @@ def require_class(machine: StateMachine, survivors: Sequence[Survivor]) -> None:
     """Raise `MisuseError` if the user's class is missing, but has calls or a state to read."""
     own = own_machine(machine)
     newest = max(survivors, key=lambda survivor: survivor.start)
-    if isinstance(own, MissingClass) and not _starts_with_records(newest):
+    if isinstance(own, MissingClass) and not starts_with_records(newest):
         name = name_of(own)
         raise MisuseError(
             f"{newest.path} holds the state of your class {name}: specify its file, as in --with "
@@ -32,7 +32,8 @@ def require_class(machine: StateMachine, survivors: Sequence[Survivor]) -> None:
         )
 
 
-def _starts_with_records(survivor: Survivor) -> bool:
+def starts_with_records(survivor: Survivor) -> bool:
+    """Whether a directory can be read without the user's class."""
     if survivor.snapshot is not None:
         return next(machine_parts(survivor.snapshot), b"").startswith(HEAD)
     entries = (entry for entry in survivor.entries() if isinstance(entry, Commands))

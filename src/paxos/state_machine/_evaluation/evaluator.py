@@ -94,7 +94,7 @@ class Evaluator:
 
     def prepare(self, root: Root, context: Context) -> Evaluation:
         """Return only what this code adds to the state: its schema, and initial values."""
-        return self._evaluate(root, context, Function(lambda _: NIL))
+        return self.evaluate(root, context, Function(lambda _: NIL))
 
     def new_cluster(self, root: Root, position: int, context: Context) -> Evaluation:
         """Run `on_new_cluster`."""
@@ -103,9 +103,10 @@ class Evaluator:
             machine.on_new_cluster(position)
             return NIL
 
-        return self._evaluate(root, context, Function(run))
+        return self.evaluate(root, context, Function(run))
 
-    def _evaluate(self, root: Root, context: Context, task: Function) -> Evaluation:
+    def evaluate(self, root: Root, context: Context, task: Function) -> Evaluation:
+        """Run a function of the instance like a command."""
         try:
             run = Variables().run
             run(setcontext, self.new_decimal_context())
