@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol
 from paxos._engine.calls.fair_queue import MAX_QUEUE_DELAY, FairQueue
 from paxos._engine.calls.long_poll import LongPolls, Query, ReplyTo
 from paxos._engine.calls.query_job import Observation, RunQueries
+from paxos._engine.calls.readings import Readings
 from paxos._engine.calls.waiting import REQUEST_BYTES
 from paxos._engine.calls.watched_results import WatchedResults
 from paxos._engine.events import Abandon, Client, Note, Outputs
@@ -24,6 +25,7 @@ from paxos.state_machine._calls.sessions import Outcome
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._evaluation.evaluator import Evaluator
 from paxos.state_machine._once.recorded import Recorded, recorded_of
+from paxos.state_machine._operator.calls import READ_HEAD
 from paxos.state_machine._replica.replica import Replica
 from paxos.state_machine._types.versions import OBJECTS_MARK
 
@@ -103,6 +105,7 @@ class ClassQueries:
         self._out = out
         self._retry = retry
         self._watched = WatchedResults(polls)
+        self._readings = Readings()
         self._evaluator: Evaluator | None = None
         self._arrived: list[Query] = []
         """The queries since the last job began. The wait for one slow job is no overload."""
@@ -144,9 +147,12 @@ class ClassQueries:
         recorded = recorded_of(self._replica.machine)
         if recorded is None:
             return False
-        awaits_hook = recorded.new_cluster_at is not None and not query.is_stale
-        if recorded.receipts is not None and recorded.due_migrations:
-            awaits_hook = True
+        awaits_tables = recorded.receipts is not None and bool(recorded.due_migrations)
+        awaits_hook = awaits_tables or (recorded.new_cluster_at is not None and not query.is_stale)
+        if query.call is None and not awaits_hook and query.payload.startswith(READ_HEAD):
+            self._out.replies.append((query.client, self._readings.answer(recorded, query, now)))
+            self.has_work = True
+            return True
         if query.call is not None and not awaits_hook:
             if isinstance(query.call, Poll):
                 self.follow()
@@ -206,7 +212,13 @@ class ClassQueries:
         return [*running, *self._arrived, *(query for query, _ in self._before_hook)]
 
     def advance(self, election_timeout: float, now: float) -> None:
-        """Start or abandon a job, and set `due`."""
+        """Start or abandon a job, end idle readings, and set `due`."""
+        self._advance_jobs(election_timeout, now)
+        if self._readings.open:
+            self.has_work = True
+            self.due = min(self.due, self._readings.expire(now))
+
+    def _advance_jobs(self, election_timeout: float, now: float) -> None:
         if self._job is None and not (self._arrived or self._queue.cost or self._before_hook):
             self.has_work = False
             self.due = self._signs_at = NEVER

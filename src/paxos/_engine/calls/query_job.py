@@ -11,6 +11,8 @@ from paxos.state_machine._calls.sessions import Outcome, Verdict, answered
 from paxos.state_machine._errors import MachineError, words
 from paxos.state_machine._evaluation.evaluator import Context, Evaluator
 from paxos.state_machine._evaluation.limits import release_memory
+from paxos.state_machine._operator.calls import SELECT_HEAD
+from paxos.state_machine._operator.running import run_select
 from paxos.state_machine._replica.executor import QUERY_LIMITS
 from paxos.state_machine._tree.nodes import Path
 from paxos.state_machine._tree.tree import Shared
@@ -61,6 +63,7 @@ class RunQueries(CodeJob):
 
         self._rows = context.rows
         self._query = partial(evaluator.query, state.root, context=context)
+        self._select = partial(run_select, evaluator, state.root, context)
 
     @override
     def perform(self, must_stop: Callable[[], bool]) -> None:
@@ -103,7 +106,8 @@ class RunQueries(CodeJob):
     def _run(self, query: Query) -> Outcome:
         payload = query.payload
         if query.call is None:
-            return answered(None, 0, self._query, payload, QUERY_LIMITS)
+            run = self._select if payload.startswith(SELECT_HEAD) else self._query
+            return answered(None, 0, run, payload, QUERY_LIMITS)
         if isinstance(query.call, AskAppliedBelow):  # it has only waited for the database
             return _NOTHING
         if payload not in self.observations:

@@ -40,6 +40,11 @@ class Database:
         return self._call.role is READER
 
     @property
+    def _total_changes(self) -> int:
+        """Grows with each row that is written. Its value differs between nodes."""
+        return self._call.guard.connection.total_changes
+
+    @property
     def _savepoints(self) -> Sequence[str]:
         """The `folded` names of the command's open savepoints, oldest first."""
         return self._call.savepoints if isinstance(self._call, DatabaseCall) else ()
