@@ -11,7 +11,8 @@ import pytest
 from deploy.test_manual import set_up_access
 from paxos import MisuseError
 from paxos.cli import main
-from paxos.cli._client.call import _parse, _parse_call, _print_result
+from paxos.cli._client.call import _print_result
+from paxos.cli._cluster.call_words import _parse, _parse_call
 from paxos.cli._shell.output import Output
 from paxos.state_machine import TypedStateMachine, command
 from support.hosts import ADMIN, Hosts

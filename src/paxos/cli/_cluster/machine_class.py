@@ -27,7 +27,11 @@ def load_class(argument: str) -> type[StateMachine]:
 
 def load_for_node(argument: str) -> type[StateMachine]:
     """Like `load_class`, but add the shared objects if possible, as `join` does."""
-    machine = load_class(argument)
+    return for_node(load_class(argument))
+
+
+def for_node(machine: type[StateMachine]) -> type[StateMachine]:
+    """Add the shared objects to a class, if possible."""
     if issubclass(machine, TypedStateMachine) and machine.undoes_failures:
         return with_objects(machine)
     return machine

@@ -10,7 +10,8 @@ from msgspec import to_builtins
 
 from paxos._engine.divergence.findings import EARLIER_STATE
 from paxos._wire import rpc
-from paxos.cli._cluster.machine_class import load_for_node
+from paxos.cli._cluster.call_words import call_of
+from paxos.cli._cluster.machine_class import for_node, load_class
 from paxos.cli._cluster.requests import read_log_cluster, run_request
 from paxos.cli._shell.output import FAILED, OK, UNKNOWN, Answer, Output
 from paxos.cli._shell.temporary import temporary_files
@@ -38,7 +39,11 @@ def try_class(options: argparse.Namespace, out: Output) -> Answer:
     machine_in(data_dir)  # raises a clear error for a wrong path
     # What the class prints must not end up in JSON.
     with temporary_files(fallback=data_dir), redirect_stdout(sys.stderr):
-        trial = try_deploy(data_dir, load_for_node(options.own))
+        machine = load_class(options.own)
+        call = None
+        if options.method is not None:
+            call = call_of(machine, options.method, options.argument)
+        trial = try_deploy(data_dir, for_node(machine), call)
     result: dict[str, object] = to_builtins(trial)
     out.print(f"Replayed {trial.entries} entries of {data_dir}")
     for note in trial.notes:
