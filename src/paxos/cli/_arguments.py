@@ -557,6 +557,9 @@ def _add_deploy_commands(commands: Subparsers) -> None:
     text = "a node's data directory, which is not changed. The node may be running"
     trial.add_argument("data_dir", type=file_name, metavar="DIR", help=text)
     _add(trial, "--with FILE.py:CLASS", "the new class", dest="own", required=True)
+    trial.takes_text = True
+    _add(trial, "METHOD", "a @migration to run on the copy", nargs="?")
+    _add(trial, "ARGUMENT", "its arguments, as for `paxos call`", nargs="*", default=[])
 
     text = "accept the differences in results that the nodes have reported so far"
     acknowledge = _command(

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 from paxos._engine.divergence.findings import Difference
 from paxos._engine.divergence.replay import ReplayCheck
@@ -17,14 +18,17 @@ from paxos.runtime._backup.recorded import check_replay, record_of
 from paxos.runtime._backup.survivor import Survivor
 from paxos.runtime._data_dir.machine import machine_for_entries, place_in
 from paxos.runtime._data_dir.results import RESULTS_FILE, read_results
+from paxos.runtime._try_deploy.migration_trial import try_migration
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
-from paxos.state_machine._classes.application import StateMachine, name_of
+from paxos.state_machine._classes.application import Call, StateMachine, name_of
+from paxos.state_machine._database.scripted import MigrationTrial
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 from paxos.state_machine._disk.migrations import try_migrations
 from paxos.state_machine._fenced_calls import is_for_objects
 from paxos.state_machine._inspection.logged_calls import calls_in
+from paxos.state_machine._inspection.migration_methods import migration_limits
 from paxos.state_machine._once.recorded import Recorded, recorded_of
 from paxos.state_machine._replica.replica import Make, Replica
 
@@ -57,8 +61,10 @@ class Trial:
     notes: list[str] = field(default_factory=list[str])
 
 
-def try_deploy(data_dir: Path, make: Make[StateMachine]) -> Trial:
-    """Check a class. The node may be running.
+def try_deploy(
+    data_dir: Path, make: Make[StateMachine], migration: Call[Any] | None = None
+) -> Trial:
+    """Check a class, and perhaps a call of its `@migration`. The node may be running.
 
     Raises the errors with which the class would refuse the snapshot.
     """
@@ -66,10 +72,10 @@ def try_deploy(data_dir: Path, make: Make[StateMachine]) -> Trial:
         results = read_results(directory)  # first, so that the copy of the log covers them
     with read_directory(data_dir) as survivor:
         (survivor.directory.path / RESULTS_FILE).write_bytes(results)
-        return _try_on(survivor, make)
+        return _try_on(survivor, make, migration)
 
 
-def _try_on(survivor: Survivor, make: Make[StateMachine]) -> Trial:
+def _try_on(survivor: Survivor, make: Make[StateMachine], migration: Call[Any] | None) -> Trial:
     make = machine_for_entries(survivor.anchor.machine, survivor.entries(), survivor.path, make)
     survivor.require_machine(name_of(make()))
     limits = limits_of([survivor]) or DEFAULT_LIMITS
@@ -93,7 +99,7 @@ def _try_on(survivor: Survivor, make: Make[StateMachine]) -> Trial:
     else:
         trial.problems += _problems_of_schema(recorded)
         trial.notes.append("The commands run on the leader only, so they were not checked")
-    _add_migrations(trial, replica.machine)
+    _add_migrations(trial, replica.machine, migration)
     return trial
 
 
@@ -144,16 +150,23 @@ def _problems_of_schema(recorded: Recorded) -> list[str]:
     return []
 
 
-def _add_migrations(trial: Trial, machine: StateMachine) -> None:
+def _add_migrations(trial: Trial, machine: StateMachine, call: Call[Any] | None) -> None:
     own = own_machine(machine)
     is_active = stored.disk_machine_in(machine) is not None
-    if not isinstance(own, DiskStateMachine) or (is_active and own.version <= own.active_version):
-        return
-    migrations = try_migrations(machine)
+    if isinstance(own, DiskStateMachine) and (not is_active or own.version > own.active_version):
+        _add_outcome(trial, try_migrations(machine), "The migration")
+    if call is None:
+        for name in migration_limits(machine):
+            trial.notes.append(f"To try the migration {name}, add its name and arguments")
+    elif not trial.failed_migration:
+        _add_outcome(trial, try_migration(machine, call), f"The migration {call.name}")
+
+
+def _add_outcome(trial: Trial, migrations: MigrationTrial, subject: str) -> None:
     if migrations.failure:
         trial.failed_migration = migrations.failure
         trial.problems.append(migrations.failure)
         return
-    trial.migration_seconds = migrations.seconds
-    trial.notes.append(f"The migration takes about {migrations.seconds:.3f} s")
+    trial.migration_seconds = (trial.migration_seconds or 0.0) + migrations.seconds
+    trial.notes.append(f"{subject} takes about {migrations.seconds:.3f} s")
     trial.notes += migrations.warnings
