@@ -8,6 +8,10 @@ import pytest
 
 from paxos.errors import MisuseError
 from paxos.sqlite import SQLiteStateMachine, connect
+from paxos.sqlite._dbapi.current import running_scope
+from paxos.sqlite._language.actions import Verb, action_of, may_write
+from paxos.state_machine import command, query
+from paxos.testing import LocalCluster
 from sqlite.orms.scripted import scripted
 
 TABLES = """
@@ -56,7 +60,7 @@ def test_neither_a_commit_nor_autocommit_outlasts_a_failed_command(machine):
             add(connection, 1)
         add(connection, 2)
         connection.isolation_level = None
-        connection.executescript("commit; insert into t values (3)")
+        connection.executescript("insert into t values (3)")
         raise KeyError
 
     with pytest.raises(KeyError):
@@ -87,9 +91,10 @@ def test_a_read_begins_no_transaction(machine):
 def test_commits_do_not_pile_up_savepoints(machine):
     def write():
         connection = connect(isolation_level=None)
-        before = list(machine.db._savepoints)
+        savepoints = running_scope().journal.savepoints
+        before = list(savepoints)
         connection.executescript("begin; savepoint a; insert into t values (1); release a; commit")
-        return list(machine.db._savepoints) == before
+        return savepoints == before
 
     assert machine.write(write)
 
@@ -130,11 +135,194 @@ def undo_after_block(machine, first, _):
     first.rollback()
 
 
-@pytest.mark.parametrize("overlap", [undo_older, undo_entangled, undo_after_block])
+def undo_direct(machine, first, _):
+    add(first, 1)
+    add(machine.db, 2)
+    first.close()
+
+
+def undo_committed(_, first, second):
+    add(first, 1)
+    add(second, 2)
+    second.commit()
+    first.close()
+
+
+def commit_after_undone_block(machine, first, _):
+    add(first, 1)
+    with suppress(KeyError), machine.db:
+        add(first, 2)
+        raise KeyError
+    with suppress(MisuseError):
+        first.commit()
+
+
+OVERLAPS = [
+    undo_older,
+    undo_entangled,
+    undo_after_block,
+    undo_direct,
+    undo_committed,
+    commit_after_undone_block,
+]
+
+
+@pytest.mark.parametrize("overlap", OVERLAPS)
 def test_a_rollback_that_would_undo_other_writes_or_too_few_fails_the_command(machine, overlap):
     with pytest.raises(MisuseError, match="overlaps"):
         machine.write(lambda: overlap(machine, connect(), connect()))
     assert values_in(machine) == []
+
+
+WRITES = [
+    "insert into t values (2)",
+    "replace into t values (2)",
+    "update t set x = 2",
+    "delete from t",
+    "with n as (select 2) insert into t select * from n",
+    "with n as (select 2) replace into t select * from n",
+    "with n as (select 2) update t set x = (select * from n)",
+    "with n as (values (1), (2)) delete from t where x in n",
+    "/* select */ delete from t returning x",
+    "; \ufeff-- select\n" * 20 + "delete from t",
+    "create table u as select 1",
+    "create index i on t(x)",
+    "alter table t add y",
+    "drop table if exists t",
+]
+
+
+def contents(connection):
+    tables = connection.execute("select name, sql from sqlite_master order by 1").fetchall()
+    return tables, "t" in dict(tables) and connection.execute("select * from t").fetchall()
+
+
+@pytest.mark.parametrize("sql", WRITES)
+@pytest.mark.parametrize("options", [{}, {"autocommit": False}])
+def test_each_kind_of_write_begins_a_transaction_that_a_rollback_undoes(machine, sql, options):
+    def write():
+        add(machine.db, 1)
+        connection = connect(**options)
+        before = contents(connection)
+        connection.execute(sql)
+        assert contents(connection) != before
+        connection.rollback()
+        assert contents(connection) == before
+
+    machine.write(write)
+
+
+class Raw(Tables):
+    @command
+    def run(self, sql: str, is_direct: bool) -> str:
+        self.db.execute("insert into t(x) select 1 where not exists (select 1 from t)")
+        connection = self.db if is_direct else connect(autocommit=True)
+        connection.execute(sql)
+        return str(contents(connect()))
+
+    @query
+    def contents(self) -> str:
+        return str(contents(connect()))
+
+
+@pytest.mark.parametrize("is_direct", [True, False])
+def test_each_kind_of_write_reaches_the_next_leader(is_direct):
+    with LocalCluster(Raw) as cluster:
+        for sql in [*WRITES[:-1], 12 * ";" + "insert into t(x) values (12)"]:
+            written = cluster.call(Raw.run.call(sql, is_direct))
+        assert "(12, None)" in written
+        cluster.crash(cluster.leader)
+        assert cluster.ask(Raw.contents.call()) == written
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "select * from nowhere",
+        "with n as (select replace(x, 1, 2) from t) select 'insert into', :delete from n",
+        "values (1), (f(2))",
+        "select * from (values (1), (2)) union select * from t",
+        "explain insert into t values (1)",
+        "explain begin",
+        "pragma table_info(t)",
+        "; -- nothing",
+    ],
+)
+def test_sqlite_recognizes_a_read_without_its_tables(sql):
+    assert not may_write(sql)
+    assert action_of(sql).verb in {Verb.READ, Verb.SET_PRAGMA}
+
+
+class Family(SQLiteStateMachine):
+    migrations = (
+        """
+        create table parents(id integer primary key, boss references parents on delete cascade);
+        create table children(parent references Parents on delete cascade);
+        create table pets(owner references parents on delete set null);
+        insert into parents values (1, 1);
+        """,
+    )
+
+
+@pytest.mark.parametrize("value", ["= OFF", "=0", "(false)", "= 'no'", "= nonsense"])
+@pytest.mark.parametrize("name", ["foreign_keys", 'main."FOREIGN_KEYS"'])
+def test_turning_foreign_keys_off_fails_the_command(machine, name, value):
+    def write():
+        with suppress(MisuseError):
+            connect().execute(f"pragma {name} {value}")
+
+    with pytest.raises(MisuseError, match="@migration"):
+        machine.write(write)
+
+
+def test_foreign_keys_stay_on_in_a_transaction_as_in_a_file(machine):
+    def write():
+        connection = connect()
+        connection.execute("begin")
+        connection.execute("pragma foreign_keys = off")
+        return connection.execute("pragma foreign_keys").fetchall()
+
+    assert machine.write(write) == [(1,)]
+
+
+def test_the_legacy_renaming_of_tables_is_refused(machine):
+    with pytest.raises(MisuseError, match="@migration"):
+        machine.write(lambda: connect().execute("pragma legacy_alter_table = on"))
+
+
+@pytest.mark.parametrize("child", ["children", "pets"])
+@pytest.mark.parametrize(
+    "drop", ["drop table parents", ";DROP TABLE IF EXISTS main.[PARENTS] ; -- x"]
+)
+def test_dropping_a_table_with_children_is_refused(child, drop):
+    family = scripted(Family)
+    family.write(lambda: family.db.execute(f"insert into {child} values (1)"))  # noqa: S608 - a constant
+    for connection in [connect, lambda: family.db]:
+        with pytest.raises(MisuseError, match=f"rows of {child}.*@migration"):
+            family.write(lambda: connection().execute(drop))  # noqa: B023 - it is called at once
+
+
+def test_a_table_without_children_can_be_dropped():
+    family = scripted(Family)
+    family.write(
+        lambda: family.db.executescript("insert into pets values (null); drop table parents")
+    )
+    assert "parents" not in dict(family.read(lambda: contents(connect()))[0])
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "select name from sqlite_master",
+        "SELECT s.name FROM main . sqlite_schema s",
+        'select sqlite_master.name from "main".sqlite_master',
+        "with names as (select name from sqlite_master) select * from names",
+        "with recursive names as (select name from sqlite_master) select * from names",
+    ],
+)
+def test_the_catalog_has_only_the_tables_of_the_class(machine, sql):
+    names = machine.read(lambda: connect().execute(sql).fetchall())
+    assert names == [("sqlite_sequence",), ("t",), ("typed",), ("renamed",)]
 
 
 def test_a_query_cannot_write(machine):
@@ -181,7 +369,7 @@ def test_a_connection_takes_its_functions_to_another_machine(machine):
 def test_tuning_pragmas_are_skipped(machine):
     def tune():
         connection = connect()
-        connection.executescript("pragma synchronous = off; PRAGMA foreign_keys=OFF;")
+        connection.executescript("pragma synchronous = off; PRAGMA foreign_keys=ON;")
         return connection.execute("pragma foreign_keys").fetchall()
 
     assert machine.write(tune) == [(1,)]

@@ -5,7 +5,17 @@ from contextlib import suppress
 from dataclasses import replace
 
 import pytest
-from sqlalchemy import NullPool, QueuePool, StaticPool, create_engine, insert, inspect, select
+from sqlalchemy import (
+    MetaData,
+    NullPool,
+    QueuePool,
+    StaticPool,
+    create_engine,
+    event,
+    insert,
+    inspect,
+    select,
+)
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from paxos import blocking
@@ -139,6 +149,33 @@ def test_each_pool_and_isolation_level_works(shop, pool, level):
 def test_tables_can_be_reflected(shop):
     columns = shop.read(lambda: inspect(engine).get_columns("lines"))
     assert [column["name"] for column in columns] == ["id", "order_id", "serial"]
+
+
+@pytest.mark.parametrize("schema", [None, "main"])
+def test_reflection_finds_only_the_tables_of_the_class(shop, schema):
+    found = MetaData(schema=schema)
+    shop.read(lambda: found.reflect(engine, views=True))
+    assert {table.name for table in found.tables.values()} == {"lines", "orders"}
+
+
+def test_the_recipe_for_foreign_keys_leaves_transactions_on(shop):
+    other = create_engine("sqlite://", creator=connect, poolclass=StaticPool)
+
+    @event.listens_for(other, "connect")
+    def enforce_keys(connection, _):
+        before = connection.autocommit
+        connection.autocommit = True
+        connection.execute("pragma foreign_keys = on")
+        connection.autocommit = before
+
+    def write():
+        with Session(other) as session:
+            flush(session, "cup")
+            session.commit()
+            flush(session, "pot")
+
+    shop.write(write)
+    assert list(shop.serials()) == ["cup"]
 
 
 def test_a_command_that_raises_keeps_its_error_despite_unsaved_changes():

@@ -13,9 +13,10 @@ from weakref import ref
 from paxos.errors import MisuseError
 from paxos.sqlite._calls.functions import Routine
 from paxos.sqlite._calls.guard import Guard
+from paxos.sqlite._calls.journal import Journal
 from paxos.sqlite._disk.owned_connection import Role, call_if_free
 from paxos.sqlite._language.rules import ATOMIC_SAVEPOINT
-from paxos.sqlite._language.sql import all_names_in, statements_in
+from paxos.sqlite._language.sql import all_names_in, statements_in, without_lead
 from paxos.sqlite._steps.changes import Row
 from paxos.sqlite._steps.parameters import adapts_plain_types, bound, shielded
 from paxos.state_machine._evaluation.limits import free_frames
@@ -45,9 +46,7 @@ class DatabaseCall(ABC):
         self.cursors: set[ref[CallCursor]] = set()
         """The cursors that are still in use. A `WeakSet` is several times slower."""
 
-        self.savepoints: list[str] = []
-        """The `folded` names of those that are open, oldest first."""
-
+        self.journal = Journal()
         self.is_revoked = False
         self._is_over = False
         self._depth = 0
@@ -280,7 +279,7 @@ class CallCursor(sqlite3.Cursor):
 def _checked(sql: object) -> str:
     if not isinstance(sql, str):
         raise TypeError(f"the SQL must be str, not {type(sql).__name__}")
-    return sql
+    return without_lead(sql)  # the rules look at the first few tokens
 
 
 def execute_rows(cursor: sqlite3.Cursor, text: str, rows: Iterable[Row]) -> int:

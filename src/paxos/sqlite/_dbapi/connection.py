@@ -16,7 +16,14 @@ from paxos.sqlite._calls.database import Database
 from paxos.sqlite._dbapi.converters import converting, without_types
 from paxos.sqlite._dbapi.current import adapt_orms, require_scope, running_scope
 from paxos.sqlite._dbapi.scope import Scope
-from paxos.sqlite._dbapi.statements import Kind, in_place_of_setting, kind_of
+from paxos.sqlite._dbapi.statements import (
+    LIST_DATABASES,
+    SETTINGS,
+    in_place_of_setting,
+    why_refuse_setting,
+    without_own_tables,
+)
+from paxos.sqlite._language.actions import Action, Verb, action_of
 from paxos.sqlite._language.sql import folded, routines_in, statements_in
 
 
@@ -36,23 +43,36 @@ def connect(*_: object, **options: Any) -> Connection:
     """
     require_scope()
     adapt_orms()  # the command itself may have imported one
-    is_autocommit = options.get("autocommit") is True
-    level = None if is_autocommit else options.get("isolation_level", "")
-    return cast("Connection", ScopedConnection(level, options.get("detect_types", 0)))
+    connection = ScopedConnection(options.get("detect_types", 0))
+    connection.isolation_level = options.get("isolation_level", "")
+    connection.autocommit = options.get("autocommit", sqlite3.LEGACY_TRANSACTION_CONTROL)
+    return cast("Connection", connection)
 
 
 class ScopedConnection:
     """Like `sqlite3.Connection`, for whichever command or query runs on the current thread."""
 
-    __slots__ = ("_functions", "_isolation_level", "after_call", "detect_types", "row_factory")
+    __slots__ = (
+        "_autocommit",
+        "_functions",
+        "_isolation_level",
+        "after_call",
+        "detect_types",
+        "has_blocks",
+        "row_factory",
+    )
 
-    def __init__(self, isolation_level: str | None, detect_types: int) -> None:
+    def __init__(self, detect_types: int) -> None:
         self.row_factory: RowFactory = None
         self.detect_types = detect_types
         self.after_call: Callable[[], object] | None = None
         """Runs at the end of each call that has used this connection."""
 
-        self._isolation_level = isolation_level
+        self.has_blocks = False
+        """Whether each transaction is a block of code, so that it covers `self.db` too."""
+
+        self._autocommit: int = sqlite3.LEGACY_TRANSACTION_CONTROL
+        self._isolation_level: str | None = ""
         self._functions: dict[str, dict[int, methodcaller]] = {}
         """How to define each, by its name as `routines_in` reports it, and by its arity."""
 
@@ -75,33 +95,64 @@ class ScopedConnection:
 
     @property
     def isolation_level(self) -> str | None:
-        """Unless this is `None`, a write begins a transaction. Setting it never commits."""
+        """Unless this is `None`, or `autocommit` is set, a write begins a transaction."""
         return self._isolation_level
 
     @isolation_level.setter
     def isolation_level(self, level: str | None) -> None:
         self.join_call()
+        if level is None:
+            self.commit()
         self._isolation_level = level
+
+    @property
+    def autocommit(self) -> int:
+        """If True, only `BEGIN` opens a transaction. If False, one is always open."""
+        return self._autocommit
+
+    @autocommit.setter
+    def autocommit(self, mode: int) -> None:
+        if not isinstance(mode, bool) and mode != sqlite3.LEGACY_TRANSACTION_CONTROL:
+            raise ValueError("autocommit must be True, False or sqlite3.LEGACY_TRANSACTION_CONTROL")
+        transactions = self.join_call().transactions
+        if mode is True:
+            transactions.commit(self)
+        elif mode is not False and self.in_transaction and not transactions.is_open(self):
+            transactions.begin(self)  # the one that was always open goes on
+        self._autocommit = mode
+
+    @property
+    def begins_implicitly(self) -> bool:
+        """Whether a write begins a transaction."""
+        if isinstance(self._autocommit, bool):
+            return not self._autocommit
+        return self._isolation_level is not None
 
     @property
     def in_transaction(self) -> bool:
         """Whether this connection has a transaction in the running call."""
         scope = running_scope()
-        return scope is not None and scope.has_transaction(self)
+        if scope is None:
+            return False
+        return self._autocommit is False or scope.transactions.is_open(self)
 
     def commit(self) -> None:
         """End the transaction. Its writes take effect if the command does."""
-        require_scope().commit(self)
+        transactions = require_scope().transactions
+        if self._autocommit is not True:
+            transactions.commit(self)
 
     def rollback(self) -> None:
         """Undo the transaction. Pools also call this outside of a call, where there is none."""
         scope = running_scope()
-        if scope is not None:
-            scope.rollback(self)
+        if scope is not None and self._autocommit is not True:
+            scope.transactions.rollback(self)
 
     def close(self) -> None:
         """Undo the transaction. The connection stays usable, because threads may share it."""
-        self.rollback()
+        scope = running_scope()
+        if scope is not None:
+            scope.transactions.close(self)
 
     def __enter__(self) -> Self:
         return self
@@ -125,7 +176,7 @@ class ScopedConnection:
         return self.cursor().executemany(sql, rows)
 
     def executescript(self, script: str, /) -> ScopedCursor:
-        """Run several statements. Unlike in `sqlite3`, nothing commits first."""
+        """Run several statements, none of which begins a transaction implicitly."""
         return self.cursor().executescript(script)
 
     def getlimit(self, category: int, /) -> int:
@@ -162,49 +213,101 @@ class ScopedCursor(sqlite3.Cursor):
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
         """Run one statement."""
-        sql = self._prepare(sql)
-        if sql:
-            self._rows.execute(sql, parameters)
-            self._choose_row_factory(sql)
-        else:
-            self._rows = self._scope.database.cursor()  # without the previous result
+        self._execute(sql, parameters, may_begin=True)
         return self
 
     def executemany(self, sql: str, rows: Iterable[Any], /) -> Self:
         """Run one statement for each set of parameters."""
-        self._rows.executemany(self._prepare(sql), rows)
+        if self._prepare(sql).verb is not Verb.WRITE:
+            raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
+        self._write(self._rows.executemany, sql, rows, may_begin=True)
         return self
 
     def executescript(self, script: str, /) -> Self:
-        """Run several statements."""
+        """Run several statements. Unless `autocommit` is set, commit first."""
+        connection = self._connection
+        if connection.autocommit == sqlite3.LEGACY_TRANSACTION_CONTROL:
+            connection.commit()
         for statement in statements_in(script):
-            ScopedCursor.execute(self, statement).fetchall()
+            self._execute(statement, (), may_begin=connection.autocommit is False)
+            self._rows.fetchall()
         return self
 
-    def _prepare(self, sql: str) -> str:
-        """Begin or end a transaction as a statement requires, and return the SQL left to run."""
-        scope = self._scope
-        connection = self._connection
-        if scope is not require_scope():
+    def _prepare(self, sql: str) -> Action:
+        if self._scope is not require_scope():
             raise MisuseError("this cursor belongs to another command or query: open a new one")
-        connection.define_functions(sql, scope.database)
-        match kind_of(sql):
-            case Kind.READ:
+        self._connection.define_functions(sql, self._scope.database)
+        return action_of(sql)
+
+    def _execute(self, sql: str, parameters: Any, *, may_begin: bool) -> None:
+        action = self._prepare(sql)
+        if action.verb is Verb.WRITE:
+            self._write(self._rows.execute, sql, parameters, may_begin=may_begin)
+        elif sql := self._in_place_of(sql, action):
+            self._rows.execute(sql, parameters)
+        else:
+            self._rows = self._scope.database.cursor()  # without the previous result
+        self._choose_row_factory(sql)
+
+    def _write(
+        self, execute: Callable[[str, Any], object], sql: str, values: Any, *, may_begin: bool
+    ) -> None:
+        transactions = self._scope.transactions
+        connection = self._connection
+        if may_begin and connection.begins_implicitly and not transactions.is_open(connection):
+            transactions.begin(connection)
+        self._scope.journal.run_as(transactions.prepare_write(connection), execute, sql, values)
+
+    def _in_place_of(self, sql: str, action: Action) -> str:
+        """Do the connection's part of a statement that does not write. Return the SQL to run."""
+        scope = self._scope
+        match action.verb:
+            case Verb.READ:
+                return without_own_tables(sql)
+            case Verb.PRAGMA | Verb.SET_PRAGMA if action.name in SETTINGS:
+                reason = why_refuse_setting(action, in_transaction=self._connection.in_transaction)
+                if reason and not scope.is_migration:
+                    scope.refuse(reason)
+                return in_place_of_setting(sql, action, is_migration=scope.is_migration)
+            case Verb.PRAGMA if action.name == "database_list":
+                return LIST_DATABASES
+            case Verb.PRAGMA | Verb.SET_PRAGMA:
                 return sql
-            case Kind.SAVEPOINT if scope.is_query:
-                pass
-            case Kind.WRITE | Kind.SAVEPOINT:
-                scope.prepare_write(connection, begins=connection.isolation_level is not None)
-                return sql
-            case Kind.BEGIN:
-                scope.begin(connection)
-            case Kind.COMMIT:
-                scope.commit(connection)
-            case Kind.ROLLBACK:
-                scope.rollback(connection)
-            case Kind.SETTING:
-                return in_place_of_setting(sql)
+            case Verb.BEGIN | Verb.COMMIT | Verb.ROLLBACK:
+                self._control_transaction(action.verb)
+            case _:
+                self._control_savepoint(action)
         return ""
+
+    def _control_transaction(self, verb: Verb) -> None:
+        transactions = self._scope.transactions
+        connection = self._connection
+        if verb is Verb.BEGIN:
+            if connection.in_transaction:
+                raise sqlite3.OperationalError("cannot start a transaction within a transaction")
+            transactions.begin(connection)
+        elif connection.autocommit is False:
+            self._scope.refuse(
+                f"{verb.name} is refused with autocommit=False: call {verb.name.lower()}() instead"
+            )
+        elif not connection.in_transaction:
+            raise sqlite3.OperationalError(f"cannot {verb.name.lower()} - no transaction is active")
+        elif verb is Verb.COMMIT:
+            transactions.commit(connection)
+        else:
+            transactions.rollback(connection)
+
+    def _control_savepoint(self, action: Action) -> None:
+        transactions = self._scope.transactions
+        connection = self._connection
+        if connection.autocommit is False and not transactions.is_open(connection):
+            transactions.begin(connection)
+        if action.verb is Verb.SAVEPOINT:
+            transactions.savepoint(connection, action.name)
+        elif action.verb is Verb.RELEASE:
+            transactions.release(connection, action.name)
+        else:
+            transactions.rollback_to(connection, action.name)
 
     def _choose_row_factory(self, sql: str) -> None:
         rows = self._rows

@@ -4,12 +4,15 @@ import asyncio
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack
 from importlib import import_module
 from typing import Final
 
 from paxos.errors import MisuseError
 from paxos.sqlite._calls.database import Database
+from paxos.sqlite._calls.journal import caches, clear_caches
 from paxos.sqlite._dbapi.scope import Scope
+from paxos.state_machine._database.rows import effect_followers
 
 _ADAPTERS: Final = {
     "django.db.backends.sqlite3.base": "paxos.sqlite._dbapi.for_django",
@@ -22,6 +25,9 @@ _adapted: Final = set[str]()
 
 refuses_event_loop: Final[list[Callable[[], bool]]] = []
 """Each returns whether its ORM must not see an event loop."""
+
+around_plain_calls: Final[list[Callable[[Scope], AbstractContextManager[None]]]] = []
+"""Each returns a block in which a call of a plain instance runs."""
 
 
 class _Thread(threading.local):
@@ -54,6 +60,15 @@ def require_scope() -> Scope:
     return scope
 
 
+def _note_effect(withdraw: Callable[[], None]) -> None:
+    scope = _thread.scope
+    if scope is not None:
+        scope.note_effect(withdraw)
+
+
+effect_followers.append(_note_effect)
+
+
 def adapt_orms() -> None:
     """Adapt each ORM that the program has imported by now."""
     for orm, adapter in _ADAPTERS.items():
@@ -70,20 +85,34 @@ def run_as_current[R](scope: Scope, method: Callable[[], R]) -> R:
     try:
         if loop is not None:
             asyncio._set_running_loop(None)  # pyright: ignore[reportPrivateUsage] - it is exported
+        scope.outer = outer
         _thread.scope = scope
-        result = method()
+        if caches:
+            clear_caches()
+        is_wrapped = around_plain_calls and scope.is_on_plain_instance
+        result = _run_wrapped(scope, method) if is_wrapped else method()
         scope.look_for_loss()
         return result
     finally:
         try:
+            if caches:
+                clear_caches()
             if outer is None:
                 scope.clean_up()
             else:  # a command has called a plain instance, and still needs the state of its ORMs
                 outer.cleanups.update(scope.cleanups)
         finally:
+            scope.has_ended = True
             _thread.scope = outer
             if loop is not None:
                 asyncio._set_running_loop(loop)  # pyright: ignore[reportPrivateUsage] - as above
+
+
+def _run_wrapped[R](scope: Scope, method: Callable[[], R]) -> R:
+    with ExitStack() as stack:
+        for around in around_plain_calls:
+            stack.enter_context(around(scope))
+        return method()
 
 
 def _loop_to_hide() -> asyncio.AbstractEventLoop | None:

@@ -28,6 +28,7 @@ def _connect(database: Any, *arguments: Any, **options: Any) -> Any:
     result = _peewee_connect(database, *arguments, **options)
     if scope is not None and isinstance(ours := database.connection(), ScopedConnection):
         ours.after_call = partial(_reset, database)
+        ours.has_blocks = True
         ours.join_call()
     return result
 

@@ -1,12 +1,21 @@
-"""Finds the statements that a connection handles itself, or before which it opens a transaction."""
+"""The statements for which a connection runs others: its settings, and the list of its tables."""
 
-from enum import Enum, auto
 from functools import lru_cache
 from typing import Final
 
-from paxos.sqlite._language.sql import CACHED_STATEMENTS, names_in, words_in
+from paxos.sqlite._language.actions import Action, Verb
+from paxos.sqlite._language.rules import OWN_TABLES
+from paxos.sqlite._language.sql import (
+    CACHED_STATEMENTS,
+    ROWID_NAMES,
+    all_names_in,
+    find_tokens,
+    folded,
+    unquoted,
+    without_lead,
+)
 
-_SETTINGS: Final = {
+SETTINGS: Final = {
     "busy_timeout": "0",
     "cache_size": "0",
     "foreign_keys": "1",
@@ -21,47 +30,67 @@ _SETTINGS: Final = {
 }
 """The pragmas that programs set when they connect, and what they read as. The library decides."""
 
-_READS: Final = frozenset({"explain", "pragma", "select", "values"})
+LIST_DATABASES: Final = "select 0 as seq, 'main' as name, '' as file"
+"""In place of `PRAGMA database_list`, whose paths differ between nodes."""
+
+_CATALOGS: Final = frozenset({"sqlite_master", "sqlite_schema"})
+
+_USERS_PART: Final = f"(select * from main.sqlite_master where tbl_name not in {OWN_TABLES})"  # noqa: S608 - a constant
 
 
-class Kind(Enum):
-    """What a statement means for the transaction of its connection."""
+def in_place_of_setting(sql: str, action: Action, *, is_migration: bool) -> str:
+    """Return the statement to run for one of the `SETTINGS`, or "" if there is none."""
+    if is_migration and action.name == "legacy_alter_table":
+        return sql
+    if action.verb is Verb.SET_PRAGMA:
+        return ""
+    if is_migration and action.name == "foreign_keys":
+        return "select 0 as foreign_keys"
+    return f"select {SETTINGS[action.name]} as {action.name}"
 
-    READ = auto()
-    WRITE = auto()
-    BEGIN = auto()
-    COMMIT = auto()
-    ROLLBACK = auto()
-    SAVEPOINT = auto()
-    """Also `RELEASE` and `ROLLBACK TO`."""
 
-    SETTING = auto()
+def why_refuse_setting(action: Action, *, in_transaction: bool) -> str:
+    """Return why a command or query must not skip one of the `SETTINGS`, or ""."""
+    if not action.is_unusual:
+        return ""
+    if action.name == "legacy_alter_table":
+        return "PRAGMA legacy_alter_table = ON is refused here: change tables in a @migration"
+    if in_transaction:  # where SQLite ignores it too
+        return ""
+    return (
+        "PRAGMA foreign_keys = OFF is refused, because foreign keys are always on in a command, "
+        "where a rebuild or a REPLACE would delete child rows. Do this in a @migration"
+    )
 
 
 @lru_cache(maxsize=CACHED_STATEMENTS)
-def kind_of(sql: str) -> Kind:
-    """Classify a statement. Anything unknown is a write, which the guard then judges."""
-    match names_in(sql):
-        case ["begin"] | ["begin", _] | ["begin", _, "transaction"]:
-            return Kind.BEGIN
-        case ["commit" | "end"] | ["commit" | "end", "transaction"]:
-            return Kind.COMMIT
-        case ["rollback"] | ["rollback", "transaction"]:
-            return Kind.ROLLBACK
-        case ["savepoint" | "release" | "rollback", *_]:
-            return Kind.SAVEPOINT
-        case ["pragma", name, *_] if name in _SETTINGS:
-            return Kind.SETTING
-        case ["with", *_]:
-            is_read = {"delete", "into", "update"}.isdisjoint(words_in(sql))
-            return Kind.READ if is_read else Kind.WRITE
-        case [verb, *_] if verb not in _READS:
-            return Kind.WRITE
+def without_own_tables(sql: str) -> str:
+    """Hide the library's tables from a read, because tools describe each one that they find."""
+    if "sqlite_" not in sql.lower():
+        return sql
+    names = all_names_in(sql)
+    catalogs = sorted(_CATALOGS & names)
+    if not catalogs or not names.isdisjoint(ROWID_NAMES):  # the filtered catalog has no rowid
+        return sql
+    filtered = ", ".join(f"{name} as {_USERS_PART}" for name in catalogs)
+    text = _unqualified(without_lead(sql))
+    tokens = find_tokens(text)
+    match [folded(token[0]) for token in tokens[:2]]:
+        case ["select", _]:
+            return f"with {filtered} {text}"
+        case ["with", "recursive"]:
+            return f"with recursive {filtered}, {text[tokens[1].end() :]}"
+        case ["with", _]:
+            return f"with {filtered}, {text[tokens[0].end() :]}"
         case _:
-            return Kind.READ
+            return sql
 
 
-def in_place_of_setting(sql: str) -> str:
-    """Return the statement that answers a `SETTING`, or "" if that assigns a value."""
-    _, name, *value = names_in(sql)
-    return "" if value else f"select {_SETTINGS[name]} as {name}"
+def _unqualified(sql: str) -> str:
+    """Remove `main.` from the names of the catalog."""
+    tokens = find_tokens(sql)
+    for schema, dot, table in reversed([*zip(tokens, tokens[1:], tokens[2:], strict=False)]):
+        is_in_main = folded(unquoted(schema[0])) == "main" and dot[0] == "."
+        if is_in_main and folded(unquoted(table[0])) in _CATALOGS:
+            sql = f"{sql[: schema.start()]} {sql[table.start() :]}"
+    return sql

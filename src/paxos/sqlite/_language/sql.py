@@ -34,6 +34,10 @@ _BLANK: Final = re.compile(
     r"(?: [\s;\ufeff] | --[^\n]* | /\*.*?(?:\*/|\Z) )*+", re.VERBOSE | re.DOTALL
 )
 
+_LEAD: Final = re.compile(
+    r"\A(?: [ \t\n\f\r;\ufeff] | --[^\n\0]* | /\*[^\0]*?(?:\*/|\Z) )++", re.VERBOSE
+)
+
 _blank_numbers: Final = count()
 
 SCHEMA_VERBS: Final = frozenset({"alter", "create", "drop"})
@@ -213,15 +217,9 @@ def is_explanation(sql: str) -> bool:
 
 
 @lru_cache(maxsize=CACHED_STATEMENTS)
-def may_write(sql: str) -> bool:
-    """Whether a statement that is not refused can change the database, or later statements."""
-    match names_in(sql):
-        case ["reindex", *_]:
-            return True
-        case ["pragma" | "explain", *rest]:  # SQLite sets a flag when it compiles the pragma
-            return "legacy_alter_table" in rest[:-1]
-        case _:
-            return changes_rows(sql) or bool(special_verb(sql))
+def without_lead(sql: str) -> str:
+    """Remove the spaces, comments and semicolons before a statement, which SQLite skips."""
+    return _LEAD.sub("", sql)
 
 
 @lru_cache(maxsize=CACHED_STATEMENTS)

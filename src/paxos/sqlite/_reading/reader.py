@@ -87,7 +87,8 @@ class _Query(DatabaseCall):
         guard = self.guard
         text = guard.rewritten(sql, "")
         # SQLite can count a whole table in one step, without calling the progress handler.
-        timer = self._start_timer() if may_count_table(sql) else None
+        needs_timer = self._seconds < inf and may_count_table(sql)
+        timer = self._start_timer() if needs_timer else None
         try:
             guard.run_text(cursor.start, text, row, "")
         finally:

@@ -8,10 +8,16 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 from paxos.state_machine._database.storage import Space
+
+effect_followers: Final[list[Callable[[Callable[[], None]], None]]] = []
+"""Each learns of a command's timers and jobs, so that a rollback of rows can take them back.
+
+It gets a function that withdraws the new one, and all later ones.
+"""
 
 
 def step_mark(statements: bytes) -> bytes:

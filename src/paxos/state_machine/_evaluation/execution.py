@@ -4,12 +4,13 @@ from _thread import get_ident
 from collections.abc import Callable, Hashable
 from contextlib import nullcontext
 from datetime import datetime
+from functools import partial
 from typing import Any, Final
 
 from msgspec import Struct
 
 from paxos.errors import MisuseError
-from paxos.state_machine._database.rows import Rows
+from paxos.state_machine._database.rows import Rows, effect_followers
 from paxos.state_machine._declarations.effects import Effect
 from paxos.state_machine._declarations.methods import traits_of
 from paxos.state_machine._evaluation.cache import MIN_RUN, ScanCache
@@ -278,7 +279,13 @@ class Execution:
         self.effect_bytes += size_of_effect(effect)
         if self.effect_bytes > MAX_CHANGE_BYTES:
             raise too_many_changes()
+        for follow in effect_followers:
+            follow(partial(self._withdraw_effects, len(self.effects)))
         self.effects.append(effect)
+
+    def _withdraw_effects(self, first: int) -> None:
+        self.effect_bytes -= sum(map(size_of_effect, self.effects[first:]))
+        del self.effects[first:]
 
     def plain(self, value: Any) -> Any:
         """Return a value without views."""
