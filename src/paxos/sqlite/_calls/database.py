@@ -1,7 +1,7 @@
 """The connection as commands and queries see it."""
 
 import sqlite3
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from typing import Any, Final, Self
 
@@ -43,11 +43,6 @@ class Database:
     def _total_changes(self) -> int:
         """Grows with each row that is written. Its value differs between nodes."""
         return self._call.guard.connection.total_changes
-
-    @property
-    def _savepoints(self) -> Sequence[str]:
-        """The `folded` names of the command's open savepoints, oldest first."""
-        return self._call.savepoints if isinstance(self._call, DatabaseCall) else ()
 
     @property
     def _schema(self) -> Schema:

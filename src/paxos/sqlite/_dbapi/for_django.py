@@ -12,8 +12,10 @@ from django.db.backends.signals import connection_created
 from django.db.backends.sqlite3.base import DatabaseWrapper
 
 from paxos.errors import MisuseError
+from paxos.sqlite._calls.journal import caches
 from paxos.sqlite._dbapi.connection import ScopedConnection
 from paxos.sqlite._dbapi.current import refuses_event_loop
+from paxos.sqlite._dbapi.django_caches import clear_django_caches
 
 _django_on_commit: Final = DatabaseWrapper.on_commit
 
@@ -35,6 +37,7 @@ def _watch(connection: Any, **_: object) -> None:
     ours = connection.connection
     if isinstance(ours, ScopedConnection):
         ours.after_call = partial(_reset, connection)
+        ours.has_blocks = True
         ours.join_call()
 
 
@@ -53,4 +56,5 @@ def _has_factory() -> bool:
 
 DatabaseWrapper.on_commit = _on_commit
 connection_created.connect(_watch)
+caches.append(clear_django_caches)
 refuses_event_loop.append(_has_factory)

@@ -1,6 +1,7 @@
 """The base class of state machines that keep their state in SQLite."""
 
 from collections.abc import Iterable, Sequence
+from math import inf
 from sqlite3 import Connection
 from typing import ClassVar, Final, NoReturn, cast
 
@@ -33,11 +34,8 @@ class SQLiteStateMachine(DiskStateMachine):
     A plain instance runs only the first, until you set its `active_version`.
     """
 
-    query_seconds: ClassVar[float] = 0.15
-    """How long a query may run SQL before it fails. Its node's other queries wait meanwhile.
-
-    One call of an SQL function, such as `snippet()`, cannot be interrupted.
-    """
+    query_seconds: ClassVar[float] = inf
+    """How long a query may run SQL, if that is to be less than the node's `max_query_seconds`."""
 
     def __init_subclass__(cls) -> None:
         """Check the migrations, and derive the version from them."""

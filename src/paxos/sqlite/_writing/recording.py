@@ -13,6 +13,7 @@ from paxos.errors import MisuseError
 from paxos.sqlite._calls.call import CallCursor, DatabaseCall
 from paxos.sqlite._calls.children import check_parents
 from paxos.sqlite._calls.database import Database
+from paxos.sqlite._calls.drops import why_refuse_drop
 from paxos.sqlite._calls.functions import Form
 from paxos.sqlite._calls.guard import Guard
 from paxos.sqlite._calls.rowids import MAX_ROWID
@@ -27,6 +28,7 @@ from paxos.sqlite._disk.connection_state import (
 )
 from paxos.sqlite._disk.failures import CALLBACK_DEPTH, code_of, is_deterministic, use_stack
 from paxos.sqlite._disk.owned_connection import COMMAND, MIGRATION
+from paxos.sqlite._language.actions import action_of, may_write
 from paxos.sqlite._language.constraints import deferred_violation
 from paxos.sqlite._language.sql import (
     SCHEMA_VERBS,
@@ -34,8 +36,6 @@ from paxos.sqlite._language.sql import (
     folded,
     inserts_rows,
     is_explanation,
-    may_write,
-    names_in,
     quoted,
     reads_history,
     special_verb,
@@ -260,8 +260,8 @@ class Recording(DatabaseCall):
             self.close_cursors()
             self._end_write()
             guard.raise_hidden()
-            while self.savepoints:
-                self.cursor().execute(f"release {quoted(self.savepoints[0])}")
+            while self.journal.savepoints:
+                self.cursor().execute(f"release {quoted(self.journal.savepoints[0].name)}")
             if guard.has_search or guard.has_changed_schema:
                 guard.check_written()
             self._violation = self._find_violation()
@@ -347,6 +347,9 @@ class Recording(DatabaseCall):
         verb = special_verb(sql)
         if verb and verb not in {"release", "savepoint"}:
             self._read_ahead()  # or SQLite would abort those statements, or refuse this one
+        is_drop = verb == "drop" and self.role is COMMAND
+        if is_drop and (reason := guard.inspect(partial(why_refuse_drop, sql))):
+            guard.refuse(reason)
         text = guard.rewritten(sql, verb)
         self._count(STATEMENT_BYTES + (0 if text[1:] in self._texts else len(text) - 1))
         statement = Statement(0, [])
@@ -470,10 +473,12 @@ class Recording(DatabaseCall):
         self._last_rowid = None
         if write.verb in _SAVEPOINT_VERBS:
             if not statement.error:
-                self._follow_savepoint(write.verb, names_in(write.text)[-1])
+                self.journal.follow(action_of(write.text))
             self._last_rowid = None if guard.has_search else before
             return
         self._has_written = True
+        if (write.verb and not statement.error) or guard.connection.total_changes != write.total:
+            self.journal.note_write()
         if write.verb or not changes_rows(write.text):
             return
         if statement.error:
@@ -486,16 +491,6 @@ class Recording(DatabaseCall):
         is_of_row = not guard.has_search or (count != 0 and inserts_rows(write.text))
         statement.rowid = rowid if is_of_row and rowid != before else None
         self._last_rowid = rowid
-
-    def _follow_savepoint(self, verb: str, name: str) -> None:
-        savepoints = self.savepoints
-        if verb == "savepoint":
-            savepoints.append(name)
-            return
-        while savepoints[-1] != name:
-            savepoints.pop()
-        if verb == "release":
-            savepoints.pop()
 
     def _read_ahead(self) -> None:
         for reference in list(self.cursors):
