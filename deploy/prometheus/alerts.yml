@@ -138,6 +138,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has little memory or disk space left for its state"
 
+      # A `CommandError` is an answer, and has the reason "rejected".
+      - alert: PaxosCallsFail
+        expr: sum by (job, kind, name) (increase(paxos_call_failures_total{reason="error"}[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "the {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} has failed {{ $value | humanize }} times in 15 minutes"
+
       - alert: PaxosFailedTimers
         expr: paxos_failed_timers > 0
         labels: {severity: warning}

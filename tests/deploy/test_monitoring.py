@@ -43,6 +43,11 @@ async def test_alerts_and_dashboard_query_only_exported_metrics(tmp_path: Path) 
             _, body = await get(made, "/metrics")
     exported = {s.name for each in text_string_to_metric_families(body) for s in each.samples}
     exported.add("paxos_certificate_end_timestamp_seconds")  # only with TLS
+    exported |= {  # only with a class, as in `test_call_metrics`
+        "paxos_calls_total",
+        "paxos_call_failures_total",
+        "paxos_call_duration_seconds_bucket",
+    }
     asked = set(re.findall(r"\b(?:paxos|process)_\w+", " ".join(queries())))
     assert asked <= exported
 
@@ -78,6 +83,10 @@ SERIES = {
     "PaxosManyLeaders": ('paxos_leader_changes_total{job="shop", instance="A"}', "1+1x20"),
     "PaxosDiverged": ('paxos_divergence{job="shop", side="A", differs_from="B, C"}', "1x20"),
     "PaxosFailedTimers": ('paxos_failed_timers{job="shop", instance="A"}', "0 1x20"),
+    "PaxosCallsFail": (
+        'paxos_call_failures_total{job="shop", kind="command", name="pay", reason="error"}',
+        "0x10 1x10",
+    ),
     "PaxosDroppedUses": ('paxos_dropped_uses_total{job="shop", instance="A"}', "0x10 1x10"),
     "PaxosDiskHangs": ('paxos_disk_hangs{job="shop", instance="A"}', "0 1x20"),
     "PaxosLowHeadroom": ('paxos_headroom_low{job="shop", instance="A"}', "0 1x20"),
@@ -122,6 +131,7 @@ def test_no_alert_fires_for_a_slow_start_a_burst_or_a_distant_peer(
 ) -> None:
     harmless = {
         'paxos_node_starting{job="shop"}': "1x3 0x20",
+        'paxos_call_failures_total{job="shop", name="pay", reason="rejected"}': "0+5x20",
         'paxos_queue_delay_seconds{job="shop"}': "0x5 1 0x20",
         'paxos_peer_round_trip_seconds{job="shop", peer="B"}': "0.3x5 1 0.3x20",
     }

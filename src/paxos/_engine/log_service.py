@@ -55,6 +55,7 @@ from paxos._engine.events import (
     Stop,
     StoreView,
 )
+from paxos._engine.leadership.fitness import Fitness
 from paxos._engine.leadership.heartbeat_pace import HeartbeatPace
 from paxos._engine.leadership.host_health import HostHealth
 from paxos._engine.leadership.leader_transfer import LeaderTransfer
@@ -186,6 +187,7 @@ class Controls(NamedTuple):
     may_activate: Callable[[int], bool]
     crossing: Crossing
     candidacy: Candidacy
+    fitness: Fitness
 
 
 class LogService[M: StateMachine]:
@@ -273,7 +275,7 @@ class LogService[M: StateMachine]:
         self._machine = machine
         self._store = store
         self._value_bytes = value_bytes
-        self._max_request_bytes = self._value_bytes + REQUEST_OVERHEAD
+        self._max_request_bytes = value_bytes + REQUEST_OVERHEAD
         self._max_waiting = max_pending
         self._may_redirect = may_redirect
         self._out = Outputs()
@@ -284,7 +286,6 @@ class LogService[M: StateMachine]:
         self._admission = self._new_admission(self._requests)
         self._proposing = self._admission.batcher
         self._deferred = DeferredMessages(MAX_DEFERRED, machine.node.log.slots.limits)
-
         self.round_trips = RoundTrips()
         timing = machine.node.heartbeats.timing
         self._pace = HeartbeatPace(timing, self.round_trips, is_enabled=idle_pace)
@@ -305,6 +306,7 @@ class LogService[M: StateMachine]:
         self._leader_transfer = LeaderTransfer(machine, self._connected)
         self._schedule = self._new_schedule(is_aligned=aligned_snapshots)
         self._host = HostHealth(machine, self._leader_transfer, self._out)
+        self._fitness = Fitness(replica, self._leader_transfer, self._out)
         self._election_timeout = timing.window
         self.stats = Stats(self._election_timeout)
         self._candidacy = Candidacy(machine, self.stats.reports)
@@ -379,6 +381,7 @@ class LogService[M: StateMachine]:
             self._may_activate,
             self._crossing,
             self._candidacy,
+            self._fitness,
         )
 
     # Properties for the driver.
@@ -494,7 +497,7 @@ class LogService[M: StateMachine]:
         return min(
             election_due,
             batches_due,
-            NEVER if self._pipeline is None else self._pipeline.due,
+            NEVER if self._pipeline is None else min(self._pipeline.due, self._fitness.due),
             self._admission.expires_at,
             self._crossing.due,
             self._leader_transfer.due,
@@ -728,7 +731,7 @@ class LogService[M: StateMachine]:
         if not self._trust.may.lead:
             return True
         if isinstance(message, TakeOver):
-            return self._host.is_sick(self._now)
+            return self._host.is_sick(self._now) or not self._fitness.is_fit(self._now)
         if self._candidacy.must_wait(self._leaderless_since, self._now):
             return True
         return self._host.has_resigned(self._now) or self._is_blocked_by_read()
@@ -883,6 +886,8 @@ class LogService[M: StateMachine]:
             case AskAppliedBelow():
                 self._ask(Query(client, call.number, b"", call))
             case AskLogStatus(number):
+                if number:  # otherwise, a client only refreshes its list of members
+                    self._fitness.review(self._now)
                 self._reply(client, self.status(number))
             case AskForSnapshot() if not (self.is_outdated or self.is_stopping):
                 self._catch_up.read_for_client(client, call, self._now)
@@ -1230,6 +1235,7 @@ class LogService[M: StateMachine]:
             case LeadershipAcquired(ballot):
                 self._take_over(ballot)  # a snapshot can also complete an election
                 self._requests.is_leading = True
+                self._fitness.hurry(self._now)
             case LeadershipLost():
                 self._requests.is_leading = False
                 self._lost_leadership = True
@@ -1265,7 +1271,9 @@ class LogService[M: StateMachine]:
             self._snapshot.gather()
         self._requests.tick()
         self._admission.expire(now)
-        self._wake_pipeline()
+        if self._pipeline is not None:
+            self._pipeline.wake()
+            self._fitness.advance(now, leads=self.leads and self._machine.stopped is None)
         if self._database.exists:
             self._advance_migrations()
         is_machine_due = now >= max(self.node.deadline, self._election_paused_until)

@@ -152,3 +152,9 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
     not_ready_reason: str = ""
     ids: dict[str, float] = {}
     """Hashes of its data directory and its code, by which a worker recognizes its own node."""
+
+    class_name: str = ""
+    """That of the user's class in its code, or empty if the node runs none."""
+
+    unreadable: str = ""
+    """What its code cannot read of the stored state, and the remedy."""

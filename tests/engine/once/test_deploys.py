@@ -107,13 +107,12 @@ async def test_a_trial_checks_only_the_stored_types(machine, is_safe, tmp_path):
     assert (not trial.problems, trial.doubts) == (is_safe, [])
 
 
-class RenamedTimers(TypedStateMachine):
+class WithoutTimers(TypedStateMachine):
     machine_name = "Till"
     cents: int = 0
-    reminders: Timers
 
 
-@pytest.mark.parametrize(("machine", "warnings"), [(Till, 0), (RenamedTimers, 1)])
+@pytest.mark.parametrize(("machine", "warnings"), [(Till, 0), (WithoutTimers, 1)])
 @in_event_loop
 async def test_timers_that_no_command_can_cancel_cause_a_warning(
     machine, warnings, tmp_path, caplog

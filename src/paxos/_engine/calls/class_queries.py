@@ -18,6 +18,7 @@ from paxos._engine.calls.watched_results import WatchedResults
 from paxos._engine.events import Abandon, Client, Note, Outputs
 from paxos._engine.pacing.defaults import DEFAULT_QUERY_SECONDS
 from paxos._engine.pacing.delay_window import REQUEST_COST
+from paxos._engine.reports.calls import CallStats
 from paxos._wire.rpc import Answered, AppliedBelow, AskAppliedBelow, Declined, Overloaded, Poll
 from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.composite import own_machine
@@ -86,7 +87,12 @@ class ClassQueries:
     """Takes each query after its read point was applied. There is at most one job at a time."""
 
     def __init__(
-        self, replica: Replica[Any], polls: LongPolls, out: Outputs, retry: Callable[[Query], None]
+        self,
+        replica: Replica[Any],
+        polls: LongPolls,
+        out: Outputs,
+        retry: Callable[[Query], None],
+        stats: CallStats,
     ) -> None:
         """`retry` takes back a query that is not for a job, or not yet."""
         self.supervisor: Supervisor = _Unsupervised()
@@ -104,6 +110,7 @@ class ClassQueries:
         self._polls = polls
         self._out = out
         self._retry = retry
+        self._stats = stats
         self._watched = WatchedResults(polls)
         self._readings = Readings()
         self._evaluator: Evaluator | None = None
@@ -299,7 +306,10 @@ class ClassQueries:
     def _run(self, recorded: Recorded, queries: list[Query], now: float) -> None:
         if self._evaluator is None:
             self._evaluator = Evaluator(recorded.blueprint)
-        self._job = RunQueries(recorded.tree.share(), self._evaluator, recorded.context(), queries)
+        state = recorded.tree.share()
+        self._job = RunQueries(
+            state, self._evaluator, recorded.context(), queries, self._stats.clock
+        )
         self._is_job_wanted = True
         self._started_at = now
         self._applied_below = self._replica.applied_below
@@ -352,6 +362,7 @@ class ClassQueries:
 
     def _finish(self, job: RunQueries, results: list[Outcome | MachineError], now: float) -> None:
         job.state.release()
+        self._count(job, results)
         self._job = None
         size = min(2 * self._batch_size, MAX_BATCH) if job.had_time else len(results)
         self._batch_size = size or 1
@@ -372,6 +383,17 @@ class ClassQueries:
         if self._is_job_wanted and len(results) < len(job.queries):
             self._put_back(job.queries, len(results), now)
         self.yields = bool(self._queue.cost)
+
+    def _count(self, job: RunQueries, results: list[Outcome | MachineError]) -> None:
+        for index, result in enumerate(results):
+            payload = job.queries[index].payload
+            if not payload:  # it has only waited for the database
+                continue
+            method = self._stats.add(payload, job.starts, index)
+            if isinstance(result, MachineError):
+                method.add_error(result)
+            else:
+                method.add_verdict(result.verdict)
 
     def _put_back(self, queries: list[Query], first: int, now: float) -> None:
         for index in range(first, len(queries)):

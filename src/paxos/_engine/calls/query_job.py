@@ -6,6 +6,7 @@ from typing import Final, NamedTuple, override
 
 from paxos._engine.calls.long_poll import Query, digest_of
 from paxos._engine.events import CodeJob
+from paxos._engine.pacing.budget import Clock
 from paxos._wire.rpc import AskAppliedBelow
 from paxos.state_machine._calls.sessions import Outcome, Verdict, answered
 from paxos.state_machine._errors import MachineError, words
@@ -42,12 +43,20 @@ class RunQueries(CodeJob):
     is_query = True
 
     def __init__(
-        self, state: Shared, evaluator: Evaluator, context: Context, queries: list[Query]
+        self,
+        state: Shared,
+        evaluator: Evaluator,
+        context: Context,
+        queries: list[Query],
+        clock: Clock,
     ) -> None:
         self.state = state
         self.queries = queries
         self.results: list[Outcome | MachineError] = []
         """One for each of the first queries. A job may end before it has run them all."""
+
+        self.starts: list[float] = []
+        """When each of those began, and when the last one ended."""
 
         self.observations: dict[bytes, Observation] = {}
         """The runs of the watched queries, by payload. Each runs once."""
@@ -61,6 +70,7 @@ class RunQueries(CodeJob):
         self.is_waiting = context.rows is not None
         """Whether the database has yet to catch up, which no query is to blame for."""
 
+        self._clock = clock
         self._rows = context.rows
         self._query = partial(evaluator.query, state.root, context=context)
         self._select = partial(run_select, evaluator, state.root, context)
@@ -86,6 +96,7 @@ class RunQueries(CodeJob):
     def _run_all(self, must_stop: Callable[[], bool]) -> None:
         size = 0
         result: Outcome | MachineError
+        self.starts.append(self._clock())
         for index, query in enumerate(self.queries):
             self.running = index
             try:
@@ -95,6 +106,7 @@ class RunQueries(CodeJob):
                 release_memory(error)
                 result = MachineError(f"a query failed: {words(error)}")
                 result.__cause__ = error
+            self.starts.append(self._clock())
             self.running = None
             if self._rows is not None and not self._rows.is_following:  # so it may have failed
                 return

@@ -19,6 +19,7 @@ from paxos._engine.divergence.findings import Difference
 from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder
 from paxos.state_machine._calls.sessions import SUCCESSES, Outcome, Verdict
+from paxos.state_machine._evaluation.schema import decode_schema
 from paxos.state_machine._inspection.checksums import Checksums
 
 VERSION: Final = 1
@@ -47,6 +48,12 @@ class Code(Struct, frozen=True, omit_defaults=True):
 
     effects: tuple[str, ...] | None = None
     """The names of its `Timers` and `Outbox` attributes, if they are known."""
+
+    parameters: dict[str, list[str]] = field(default_factory=dict[str, list[str]])
+    """The names of each command's parameters, which the calls of a classic class lack."""
+
+    schema: bytes = b""
+    """Its `release_schema`, if its commands run once."""
 
 
 class RecordOwner(NamedTuple):
@@ -86,6 +93,13 @@ class RunRecord(NamedTuple):
     """The class that has run the entries, or None if that is unknown."""
 
     page: Page
+
+
+def handles_in(record: RunRecord) -> tuple[str, ...]:
+    """Return the names and stored names of the last class's `Timers` and `Outbox`, if known."""
+    code = record.code or Code({}, {})
+    stored = decode_schema(code.schema).handles if code.schema else None
+    return (*(stored or ()), *(code.effects or ()))
 
 
 _encode = msgpack.Encoder().encode

@@ -5,6 +5,7 @@ Any difference stops the node before it becomes permanent, unless the operator h
 
 from typing import Any, Final
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from paxos._engine.divergence.findings import MANUAL, MAX_NAMES, Difference, unique
@@ -15,10 +16,10 @@ from paxos.log.entries import Commands, Entry
 from paxos.state_machine._calls.composite import OBJECTS, OWN, Composite, components_of, own_machine
 from paxos.state_machine._calls.markers import ACKNOWLEDGMENT
 from paxos.state_machine._calls.sessions import Outcome, Verdict
-from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._declarations.effects import effect_attributes
 from paxos.state_machine._disk.stored import has_run_commands, is_ahead, rows_of
 from paxos.state_machine._errors import MachineError
+from paxos.state_machine._evaluation.gaps import release_schema
 from paxos.state_machine._inspection.checksums import (
     DATABASE,
     Checksums,
@@ -29,6 +30,7 @@ from paxos.state_machine._inspection.checksums import (
 )
 from paxos.state_machine._inspection.logged_calls import (
     calls_in,
+    commands_of,
     may_decode,
     name_of_call,
     names_in,
@@ -65,6 +67,18 @@ class ChangedReplayError(FaultError):
         )
 
 
+class EditedTimerError(FaultError):
+    """A pending timer has its arguments by position, and the positions may have changed."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(
+            f"the parameters of {name} have changed, so its pending timers could get the wrong "
+            "arguments. The data directory is intact. Restore the parameters. Edit them only once "
+            "no timer calls that command, or `paxos status` says that all members have converted "
+            "the state"
+        )
+
+
 class ReplayCheck:
     """Checks entries that have a recorded result, and records the results of the others.
 
@@ -93,6 +107,9 @@ class ReplayCheck:
         them, this replay may be wrong, and so is not recorded.
         """
 
+        self.edited_timers: list[EditedTimerError] = []
+        """What `check_code` would have raised, if changes were not accepted."""
+
         self.expected_state = record.page.state
         """The last sample of the first run, until `check_state` has compared it."""
 
@@ -113,7 +130,7 @@ class ReplayCheck:
         self._max_state_bytes = max_state_bytes
         self._accepts_loss = accepts_loss
         self._accepts_changes = accepts_changes
-        self._code = _code_of(replica.machine)
+        self._code = _code_of(replica)
         self._old_code = record.code
         self._accepted_code = record.code or self._code
         """The class as of the last time that no difference was unresolved."""
@@ -226,10 +243,11 @@ class ReplayCheck:
     def check_code(self) -> None:
         """After a replay, check that this class can use the state.
 
-        Raises `LostCommandError` or `ChangedReplayError`.
+        Raises `LostCommandError`, `EditedTimerError` or `ChangedReplayError`.
         """
         if self._code != self._old_code and not self._has_records:
             self._check_timers()
+            self._check_positions()
             self._check_meanings()
             self._check_orphaned_timers()
         self._update_progress()
@@ -256,6 +274,28 @@ class ReplayCheck:
         if isinstance(machine, Composite):
             for name in machine.undecodable_timers():
                 self._check_signature(name, self._replica.applied_below, "of a pending timer")
+
+    def _check_positions(self) -> None:
+        """Refuse an edit that may give the arguments of a timer to other parameters."""
+        machine = self._replica.machine
+        old = self._old_code
+        if old is None or not isinstance(machine, Composite):
+            return
+        edited = {name for name in old.signatures if self._may_have_moved(name, old)}
+        if not edited:
+            return
+        called = {name_of_call(timer.call) for timer in machine.record_host.all_timers()}
+        names = sorted(edited.intersection(called).difference(self.lost))
+        self.edited_timers = [EditedTimerError(name) for name in names]
+        if names and not self._accepts_changes:
+            raise self.edited_timers[0]
+
+    def _may_have_moved(self, name: str, old: Code) -> bool:
+        if executor_of(self._replica).switch.blueprint is not None:  # the conversion names them
+            return old.signatures[name] != self._code.signatures.get(name)
+        before = old.parameters.get(name, [])
+        after = self._code.parameters.get(name, [])
+        return any(before.index(it) != after.index(it) for it in before if it in after)
 
     def check_state(self) -> None:
         """Compare the state with `expected_state`, if the replica has reached its slot."""
@@ -389,13 +429,17 @@ class ReplayCheck:
         self.is_unreported = True
 
 
-def _code_of(machine: StateMachine) -> Code:
+def _code_of(replica: Replica[Any]) -> Code:
     """Describe the class with which a node starts."""
+    machine = replica.machine
+    blueprint = executor_of(replica).switch.blueprint
     return Code(
         signatures_of(machine),
         meanings_of(machine),
         versions_of(machine),
         effects=tuple(each.name for each in effect_attributes(type(own_machine(machine)))),
+        parameters={it.name: [*it.arguments.__struct_fields__] for it in commands_of(machine)},
+        schema=b"" if blueprint is None else msgpack.encode(release_schema(blueprint.layout({}))),
     )
 
 

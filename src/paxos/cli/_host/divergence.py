@@ -52,7 +52,8 @@ def try_class(options: argparse.Namespace, out: Output) -> Answer:
         return FAILED, result | {"error": "; ".join(trial.problems)}
     if trial.doubts:
         return UNKNOWN, result | {"error": "; ".join(trial.doubts)}
-    out.print("No difference found")
+    if not trial.one_way:
+        out.print("No difference found")
     return OK, result
 
 

@@ -42,14 +42,20 @@ from paxos.cli._status.replies import (
     wait_for_leader,
     with_node_ids,
 )
-from paxos.cli._status.table import limit_width, print_table
+from paxos.cli._status.table import limit_width, print_table, slot_text
 from paxos.cli._status.upgrade import upgrade_findings
-from paxos.cli._status.user_class import class_findings
+from paxos.cli._status.user_class import (
+    checksum_of_class,
+    class_findings,
+    describe_class,
+    name_of_class,
+)
 from paxos.cli._status.watch import watch
 from paxos.errors import MisuseError
 from paxos.runtime import Cluster
 from paxos.runtime._capacity.memory_report import describe_memory
 from paxos.runtime._sockets.protocol import text
+from paxos.state_machine._replica.replica import RESTORED_FROM
 from paxos.state_machine._types.versions import version_text
 
 
@@ -222,6 +228,8 @@ def _nodes_as_json(
         fields = described[node_id]
         fields["cluster_id"] = node_details.info.cluster_id or None
         fields["library_version"] = node_details.info.library_version or None
+        fields["class"] = name_of_class(node_details)
+        fields["class_checksum"] = checksum_of_class(node_details)
         fields["format_level"] = node_details.info.active_level
         fields["supported_format_level"] = node_details.info.level
         fields.update(load_as_json(node_details.load))
@@ -238,9 +246,9 @@ def _nodes_as_json(
 
 def _metrics_as_json(metrics: NodeMetrics | None) -> dict[str, Any]:
     if metrics is None:
-        return dict.fromkeys([*ClassReport._fields, "memory", "headroom_bytes"])
+        return dict.fromkeys([*ClassReport._fields, "memory", "headroom_bytes", "unreadable"])
     room = {"memory": metrics.memory._asdict(), "headroom_bytes": metrics.headroom}
-    return metrics.user_class._asdict() | room
+    return metrics.user_class._asdict() | room | {"unreadable": metrics.unreadable or None}
 
 
 def _details_text(details: Details | None) -> str:
@@ -249,7 +257,17 @@ def _details_text(details: Details | None) -> str:
     library = details.info.library_version or "unknown"
     cluster_id = details.info.cluster_id or "unknown"
     identity = f", library: {library}, cluster ID: {cluster_id}"
+    if user_class := describe_class(details):
+        identity = f", class: {user_class}{identity}"
     return identity if details.load is None else f"{identity}, {describe_load(details.load)}"
+
+
+def _progress(status: LogStatus) -> str:
+    chosen = slot_text(status.chosen_below)
+    applied = slot_text(status.applied_below)
+    if status.chosen_below < RESTORED_FROM:
+        return f"slots chosen: {chosen}, applied: {applied}"
+    return f"chosen below slot {chosen}, applied below {applied}"  # the number is no count
 
 
 def _line(status: Status | LogStatus) -> str:
@@ -257,9 +275,8 @@ def _line(status: Status | LogStatus) -> str:
     if isinstance(status, LogStatus):
         members = ", ".join(member_ids(status))
         return (
-            f"{role}, promised {status.promised}, slots chosen: {status.chosen_below}, applied: "
-            f"{status.applied_below}, members: {members}, version: "
-            f"{version_text(status.active_version)} (code: {version_text(status.version)})"
+            f"{role}, promised {status.promised}, {_progress(status)}, members: {members}, "
+            f"version: {version_text(status.active_version)} (code: {version_text(status.version)})"
         )
     chosen = text(status.chosen.value) if status.chosen else "not known"
     return f"{role}, promised {status.promised}, accepted {status.accepted}, chosen {chosen}"

@@ -9,12 +9,19 @@ from paxos._wire.rpc import LogStatus
 from paxos.cli._shell.output import Output
 from paxos.cli._status.load import duration
 from paxos.cli._status.replies import Details, member_ids
+from paxos.cli._status.user_class import describe_class
+from paxos.state_machine._replica.replica import RESTORED_FROM
 from paxos.state_machine._types.versions import version_text
 
 MAX_WIDTH: Final = 100
 
 NUMERIC_COLUMNS: Final = ("chosen", "applied", "queue", "refusals", "timeout", "max RTT")
 COLUMNS: Final = ("node", "role", "promised", *NUMERIC_COLUMNS)
+
+
+def slot_text(slot: int) -> str:
+    """Return a slot, or its last digits if a restore has made it start at a huge number."""
+    return str(slot) if slot < RESTORED_FROM else f"...{str(slot)[-6:]}"
 
 
 def limit_width(out: Output) -> None:
@@ -48,7 +55,8 @@ def print_table(logs: Mapping[str, LogStatus], details: Mapping[str, Details], o
 
 def _cells(status: LogStatus, node: Details) -> list[str]:
     role = "leads" if status.leads else f"follows {status.leader or 'nobody'}"
-    cells = [role, str(status.promised), str(status.chosen_below), str(status.applied_below)]
+    slots = [slot_text(status.chosen_below), slot_text(status.applied_below)]
+    cells = [role, str(status.promised), *slots]
     load = node.load
     if load is None:  # it has stopped answering
         return cells
@@ -64,9 +72,12 @@ def _cells(status: LogStatus, node: Details) -> list[str]:
 
 def _facts(status: LogStatus, node: Details) -> dict[str, str]:
     """Return the values that are usually the same on all nodes."""
-    return {
+    facts = {
         "members": ", ".join(member_ids(status)),
         "version": f"{version_text(status.active_version)} (code: {version_text(status.version)})",
         "library": node.info.library_version or "unknown",
         "cluster ID": node.info.cluster_id or "unknown",
     }
+    if user_class := describe_class(node):
+        facts["class"] = user_class
+    return facts

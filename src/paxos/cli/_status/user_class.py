@@ -5,6 +5,7 @@ from collections.abc import Collection, Mapping
 from paxos._wire.rpc import LogStatus
 from paxos.cli._status.boundary import boundary_findings
 from paxos.cli._status.replies import Described, Details
+from paxos.runtime._data_dir.node_ids import CODE_ID
 from paxos.runtime._monitors.class_report import (
     describe_frozen_time,
     describe_gap,
@@ -13,6 +14,38 @@ from paxos.runtime._monitors.class_report import (
 )
 from paxos.state_machine._incidents import describe_drop
 from paxos.state_machine._types.versions import parts_of
+
+
+def checksum_of_class(node: Details) -> str | None:
+    """Return that of the files which define a node's class, as they were at its start."""
+    checksum = None if node.metrics is None else node.metrics.ids.get(CODE_ID)
+    return None if checksum is None or not name_of_class(node) else f"{int(checksum):08x}"
+
+
+def name_of_class(node: Details) -> str | None:
+    """Return None if a node runs only the shared objects, or does not say."""
+    return None if node.metrics is None else node.metrics.class_name or None
+
+
+def describe_class(node: Details) -> str:
+    """Return the name and the checksum of a node's class, or else an empty string."""
+    checksum = checksum_of_class(node)
+    return "" if checksum is None else f"{name_of_class(node)} ({checksum})"
+
+
+def unreadable_states(
+    statuses: Mapping[str, Described], details: Mapping[str, Details], *, leads: bool
+) -> list[str]:
+    """Say what the code of the leader, or of the followers, cannot read, and the remedy."""
+    return [
+        f"the code on {name} {node.metrics.unreadable}"
+        for name, node in details.items()
+        if node.metrics is not None and node.metrics.unreadable and _leads(statuses[name]) == leads
+    ]
+
+
+def _leads(status: Described) -> bool:
+    return isinstance(status, LogStatus) and status.leads
 
 
 def class_findings(
@@ -28,6 +61,8 @@ def class_findings(
     }
     reports = list(by_member.values())
     notices, problems = boundary_findings(members, by_member)
+    problems += unreadable_states(statuses, details, leads=True)
+    notices += unreadable_states(statuses, details, leads=False)
     if not logs or not reports:
         return notices, problems
 

@@ -39,6 +39,7 @@ from paxos.cli._status.replies import (
     status_as_json,
     survey,
 )
+from paxos.cli._status.user_class import unreadable_states
 from paxos.errors import MisuseError
 from paxos.runtime import Cluster
 from paxos.runtime._sockets.dial import CONNECT_TIMEOUT
@@ -151,13 +152,14 @@ async def _sample(cluster: Cluster, nodes: list[str], *, all_members: bool) -> S
     cluster, statuses = await survey(cluster, nodes, all_members=all_members, seconds=seconds)
     details = await details_of(cluster, statuses, seconds, with_checksums=False)
     members = members_in(statuses)
+    unreadable = unreadable_states(statuses, details, leads=True)
     return Sample(
         at=time(),
         statuses=statuses,
         metrics={node_id: node.metrics for node_id, node in details.items() if node.metrics},
         measured_at=monotonic(),
         access=access_in(cluster, members, details),
-        problems=tuple(problems_in_details(cluster, members, details)),
+        problems=(*problems_in_details(cluster, members, details), *unreadable),
     )
 
 

@@ -1,7 +1,8 @@
 """Connects the records of a user's class with the timers, queues and locks of the objects."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import islice
+from itertools import chain, islice
+from operator import itemgetter
 from typing import override
 
 from paxos.objects._machine.calls import LATEST_TIME
@@ -36,10 +37,10 @@ class ObjectsHost(RecordHost):
         return self._objects.active_version >= SAFE_DEFAULTS
 
     @override
-    def surroundings(self) -> Surroundings:
-        return Surroundings(self._queues, self._obstacles())
+    def surroundings(self, names: Mapping[str, str]) -> Surroundings:
+        return Surroundings(names, self._queues, self._obstacles(names))
 
-    def _obstacles(self) -> Mapping[str, str]:
+    def _obstacles(self, names: Mapping[str, str]) -> Mapping[str, str]:
         if not self._is_active:
             reason = (
                 "Timers and Outbox need the shared objects, which this cluster has never used. "
@@ -47,10 +48,28 @@ class ObjectsHost(RecordHost):
             )
             return dict.fromkeys(self._attributes, reason)
         obstacles: dict[str, str] = {}
-        for name, queue in self._queues.items():
-            if reason := why_not_put(self._objects, name, queue.kind):
-                obstacles[name] = reason
+        for attribute, queue in self._queues.items():
+            if reason := why_not_put(self._objects, names[attribute], queue.kind):
+                obstacles[attribute] = reason
         return obstacles
+
+    @override
+    def is_in_use(self, attribute: str, name: str) -> bool:
+        objects = self._objects
+        if attribute in self._queues:
+            return name in objects.sizes.queues
+        return name in map(itemgetter(1), chain(objects.calls, objects.failed_timers))
+
+    @override
+    def pending_timers(self) -> Iterator[DueTimer]:
+        for (_, name, key), call in self._objects.calls.items():
+            yield DueTimer(name, key, call)
+
+    @override
+    def all_timers(self) -> Iterator[DueTimer]:
+        yield from self.pending_timers()
+        for (_, name, key), (call, _) in self._objects.failed_timers.items():
+            yield DueTimer(name, key, call)
 
     @override
     def read_clock(self, clock: Callable[[], float]) -> int:

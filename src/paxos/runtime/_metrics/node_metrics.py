@@ -5,6 +5,7 @@ from typing import Any, NamedTuple, Protocol
 lazy from prometheus_client import Metric
 
 from paxos._engine.divergence.monitor import Monitor
+from paxos._engine.log_service import Controls
 from paxos._engine.reports.stats import Stats
 from paxos._wire import rpc
 from paxos._wire.reports import ClassReport, Load, NodeMetrics
@@ -15,9 +16,10 @@ from paxos.runtime._capacity.memory_report import describe_shortage
 from paxos.runtime._config.tls import first_expiry
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._metrics.readiness import reason_to_report
+from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._replica.replica import Replica
-from paxos.state_machine._trust import Doubt, Trust
+from paxos.state_machine._trust import Doubt
 
 
 class MonitoredServer(Protocol):
@@ -47,7 +49,7 @@ class Monitors(NamedTuple):
 
     memory: MemoryMonitor
     divergence: Monitor
-    trust: Trust
+    controls: Controls
 
 
 def metrics_of(
@@ -77,7 +79,14 @@ def metrics_of(
         has_saved_members=log.slots.first >= start,  # slots leave memory once saved
         members_needed=len(newest.members) - newest.quorums.phase1 + 1,
         has_findings=monitors.divergence.has_findings,
-        has_lost_directory=Doubt.NO_DIRECTORY in monitors.trust.doubts,
+        has_lost_directory=Doubt.NO_DIRECTORY in monitors.controls.requests.trust.doubts,
         not_ready_reason=reason_to_report(server.not_ready_reason),
         ids=ids,
+        class_name=_class_name(server.replica.machine),
+        unreadable=monitors.controls.fitness.problem,
     )
+
+
+def _class_name(machine: StateMachine) -> str:
+    cls = type(own_machine(machine))
+    return "" if cls.__module__.startswith("paxos.") else cls.__name__

@@ -83,6 +83,7 @@ class Metrics(Collector):
         yield from self._divergence()
         yield from self._load()
         yield from self._network()
+        yield from self._calls()
         yield from self._queue_lengths()
         yield from self._timers()
         yield from self._drops()
@@ -198,6 +199,28 @@ class Metrics(Collector):
         for error, count in {"none": 0, **failures.stalls}.items():
             stalls.add_metric((error,), count)
         yield stalls
+
+    def _calls(self) -> Iterator[Metric]:
+        labels = ("kind", "name")
+        calls = CounterMetricFamily(
+            "paxos_calls", "Runs of a command or query of your class.", labels=labels
+        )
+        failures = CounterMetricFamily(
+            "paxos_call_failures", "Those that have failed.", labels=(*labels, "reason")
+        )
+        durations = HistogramMetricFamily(
+            "paxos_call_duration_seconds", "Time that one run takes.", labels=labels
+        )
+        requests = self._monitors.controls.requests
+        for kind, stats in ("command", requests.command_stats), ("query", requests.query_stats):
+            for name, method in stats.by_name.items():
+                calls.add_metric((kind, name), method.durations.count)
+                failures.add_metric((kind, name, "rejected"), method.rejections)
+                failures.add_metric((kind, name, "error"), method.errors)
+                if method.durations.count:
+                    buckets = _buckets_of(method.durations)
+                    durations.add_metric((kind, name), buckets, method.durations.total)
+        yield from (calls, failures, durations)
 
     def _queue_lengths(self) -> Iterator[Metric]:
         jobs = GaugeMetricFamily(
@@ -326,11 +349,16 @@ def _gauge(name: str, text: str, value: float) -> Metric:
 
 
 def _histogram(name: str, text: str, durations: Durations) -> Metric:
+    buckets = _buckets_of(durations)
+    return HistogramMetricFamily(name, text, buckets=buckets, sum_value=durations.total)
+
+
+def _buckets_of(durations: Durations) -> list[tuple[str, float]]:
     buckets: list[tuple[str, float]] = []
     for bound, count in durations.up_to():
         label = "+Inf" if bound == math.inf else f"{bound:g}"
         buckets.append((label, count))
-    return HistogramMetricFamily(name, text, buckets=buckets, sum_value=durations.total)
+    return buckets
 
 
 class _DiskSize:

@@ -13,7 +13,7 @@ from typing import Any
 
 from paxos._engine.divergence.findings import describe_replay
 from paxos._engine.divergence.observer import Observer
-from paxos._engine.divergence.record import RecordOwner, RunRecord, Sample
+from paxos._engine.divergence.record import RecordOwner, RunRecord, Sample, handles_in
 from paxos._engine.divergence.replay import ReplayCheck
 from paxos._engine.replication.catch_up import catch_up
 from paxos._engine.storage.storage_upkeep import is_partial
@@ -62,6 +62,7 @@ class CheckedReplay:
         owner = RecordOwner(store.owner.incarnation, store.machine)
         self._file = ResultsFile(disk or real_disk(), self._data_dir, owner)
         record = self._file.read()
+        self.former_handles = handles_in(record)
 
         logged = range(self._snapshot_below, store.state.first + len(store.state.votes))
         self._check = ReplayCheck(
@@ -167,6 +168,8 @@ class CheckedReplay:
                 name,
                 where,
             )
+        for error in check.edited_timers:
+            log.error("%s", error)
         if check.difference is not None:
             log.error("%s", describe_replay(self._node_id, check.difference))
         check.is_unreported = False

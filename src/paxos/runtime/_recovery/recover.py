@@ -36,7 +36,7 @@ from paxos.runtime._recovery.classic_state import (
     keep_classic_state,
     starts_with_records,
 )
-from paxos.state_machine._calls.composite import Composite, own_machine
+from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.collisions import check_identity, collisions_of, warnings_of
@@ -44,8 +44,9 @@ from paxos.state_machine._classes.mode import Mode
 from paxos.state_machine._database.storage import Place
 from paxos.state_machine._disk import stored
 from paxos.state_machine._errors import MachineError
+from paxos.state_machine._once.edits import check_edits
 from paxos.state_machine._once.recorded import recorded_of
-from paxos.state_machine._replica.replica import Make, Replica, executor_of
+from paxos.state_machine._replica.replica import Make, Replica, executor_of, level_of
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES
 from paxos.store._archive import Archive
 from paxos.store._disk_tasks import DiskTask
@@ -160,7 +161,7 @@ def recover(
             if checked_replay.has_recorded_votes and _may_refuse_upgrade(replica, store, cluster):
                 _try_replay(check, new_replica(), archive)
             checked_replay.replay(archive.stored_chunks(CHUNK_BYTES))
-        _check_schema(replica.machine)
+        _check_schema(replica, checked_replay.former_handles)
         check_conversion(replica, store)
         checked_replay.finish()  # from here on, earlier releases refuse the directory
         repair_or_warn(replica, store, make, cluster.addresses)
@@ -250,19 +251,12 @@ def _check_mode(replica: Replica[StateMachine], store: LogStore, cluster: Cluste
         )
 
 
-def _check_schema(machine: StateMachine) -> None:
+def _check_schema(replica: Replica[StateMachine], former_handles: tuple[str, ...]) -> None:
     """Raise `MisuseError` if the class would misread the stored state."""
-    recorded = recorded_of(machine)
-    if recorded is None:
-        return
-    recorded.evaluator.check(recorded.tree.root)
-    if isinstance(machine, Composite):
-        for name in machine.orphaned_timers():
-            log.warning(
-                "the class has no attribute %s, but its pending timers still fire, and no command "
-                "can cancel them: keep that attribute until they have fired",
-                name,
-            )
+    recorded = recorded_of(replica.machine)
+    if recorded is not None:
+        for warning in check_edits(recorded, level_of(replica), former_handles):
+            log.warning("%s", warning)
 
 
 def _is_joining(store: LogStore, cluster: Cluster) -> bool:

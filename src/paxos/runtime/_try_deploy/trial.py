@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from paxos._engine.divergence.findings import Difference
+from paxos._engine.divergence.record import RunRecord, handles_in
 from paxos._engine.divergence.replay import ReplayCheck
 from paxos._engine.storage.storage_upkeep import is_partial
 from paxos.durable.disk import Directory, real_disk
@@ -19,6 +20,7 @@ from paxos.runtime._backup.survivor import Survivor
 from paxos.runtime._data_dir.machine import machine_for_entries, place_in
 from paxos.runtime._data_dir.results import RESULTS_FILE, read_results
 from paxos.runtime._try_deploy.migration_trial import try_migration
+from paxos.runtime._try_deploy.state_checks import one_way_changes, problems_of_state
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
 from paxos.state_machine._classes.application import Call, StateMachine, name_of
@@ -29,8 +31,9 @@ from paxos.state_machine._disk.migrations import try_migrations
 from paxos.state_machine._fenced_calls import is_for_objects
 from paxos.state_machine._inspection.logged_calls import calls_in
 from paxos.state_machine._inspection.migration_methods import migration_limits
+from paxos.state_machine._once.edits import check_edits
 from paxos.state_machine._once.recorded import Recorded, recorded_of
-from paxos.state_machine._replica.replica import Make, Replica
+from paxos.state_machine._replica.replica import Make, Replica, level_of
 
 
 @dataclass
@@ -59,6 +62,8 @@ class Trial:
     """Why it may be."""
 
     notes: list[str] = field(default_factory=list[str])
+    one_way: list[str] = field(default_factory=list[str])
+    """What the new class may store, and the present one cannot read."""
 
 
 def try_deploy(
@@ -91,13 +96,13 @@ def _try_on(survivor: Survivor, make: Make[StateMachine], migration: Call[Any] |
         lost_commands=check.lost | check.doubtful,
         difference=check.difference,
     )
-    trial.problems += _problems_of_replay(trial)
+    trial.problems += [*_problems_of_replay(trial), *map(str, check.edited_timers)]
     recorded = recorded_of(replica.machine)
     if recorded is None:
         trial.doubts += _doubts_about_replay(trial, check, survivor, replica.machine)
         trial.notes.append("Only the calls that the node would replay were checked")
     else:
-        trial.problems += _problems_of_schema(recorded)
+        _check_state(trial, recorded, level_of(replica), record_of(survivor))
         trial.notes.append("The commands run on the leader only, so they were not checked")
     _add_migrations(trial, replica.machine, migration)
     return trial
@@ -142,12 +147,20 @@ def _doubts_about_replay(
             return
 
 
-def _problems_of_schema(recorded: Recorded) -> list[str]:
+def _check_state(trial: Trial, recorded: Recorded, level: int, record: RunRecord) -> None:
     try:
-        recorded.evaluator.check(recorded.tree.root)
+        warnings = check_edits(recorded, level, handles_in(record))
     except MisuseError as error:
-        return [str(error)]
-    return []
+        trial.problems.append(str(error))
+        return
+    trial.problems += problems_of_state(recorded, level)
+    trial.notes += [f"Warning: {warning}" for warning in warnings]
+    trial.one_way = one_way_changes(recorded, record.code)
+    if trial.one_way:
+        trial.notes.append(
+            f"This deploy is one-way: {'; '.join(trial.one_way)}. Once that is stored, the present "
+            "code cannot read it. Before a rollback, try that code too"
+        )
 
 
 def _add_migrations(trial: Trial, machine: StateMachine, call: Call[Any] | None) -> None:

@@ -10,11 +10,11 @@ the tag of a struct, or in a union of records without tags.
 
 import re
 from annotationlib import type_repr
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Sequence
 from collections.abc import Set as AbstractSet
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NamedTuple
 
-from msgspec import Struct, field, msgpack
+from msgspec import UNSET, Struct, UnsetType, field, msgpack
 
 from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder
@@ -57,6 +57,20 @@ class StoredPlace(Struct, omit_defaults=True):
     key_formats: list[str] = field(default_factory=list[str])
     """For a key, a description of each way in which a release has encoded it."""
 
+    @property
+    def kinds(self) -> list[str]:
+        """All that any release has declared."""
+        return [*self.first_kinds, *self.later_kinds]
+
+
+class StoredHandle(Struct):
+    """An attribute that is a `Timers` or an `Outbox`."""
+
+    kind: str
+    name_in_force: str
+    """The name of its timers or its queue. That is its stored name, unless it has had some under
+    its own name before it entered the schema, because 0.12.0 ignored its `StoredAs`."""
+
 
 class Stored(Struct):
     """The whole schema."""
@@ -75,6 +89,35 @@ class Stored(Struct):
     reordered: list[str] = field(default_factory=list[str])
     """The places whose records have had their fields in another order, too."""
 
+    handles: dict[str, StoredHandle] | UnsetType = UNSET
+    """By their stored names. Only format level 2 has them, because 0.12.0 would drop them."""
+
+
+class Handle(NamedTuple):
+    """A `Timers` or an `Outbox`, as this code declares it."""
+
+    attribute: str
+    stored_name: str
+    kind: str
+    annotation: Any
+
+
+class _Lacked(NamedTuple):
+    """A stored name that this code lacks without saying so."""
+
+    owner: str
+    name: str
+    handle_kind: str = ""
+
+
+class _Added(NamedTuple):
+    """A name that only this code has."""
+
+    owner: str
+    name: str
+    annotation: Any
+    handle_kind: str = ""
+
 
 _decode: Final = msgpack_decoder(Stored).decode
 
@@ -83,34 +126,16 @@ class Schema:
     """Adds the declarations of one class to a stored schema. A conflict raises `SchemaError`."""
 
     def __init__(self, encoded: bytes | None, machine: str, removed: AbstractSet[str]) -> None:
-        try:
-            self.stored = Stored() if encoded is None else _decode(encoded)
-        except UNREADABLE as error:
-            raise SchemaError(f"cannot read the stored schema ({error}): upgrade paxos") from error
+        self.stored = Stored() if encoded is None else decode_schema(encoded)
         self._machine = machine
         self._removed = removed
-        self._lacked: list[tuple[str, str]] = []
-        """The class and the name of each stored field that this code lacks without saying so."""
-
-        self._added: list[tuple[str, str, str]] = []
-        """The class, the name and the type of each new field."""
+        self._lacked: list[_Lacked] = []
+        self._added: list[_Added] = []
 
     def check_renames(self) -> None:
         """Raise `SchemaError` if the code may have renamed or moved a field."""
         if self._lacked and self._added:
-            owners = {owner for owner, _, _ in self._added}
-            owner, old = min(self._lacked, key=lambda lacked: lacked[0] not in owners)
-            new_owner, new, hint = min(self._added, key=lambda added: added[0] != owner)
-            rename = (
-                f'If it is a rename, write `{new}: Annotated[{hint}, StoredAs("{old}")]`. Else, '
-            )
-            if "StoredAs(" in hint:
-                rename = f'If it is a rename, change its mark to `StoredAs("{old}")`. Else, '
-            raise SchemaError(
-                f"the state has {owner}.{old}, which this code lacks, and {new_owner}.{new} is "
-                f"new. {rename if owner == new_owner else 'If the old data may go, '}"
-                f'add `__paxos_removed__ = ("{old}",)` to {owner}'
-            )
+            raise _possible_rename(self._lacked, self._added)
 
     def finish(self) -> bytes:
         """Return the extended schema."""
@@ -120,7 +145,8 @@ class Schema:
         """Whether the class of a record, or that of the machine, has declared a removal."""
         if name in removed or not {f"{owner}.{name}", f"{place}.{name}"}.isdisjoint(self._removed):
             return True
-        return name in self._removed and name not in self.stored.records.get("", ())
+        attributes = [*self.stored.records.get("", ()), *(self.stored.handles or ())]
+        return name in self._removed and name not in attributes
 
     def declare_fields(
         self, place: str, owner: str, declared: list[tuple[str, Any]], removed: AbstractSet[str]
@@ -130,15 +156,13 @@ class Schema:
         `declared` has the stored name and the annotation of each field in this code.
         """
         names = [name for name, _ in declared]
-        repeated = [name for name in names if names.count(name) > 1]
-        if repeated:
-            raise SchemaError(f"{owner} stores two fields as {repeated[0]!r}: change a StoredAs")
+        _check_distinct(owner, names)
         is_known = place in self.stored.records
         fields = self.stored.records.setdefault(place, {})
         for name in [name for name in fields if name not in names]:
             fields[name].may_be_absent = bool(place)  # the root keeps its attributes
             if not self.is_removed(place, owner, name, removed):
-                self._lacked.append((owner, name))
+                self._lacked.append(_Lacked(owner, name))
         added = [name for name in names if name not in fields]
         for name in added:
             fields[name] = StoredField(may_be_absent=is_known and bool(place))
@@ -147,18 +171,42 @@ class Schema:
             self.stored.reordered.append(place)
         if not is_known:
             return fields, set()
-        self._added += [(owner, name, _source_of(hint)) for name, hint in declared if name in added]
+        self._added += [_Added(owner, name, hint) for name, hint in declared if name in added]
         return fields, set(added)
+
+    def declare_handles(self, handles: Sequence[Handle]) -> dict[str, str]:
+        """Return the name in force of each attribute that is in the schema. This adds none."""
+        stored = self.stored.handles or {}
+        owner = self._machine
+        keys = {entry.name_in_force: key for key, entry in stored.items()}
+        keys |= {key: key for key in stored}
+        declared = [keys.get(handle.stored_name, handle.stored_name) for handle in handles]
+        _check_distinct(owner, declared)
+        names: dict[str, str] = {}
+        for key, handle in zip(declared, handles, strict=True):
+            if key in stored and stored[key].kind != handle.kind:
+                raise SchemaError(
+                    f"{owner}.{key} is stored as {stored[key].kind}, which is incompatible with "
+                    f"{handle.kind}: restore the type, or use another name"
+                )
+            if key in stored:
+                names[handle.attribute] = stored[key].name_in_force
+            elif stored:  # otherwise, it may be as old as the state
+                self._added.append(_Added(owner, handle.attribute, handle.annotation, handle.kind))
+        for key, entry in stored.items():
+            if key not in declared and self._removed.isdisjoint([key, entry.name_in_force]):
+                self._lacked.append(_Lacked(owner, key, entry.kind))
+        return names
 
     def declare_kinds(self, place: str, kinds: list[str]) -> None:
         """Add the members of a union, or a single type."""
         stored = self.stored.places.setdefault(place, StoredPlace(kinds))
-        known = [*stored.first_kinds, *stored.later_kinds]
+        known = stored.kinds
         added = [kind for kind in kinds if kind not in known]
         needed = known if added else stored.first_kinds
         for kind in needed:
             is_removed = kind.partition(" named ")[2] in self._removed
-            if _READ_BY.get(kind, {kind}).isdisjoint(kinds) and not is_removed:
+            if not can_read(kinds, kind) and not is_removed:
                 raise SchemaError(
                     f"{self._machine}.{place} is stored as {_either(known)}, which is "
                     f"incompatible with {_either(kinds)}: restore the type. To change it, add "
@@ -186,7 +234,8 @@ class Schema:
         added = values.difference(stored.values())
         gone = {stored[name] for name in stored.keys() & {*removed, *self._removed}}
         lacked = {name: it for name, it in stored.items() if it not in values and it not in gone}
-        for name, value in lacked.items() if added else ():
+        if added and lacked:
+            name, value = next(iter(lacked.items()))
             raise SchemaError(
                 f"{where} may hold {value}, which this code lacks, and {min(added)} is new: "
                 f'restore the value, or add `__paxos_removed__ = ("{name}",)` to {self._machine}'
@@ -200,6 +249,58 @@ class Schema:
         if key_format not in formats:
             formats.append(key_format)
         return len(formats) == 1
+
+
+def decode_schema(encoded: bytes) -> Stored:
+    """Decode a schema. Raises `SchemaError` if it has a later format."""
+    try:
+        stored: Stored = _decode(encoded)
+    except UNREADABLE as error:
+        raise SchemaError(f"cannot read the stored schema ({error}): upgrade paxos") from error
+    return stored
+
+
+def can_read(kinds: Iterable[str], stored_kind: str) -> bool:
+    """Whether a union of these kinds can read a value of that one."""
+    return not _READ_BY.get(stored_kind, {stored_kind}).isdisjoint(kinds)
+
+
+def check_former_handles(
+    owner: str, handles: Sequence[Handle], former: Collection[str], removed: AbstractSet[str]
+) -> None:
+    """Like `check_renames`, before the schema has handles. `former` has their old names."""
+    present = {name for handle in handles for name in (handle.attribute, handle.stored_name)}
+    lacked = [name for name in former if name not in present and name not in removed]
+    for handle in handles:
+        if lacked and handle.attribute not in former and handle.stored_name not in former:
+            added = _Added(owner, handle.attribute, handle.annotation)
+            raise _possible_rename([_Lacked(owner, lacked[0])], [added])
+
+
+def _possible_rename(all_lacked: list[_Lacked], all_added: list[_Added]) -> SchemaError:
+    def may_be_one(old: _Lacked, new: _Added) -> bool:
+        return old.owner == new.owner and old.handle_kind == new.handle_kind
+
+    pairs = [(old, new) for old in all_lacked for new in all_added]
+    old, new = max(pairs, key=lambda pair: may_be_one(*pair))
+    hint = source_of(new.annotation)
+    mark = f'StoredAs("{old.name}")'
+    if not may_be_one(old, new):
+        choice = "If the old data may go"
+    elif "StoredAs(" in hint:
+        choice = f"If it is a rename, change its mark to `{mark}`. Else"
+    else:
+        choice = f"If it is a rename, write `{new.name}: Annotated[{hint}, {mark}]`. Else"
+    return SchemaError(
+        f"the state has {old.owner}.{old.name}, which this code lacks, and {new.owner}.{new.name} "
+        f'is new. {choice}, add `__paxos_removed__ = ("{old.name}",)` to {old.owner}'
+    )
+
+
+def _check_distinct(owner: str, names: list[str]) -> None:
+    repeated = [name for name in names if names.count(name) > 1]
+    if repeated:
+        raise SchemaError(f"{owner} stores two fields as {repeated[0]!r}: change a StoredAs")
 
 
 def _check_numbers(where: str, stored: dict[str, str], members: dict[str, str]) -> None:
@@ -216,7 +317,7 @@ def _check_numbers(where: str, stored: dict[str, str], members: dict[str, str]) 
             )
 
 
-def _source_of(annotation: Any) -> str:
+def source_of(annotation: Any) -> str:
     """Format a type as it is usually written, without the names of modules."""
     return re.sub(r"[\w<>]+\.(?=[\w<])", "", type_repr(annotation))
 

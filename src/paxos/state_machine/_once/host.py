@@ -20,6 +20,9 @@ class JobQueue(NamedTuple):
 class Surroundings(Struct, frozen=True):
     """What a command may know about the shared objects. Another thread can read it."""
 
+    names: Mapping[str, str]
+    """For each `Timers` and `Outbox` attribute, the name of its timers or its queue."""
+
     queues: Mapping[str, JobQueue]
     """The queue of each outbox."""
 
@@ -32,9 +35,13 @@ class RecordHost:
 
     # For the leader.
 
-    def surroundings(self) -> Surroundings:
+    def surroundings(self, names: Mapping[str, str]) -> Surroundings:
         """Return what the next commands may assume."""
-        return Surroundings({}, {})
+        return Surroundings(names, {}, {})
+
+    def is_in_use(self, attribute: str, name: str) -> bool:
+        """Whether the objects have timers, or a queue, that this attribute could have so named."""
+        return False
 
     def read_clock(self, clock: Callable[[], float]) -> int:
         """Return the wall clock in milliseconds, or 0 if it is invalid, or there are no timers."""
@@ -49,6 +56,14 @@ class RecordHost:
         return []
 
     # For every node. None of these depends on the user's class.
+
+    def pending_timers(self) -> Iterator[DueTimer]:
+        """Yield all timers that have yet to run, whether or not they are due."""
+        return iter(())
+
+    def all_timers(self) -> Iterator[DueTimer]:
+        """Yield those, and then the failed ones, which the operator may retry."""
+        return iter(())
 
     def unix_time(self) -> int:
         """Return the latest time that the log has recorded, in milliseconds, or 0."""

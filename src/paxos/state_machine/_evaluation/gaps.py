@@ -1,0 +1,86 @@
+"""Compares two schemas: what one release may have written that the other cannot read."""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from msgspec import NODEFAULT
+
+from paxos.state_machine._evaluation.layout import Layout
+from paxos.state_machine._evaluation.records import RecordShape
+from paxos.state_machine._evaluation.schema import (
+    Stored,
+    StoredField,
+    StoredPlace,
+    can_read,
+    decode_schema,
+)
+from paxos.state_machine._tree.nodes import NIL
+
+
+class Gap(NamedTuple):
+    """Something that may be stored, and that a release cannot read."""
+
+    place: str
+    contents: str
+    """Such as "a value of type float"."""
+
+
+def release_schema(own: Layout) -> Stored:
+    """Describe one release, given its layout for an empty state.
+
+    Unlike in a stored schema, a field has a default whenever the release can do without it.
+    """
+    names = {handle.attribute: handle.stored_name for handle in own.handles}
+    stored = decode_schema(own.schema_with_handles(names))
+    shapes = [part for shape, _ in own.attributes.values() for part in shape.reachable()]
+    for record in [shape for shape in shapes if isinstance(shape, RecordShape)]:
+        for field, entry in zip(record.fields, stored.records[record.place].values(), strict=False):
+            if entry.default is None and field.declared.default is not NODEFAULT:
+                entry.default = NIL
+                entry.may_be_absent = True
+    return stored
+
+
+def doubtful_attributes(layout: Layout, own: Layout) -> list[str]:
+    """Return the attributes in which other releases may have stored what this one cannot read."""
+    places = [gap.place for gap in gaps_between(layout.declared, release_schema(own))]
+    return [
+        name
+        for name, (shape, _) in layout.attributes.items()
+        if any(place.startswith(shape.place.partition("(")[0]) for place in places)
+    ]
+
+
+def gaps_between(writer: Stored, reader: Stored) -> list[Gap]:
+    """`reader` describes one release. `writer` may describe all that have run."""
+    gaps: list[Gap] = []
+    for place, written in writer.places.items():
+        if place in reader.places:
+            gaps += [Gap(place, each) for each in _unknown_values(written, reader.places[place])]
+    for place, fields in writer.records.items():
+        if place and place in reader.records:
+            gaps += _gaps_in_record(place, fields, reader.records[place])
+    return gaps
+
+
+def _unknown_values(written: StoredPlace, read: StoredPlace) -> Iterator[str]:
+    for kind in written.kinds:
+        if not can_read(read.kinds, kind):
+            yield "None" if kind == "None" else f"a value of type {kind}"
+    known = set(read.members.values())
+    for value in written.members.values():
+        if known and value not in known:
+            yield f"the value {value}"
+
+
+def _gaps_in_record(
+    place: str, written: dict[str, StoredField], read: dict[str, StoredField]
+) -> Iterator[Gap]:
+    for name, field in read.items():
+        is_dropped = name not in written or written[name].may_be_absent
+        is_omitted_by_both = name in written and field.may_be_absent
+        if is_dropped and field.default is None and not is_omitted_by_both:
+            yield Gap(place, f"a record without {name}")
+    for name in written:
+        if ".keys()" in place and name not in read:
+            yield Gap(place, f"keys that differ only in {name}")
