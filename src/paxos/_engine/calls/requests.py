@@ -16,6 +16,7 @@ from paxos._engine.calls.waiting import REQUEST_BYTES, WaitingClients
 from paxos._engine.events import Client, Note, Outputs
 from paxos._engine.pacing.budget import Clock, TimeBudget, stopped_clock
 from paxos._engine.pacing.delay_window import REQUEST_COST
+from paxos._engine.reports.calls import stats_for
 from paxos._engine.reports.incident_log import IncidentLog
 from paxos._wire.rpc import (
     Answered,
@@ -159,7 +160,8 @@ class PendingRequests(WaitingClients):
         self._entry_budget = TimeBudget(clock)
         self._query_budget = TimeBudget(clock)
         self.polls = LongPolls(self._answer_to, out, lambda: self.replica.machine, clock)
-        self.class_queries = ClassQueries(replica, self.polls, out, self.answer)
+        self.command_stats, self.query_stats = stats_for(self._executor.switch.blueprint, clock)
+        self.class_queries = ClassQueries(replica, self.polls, out, self.answer, self.query_stats)
         self._has_jobs = self.may_run_once
         """Whether some queries may run off the event loop."""
 

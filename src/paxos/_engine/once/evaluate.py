@@ -7,6 +7,7 @@ from typing import Final, override
 from msgspec import Struct
 
 from paxos._engine.events import CodeJob
+from paxos._engine.pacing.budget import Clock, stopped_clock
 from paxos.errors import MisuseError
 from paxos.state_machine._calls.error_outcomes import outcome_of_error
 from paxos.state_machine._calls.sessions import Verdict
@@ -15,6 +16,7 @@ from paxos.state_machine._declarations.effects import EPOCH, CancelTimer, Effect
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._evaluation.evaluator import Context, Evaluation, Evaluator
 from paxos.state_machine._evaluation.limits import release_memory, size_of_effect
+from paxos.state_machine._levels import LEVEL_2
 from paxos.state_machine._once.host import Surroundings
 from paxos.state_machine._once.records import (
     PART_BYTES,
@@ -86,6 +88,8 @@ class Conditions(Struct, frozen=True):
     format_level: int
     tracer: Tracer | None
     rows: Rows | None = None
+    clock: Clock = stopped_clock
+    """Measures how long each command runs."""
 
 
 class Evaluate(CodeJob):
@@ -98,6 +102,9 @@ class Evaluate(CodeJob):
         self.conditions = conditions
         self.runs: list[Run] = []
         """One for each of the first tasks. A job may end before it has run them all."""
+
+        self.starts: list[float] = []
+        """When each of those began, and when the last one ended."""
 
         self.running: int | None = None
         """The index of the task whose command is running right now."""
@@ -122,10 +129,13 @@ class Evaluate(CodeJob):
             self._check_effect,
             conditions.rows,
             conditions.format_level,
+            conditions.surroundings.names if conditions.format_level >= LEVEL_2 else None,
         )
+        self.starts.append(conditions.clock())
         for index, task in enumerate(self.tasks):
             self.running = index
             run = self._run(task, index, context)
+            self.starts.append(conditions.clock())
             self.running = None
             if self.is_fork_lost:
                 return
@@ -196,14 +206,15 @@ class Evaluate(CodeJob):
             raise MisuseError(reason)
 
     def _stored(self, effect: Effect) -> StoredEffect:
+        name = self.conditions.surroundings.names[effect.attribute]
         match effect:
-            case SetTimer(attribute, key, delay_ms, call):
-                return TimerSet(attribute, key, delay_ms, call)
-            case CancelTimer(attribute, key):
-                return TimerCanceled(attribute, key)
+            case SetTimer(_, key, delay_ms, call):
+                return TimerSet(name, key, delay_ms, call)
+            case CancelTimer(_, key):
+                return TimerCanceled(name, key)
             case PutJob(attribute, job):
                 queue = self.conditions.surroundings.queues[attribute]
-                return JobPut(attribute, queue.kind, queue.stored_form(job))
+                return JobPut(name, queue.kind, queue.stored_form(job))
 
 
 def failed_run(task: Task, error: BaseException) -> Run:

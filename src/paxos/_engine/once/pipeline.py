@@ -43,6 +43,7 @@ from paxos.state_machine._fenced_calls import FENCE_MARK, Fences, is_for_objects
 from paxos.state_machine._inspection.logged_calls import typed_name_of
 from paxos.state_machine._inspection.migration_methods import migration_limits
 from paxos.state_machine._once.applier import StepOutcomes
+from paxos.state_machine._once.handles import names_in_force
 from paxos.state_machine._once.recorded import Recorded, recorded_of
 from paxos.state_machine._once.records import (
     PART_BYTES,
@@ -111,12 +112,13 @@ class Pipeline:
         limits = machine.node.log.slots.limits
         self.admission = new_admission(self._clients)
         part_bytes = min(PART_BYTES, limits.batch_weight - PART_OVERHEAD)
-        self._runner = Runner(self, out, max_command_seconds, part_bytes)
+        self._runner = Runner(self, out, max_command_seconds, part_bytes, requests.command_stats)
         self._executor = executor_of(requests.replica)
         self._executor.on_record = self._on_part
         has_database = scripted_storage_of(requests.replica.machine) is not None
         self._upkeep = RowsUpkeep(requests, out) if has_database else None
         self._migration_limits = migration_limits(requests.replica.machine)
+        self._names_in_force: dict[str, str] = {}
         self._answered = 0
         self.due = NEVER
         """When `advance` must be called."""
@@ -330,6 +332,7 @@ class Pipeline:
         route = self._routing.route()
         if route is Route.EVALUATE and recorded is not None:
             _require_fitting_class(recorded)
+            self._names_in_force = names_in_force(recorded, self._executor.sessions.level)
             self._runner.begin(recorded, self._machine.node.log.ballot)
             self._forward_calls_too_far()
         while route is Route.PROPOSE and self._runner.waiting:
@@ -366,13 +369,14 @@ class Pipeline:
         conditions = Conditions(
             own_machine(self._executor.machine).active_version,
             recorded.read_clock(self._outlets.preface.unix_time),
-            recorded.host.surroundings(),
+            recorded.host.surroundings(self._names_in_force),
             is_full=self._denial is not None,
             room=self._quota.room_for_growth() if len(tasks) > 1 else NEVER,
             slot=self._requests.replica.applied_below,
             format_level=self._executor.sessions.level,
             tracer=self._executor.tracer,
             rows=None if self._upkeep is None else recorded.rows,
+            clock=self._requests.command_stats.clock,
         )
         self._runner.start_job(chain.new_job(tasks, conditions), now)
 

@@ -7,6 +7,7 @@ from paxos._engine.events import Abandon, Note, Outputs
 from paxos._engine.once.bug_log import BugLog
 from paxos._engine.once.chain import Chain, Proposed
 from paxos._engine.once.evaluate import OUT_OF_MEMORY, Evaluate, Run, Task, failed_run
+from paxos._engine.reports.calls import CallStats
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
 from paxos.messages import NO_PROPOSAL, ProposalID
@@ -34,7 +35,9 @@ class Callers(Protocol):
 class Runner:
     """The worker thread has at most one job, even across a change of the leader."""
 
-    def __init__(self, callers: Callers, out: Outputs, time_limit: float, part_bytes: int) -> None:
+    def __init__(
+        self, callers: Callers, out: Outputs, time_limit: float, part_bytes: int, stats: CallStats
+    ) -> None:
         """`time_limit` is in seconds. `part_bytes` is the size of a record's parts."""
         self.waiting = deque[Task]()
         """The tasks that have yet to run, in order."""
@@ -54,6 +57,7 @@ class Runner:
         self._out = out
         self._time_limit = time_limit
         self._part_bytes = part_bytes
+        self._stats = stats
         self._bugs = BugLog(out)
         self._ballot = NO_PROPOSAL
         self._next_number = 0
@@ -155,7 +159,11 @@ class Runner:
             self._run_next(job.tasks[len(runs) :])
         tasks: list[Task] = []
         steps: list[RecordStep] = []
-        for task, run in zip(job.tasks, runs, strict=False):
+        for index, (task, run) in enumerate(zip(job.tasks, runs, strict=False)):
+            if task.command:
+                method = self._stats.add(task.command, job.starts, index)
+                if run.error is not None:
+                    method.add_error(run.error)
             if run.error is not None:
                 self._report(task, run.error, now)
             if run.step is None:

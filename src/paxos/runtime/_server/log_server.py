@@ -323,8 +323,7 @@ class LogServer[M: StateMachine = StateMachine](Embedding[M]):
             stops_serving=self.cluster.stop_serving_if_diverged,
         )
         self._monitor = self._monitor_driver.monitor
-        trust = controls_of(self._service).requests.trust
-        self._monitors = Monitors(self._memory, self._monitor, trust)
+        self._monitors = Monitors(self._memory, self._monitor, controls_of(self._service))
         self._log_peers.start(self.world, self._queries, self._monitor)
         self._standing_driver = StandingDriver(
             self._new_standing, self.world, self._queries, found.binding_file, self._on_replaced

@@ -126,6 +126,7 @@ class EffectAttribute:
     """The type of an outbox's jobs, or None for timers."""
 
     handle_class: type[EffectHandle]
+    annotation: Any
 
     def __get__(self, machine: object, owner: type) -> EffectAttribute | EffectHandle:
         if machine is None:

@@ -221,6 +221,8 @@ class Evaluator:
         if layout is None or layout.stored != root.get(SCHEMA):
             layout = self._new_layout(root)
         additions = layout.additions(root, self._leaf_bytes)
+        if layout.has_new_handles and context.names_in_force:
+            additions[SCHEMA] = layout.schema_with_handles(context.names_in_force)
         cache = self._blueprint.cache if seen is None else None
         if self._plans and plan is _USUAL:
             plan = self._plan_for(task.method)

@@ -1,7 +1,7 @@
 """One run of a command or query. It never writes the tree, so dropping it undoes everything."""
 
 from _thread import get_ident
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Mapping
 from contextlib import nullcontext
 from datetime import datetime
 from functools import partial
@@ -69,6 +69,9 @@ class Context(Struct, frozen=True):
 
     format_level: int = NEWEST_LEVEL
     """The level that the changes of a command may use."""
+
+    names_in_force: Mapping[str, str] | None = None
+    """Those of the `Timers` and `Outbox` attributes, if a command may add them to the schema."""
 
 
 class Plan(Struct, frozen=True):
@@ -185,7 +188,7 @@ class Execution:
         try:
             return shape.decode(data)
         except INVALID as error:
-            raise _unreadable(shape, error) from error
+            raise self.layout.failed_read(shape, error) from error
 
     def _open_record(self, shape: RecordShape, node: Node, path: Path) -> Any:
         if self.reads is not None:  # also the fields that are absent
@@ -197,7 +200,7 @@ class Execution:
         except MisuseError:
             raise
         except INVALID as error:
-            raise _unreadable(shape, error) from error
+            raise self.layout.failed_read(shape, error) from error
 
     def open_run(self, shape: Shape, nodes: list[Any], position: Hashable) -> list[Any] | None:
         """Return the values of many nodes, or None if each must be opened by itself.
@@ -218,7 +221,7 @@ class Execution:
                 return None
             return shape.decode_all(list(map(join, nodes)))
         except INVALID as error:
-            raise _unreadable(shape, error) from error
+            raise self.layout.failed_read(shape, error) from error
 
     def tracks(self, shape: Shape) -> bool:
         """Whether to keep a decoded value until the call ends: it may change, or meet `is`."""
@@ -304,10 +307,3 @@ def refuse_effect(effect: Effect) -> None:
 
 def _stays_whole(shape: RecordShape, node: Node) -> bool:
     return shape.has_extras or (shape.is_model and is_smaller(node, WHOLE_MODEL_BYTES))
-
-
-def _unreadable(shape: Shape, error: Exception) -> MisuseError:
-    return MisuseError(
-        f"this code cannot read a stored value of {shape.place} ({error!s:.200}): run the release "
-        "that wrote it, or widen the type"
-    )

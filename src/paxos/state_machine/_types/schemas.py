@@ -206,12 +206,12 @@ def _effect_attribute(
         raise MisuseError(f"{where}: remove the value or the method of this name")
     plain = plain_type(annotation)
     if not hasattr(plain, "__parameters__"):  # only an outbox is generic
-        return EffectAttribute(name, since_in(annotation), jobs=None, handle_class=plain)
+        return EffectAttribute(name, since_in(annotation), None, plain, annotation)
     if not get_args(plain):
         raise MisuseError(f"{where}: name the type of its jobs, as in `{name}: Outbox[str]`")
     (job_type,) = get_args(plain)
     jobs = jobs_of(name, job_type, where)
-    return EffectAttribute(name, since_in(annotation), jobs, handle_class=origin_of(plain))
+    return EffectAttribute(name, since_in(annotation), jobs, origin_of(plain), annotation)
 
 
 def _shape(name: str, annotation: Any, **common: Any) -> Shape:
