@@ -4,13 +4,12 @@ In this directory:
 
     pip install django
     paxos node --node A --with library.py:Library
+    paxos call --with library.py:Library migrate
     paxos call --with library.py:Library add Emma
     paxos call --with library.py:Library lend Emma ann
 
-After you change a model, generate its migration:
-
-    python manage.py makemigrations
-    python manage.py sqlmigrate catalog 0003 > catalog/migrations/0003.sql
+After you change a model, run `python manage.py makemigrations`, restart the node, and call
+`migrate` again.
 """
 
 # Django has no type annotations.
@@ -18,28 +17,34 @@ After you change a model, generate its migration:
 # pyright: basic, reportAttributeAccessIssue=false
 
 import os
-from pathlib import Path
+from io import StringIO
 from uuid import UUID
 
 import django
+from django.core.management import call_command
 from django.db.models import F
 
-from paxos.sqlite import SQLiteStateMachine
+from paxos.sqlite import SQLiteStateMachine, migration
 from paxos.state_machine import CommandError, command, query
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "settings")
 django.setup()
 
 from catalog.models import Book, Loan  # noqa: E402 - models need the setup
+from django.contrib.auth.models import User  # noqa: E402 - as above
 
-SCRIPTS = sorted(Path(__file__).parent.glob("catalog/migrations/*.sql"))
 MAX_RENEWALS = 2
 
 
 class Library(SQLiteStateMachine):
     """Each command is a transaction, so any exception undoes it."""
 
-    migrations = tuple(script.read_text() for script in SCRIPTS)
+    @migration
+    def migrate(self, arguments: str = "") -> list[str]:
+        """Run `manage.py migrate` on the cluster's database, and return what it prints."""
+        output = StringIO()
+        call_command("migrate", *arguments.split(), interactive=False, stdout=output)
+        return output.getvalue().splitlines()
 
     @command
     def add(self, title: str) -> None:
@@ -50,7 +55,8 @@ class Library(SQLiteStateMachine):
     def lend(self, title: str, reader: str) -> UUID:
         """Return the ID of a new loan. Raises `Book.DoesNotExist` for an unknown title."""
         book = Book.objects.get(title=title)
-        loan, is_new = Loan.objects.get_or_create(book=book, defaults={"reader": reader})
+        user, _ = User.objects.get_or_create(username=reader)
+        loan, is_new = Loan.objects.get_or_create(book=book, defaults={"reader": user})
         if not is_new:
             raise CommandError(f"{title} is on loan")
         return loan.id
@@ -69,5 +75,5 @@ class Library(SQLiteStateMachine):
     @query
     def borrowed_by(self, reader: str) -> list[str]:
         """Return the titles that a reader has, as a list: a lazy `QuerySet` cannot leave a call."""
-        loans = Loan.objects.filter(reader=reader).order_by("since")
+        loans = Loan.objects.filter(reader__username=reader).order_by("since")
         return list(loans.values_list("book__title", flat=True))

@@ -1,12 +1,4 @@
-"""Django's settings for the nodes and the tests."""
+"""Django's settings, for the nodes, the tests and `manage.py`."""
 
-from paxos.sqlite import connect
-
-INSTALLED_APPS = ["catalog"]
-DATABASES = {
-    "default": {
-        "ENGINE": "django.db.backends.sqlite3",
-        "NAME": "unused",
-        "OPTIONS": {"factory": connect},
-    }
-}
+DATABASES = {"default": {"ENGINE": "paxos.sqlite.django"}}
+INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "catalog"]

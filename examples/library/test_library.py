@@ -16,7 +16,7 @@ from paxos.testing import LocalCluster
 def library() -> Library:
     """A plain instance, with a temporary database."""
     library = Library()
-    library.active_version = library.version
+    library.migrate()
     library.add("Emma")
     return library
 
@@ -37,6 +37,7 @@ def test_a_loan_can_be_renewed_twice(library: Library) -> None:
 
 def test_the_random_id_of_a_loan_survives_the_leader() -> None:
     with LocalCluster(Library) as cluster:
+        cluster.call(Library.migrate.call())
         cluster.call(Library.add.call("Emma"))
         loan = cluster.call(Library.lend.call("Emma", "ann"))
         cluster.crash(cluster.leader)
@@ -45,6 +46,7 @@ def test_the_random_id_of_a_loan_survives_the_leader() -> None:
 
 def test_the_caller_gets_the_error_of_the_orm() -> None:
     with LocalCluster(Library) as cluster:
+        cluster.call(Library.migrate.call())
         cluster.call(Library.add.call("Emma"))
         with pytest.raises(IntegrityError, match="UNIQUE"):
             cluster.call(Library.add.call("Emma"))

@@ -81,14 +81,17 @@ def test_it_needs_the_admin_role(hosts):
     assert hosts.run(f"{CALL} total") == "14\n"
 
 
-def test_queries_go_on_until_ctrl_c_undoes_it(hosts):
+def test_status_shows_it_and_queries_go_on_until_ctrl_c_undoes_it(hosts):
     start(hosts)
     with begin_paused(hosts) as caller:
         try:
+            assert "A has been running migration run for" in hosts.run("paxos status")
+            assert '"migration":{"name":"run"' in hosts.run("paxos status --json").replace(" ", "")
             assert hosts.run(f"{CALL} total") == "2\n"
         finally:
             caller.send_signal(signal.SIGINT)
     assert hosts.run(f"{CALL} add; {CALL} total") == "null\n12\n"
+    assert "migration" not in hosts.run("paxos status")
 
 
 @pytest.mark.parametrize("hosts", ["ABC"], indirect=True)

@@ -8,14 +8,13 @@ from django.conf import settings
 from django.db import IntegrityError, connections, models, transaction
 from django.db.models.functions import Now
 
-from paxos.sqlite import SQLiteStateMachine, connect
+from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import command, query
 
-ENGINE = "django.db.backends.sqlite3"
 settings.configure(
     DATABASES={
-        "default": {"ENGINE": ENGINE, "NAME": "unused", "OPTIONS": {"factory": connect}},
-        "other": {"ENGINE": ENGINE, "NAME": ":memory:"},
+        "default": {"ENGINE": "paxos.sqlite.django"},
+        "other": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
     },
     INSTALLED_APPS=[AppConfig("shop", django)],  # any package can stand in for the app
     TIME_ZONE="UTC",

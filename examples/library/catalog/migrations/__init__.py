@@ -1,1 +1,1 @@
-"""`makemigrations` has written the Python files, and `sqlmigrate` the SQL."""
+"""Ordinary migrations. `Library.migrate` runs them on the leader."""

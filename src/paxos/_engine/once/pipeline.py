@@ -25,6 +25,7 @@ from paxos._engine.once.rows_upkeep import CommitRows, RowsUpkeep
 from paxos._engine.once.runner import Runner, name_of_task
 from paxos._engine.reports.stats import Stats
 from paxos._engine.storage.activations import Activations
+from paxos._wire.reports import RunningMigration
 from paxos._wire.rpc import Answered, ClusterFull, Declined, LogReply, Submit, Unclear
 from paxos.heartbeat import NEVER
 from paxos.log.log_node import LogMachine
@@ -140,10 +141,13 @@ class Pipeline:
     def _is_migrating(self) -> bool:
         return bool(self._activations.pending) or self._runner.migration is not None
 
-    def running_migration(self, now: float) -> tuple[str, float]:
-        """Return the name of the migration that this node is running, or "", and its seconds."""
+    def running_migration(self, now: float) -> RunningMigration | None:
+        """Return the migration that this node is running as the leader."""
         task = self._runner.migration
-        return ("", 0.0) if task is None else (name_of_task(task), now - self._runner.started_at)
+        if task is None:
+            return None
+        name = str(task.cause.last) if isinstance(task.cause, Migration) else name_of_task(task)
+        return RunningMigration(name, now - self._runner.started_at)
 
     def wake(self) -> None:
         """Have `advance` look at the time, the leadership and the replica again."""

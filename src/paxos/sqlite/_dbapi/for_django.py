@@ -1,60 +1,53 @@
-"""Adapts Django's SQLite backend. Its other connections behave as before."""
+"""Looks at Django's settings. Its backend is `paxos.sqlite.django`."""
 
 # Django has no type annotations.
 # mypy: disable-error-code="import-untyped"
 # pyright: basic, reportAttributeAccessIssue=false
 
-from functools import partial, wraps
 from typing import Any, Final
 
 from django import conf
 from django.db.backends.signals import connection_created
-from django.db.backends.sqlite3.base import DatabaseWrapper
 
 from paxos.errors import MisuseError
-from paxos.sqlite._calls.journal import caches
-from paxos.sqlite._dbapi.connection import ScopedConnection
-from paxos.sqlite._dbapi.current import refuses_event_loop
-from paxos.sqlite._dbapi.django_caches import clear_django_caches
+from paxos.sqlite._dbapi.connection import ScopedConnection, connect
+from paxos.sqlite._dbapi.current import refuses_event_loop, settings_checks
 
-_django_on_commit: Final = DatabaseWrapper.on_commit
+_ENGINE: Final = "paxos.sqlite.django"
 
 
-@wraps(_django_on_commit)
-def _on_commit(wrapper: Any, *arguments: Any, **options: Any) -> None:
-    """Outside of `atomic`, Django would call the function without using the connection."""
-    wrapper.ensure_connection()
-    if isinstance(wrapper.connection, ScopedConnection):
-        raise MisuseError(
-            "on_commit is refused, because it would run before the cluster has committed the "
-            "command, and perhaps twice. Put a job into an Outbox instead"
-        )
-    _django_on_commit(wrapper, *arguments, **options)
+def _check_settings() -> None:
+    for alias, database in _databases().items():
+        has_factory = database.get("OPTIONS", {}).get("factory") is connect
+        if has_factory and database.get("ENGINE") != _ENGINE:
+            raise _needs_engine(alias)
 
 
-def _watch(connection: Any, **_: object) -> None:
-    """Django's name for its wrapper is `connection`."""
+def _check_connection(connection: Any, **_: object) -> None:
+    """Find a factory that wraps `connect`. Django's name for its wrapper is `connection`."""
     ours = connection.connection
-    if isinstance(ours, ScopedConnection):
-        ours.after_call = partial(_reset, connection)
-        ours.has_blocks = True
-        ours.join_call()
+    if isinstance(ours, ScopedConnection) and not hasattr(connection, "uses_test_database"):
+        connection.connection = None
+        raise _needs_engine(connection.alias)
 
 
-def _reset(wrapper: Any) -> None:
-    """Make Django reconnect if a call has left a transaction open. That resets all its flags."""
-    if wrapper.in_atomic_block or wrapper.autocommit != wrapper.settings_dict["AUTOCOMMIT"]:
-        wrapper.in_atomic_block = False
-        wrapper.connection = None
+def _needs_engine(alias: str) -> MisuseError:
+    return MisuseError(
+        "Django's own backend cannot use paxos.sqlite.connect. In the settings, write: "
+        f'DATABASES["{alias}"] = {{"ENGINE": "{_ENGINE}"}}'
+    )
 
 
-def _has_factory() -> bool:
-    """Whether a database may use `connect`, perhaps through a function that wraps it."""
-    databases = conf.settings.DATABASES.values() if conf.settings.configured else ()
-    return any("factory" in database.get("OPTIONS", ()) for database in databases)
+def _databases() -> dict[str, Any]:
+    return conf.settings.DATABASES if conf.settings.configured else {}
 
 
-DatabaseWrapper.on_commit = _on_commit
-connection_created.connect(_watch)
-caches.append(clear_django_caches)
-refuses_event_loop.append(_has_factory)
+def _may_use_engine() -> bool:
+    """An unknown backend may derive from ours."""
+    engines = (database.get("ENGINE", "django.") for database in _databases().values())
+    return any(not engine.startswith("django.") for engine in engines)
+
+
+connection_created.connect(_check_connection)
+settings_checks.append(_check_settings)
+refuses_event_loop.append(_may_use_engine)

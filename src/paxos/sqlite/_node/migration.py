@@ -10,7 +10,6 @@ from typing import Any, Concatenate, overload
 
 from paxos.errors import MisuseError
 from paxos.sqlite._dbapi.current import running_scope
-from paxos.sqlite._disk.owned_connection import MIGRATION
 from paxos.state_machine._declarations.methods import AnyMethod, MachineMethod
 from paxos.state_machine._declarations.traits import Traits
 
@@ -59,7 +58,7 @@ def _only_as_migration(function: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(function)
     def checked(machine: object, /, *args: Any, **kwargs: Any) -> Any:
         scope = running_scope()
-        if scope is None or scope.database._call.role is not MIGRATION:  # pyright: ignore[reportPrivateUsage] - hidden from users
+        if scope is None or not scope.is_migration:
             raise MisuseError(
                 f"the migration {function.__name__} needs a transaction of its own: call it from "
                 "a client, and not from a command, a query or a timer"

@@ -1,0 +1,1 @@
+"""A database backend for Django: `DATABASES = {"default": {"ENGINE": "paxos.sqlite.django"}}`."""
