@@ -188,6 +188,7 @@ class Controls(NamedTuple):
     crossing: Crossing
     candidacy: Candidacy
     fitness: Fitness
+    pipeline: Pipeline | None
 
 
 class LogService[M: StateMachine]:
@@ -382,6 +383,7 @@ class LogService[M: StateMachine]:
             self._crossing,
             self._candidacy,
             self._fitness,
+            self._pipeline,
         )
 
     # Properties for the driver.

@@ -119,6 +119,15 @@ class Load(NamedTuple):
     """By the ID of each connected peer."""
 
 
+class RunningMigration(NamedTuple):
+    """The fields are also those of `paxos status --json`."""
+
+    name: str
+    """That of a `@migration`, or the version of a script."""
+
+    seconds: float
+
+
 class NodeMetrics(Struct, frozen=True, kw_only=True):
     """A node's counters, load and health. The counters start at 0 with each process."""
 
@@ -148,6 +157,7 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
     has_findings: bool = False
     """Whether it knows of a divergence, or of a replay that needs attention."""
 
+    migration: RunningMigration | None = None
     has_lost_directory: bool = False
     not_ready_reason: str = ""
     ids: dict[str, float] = {}

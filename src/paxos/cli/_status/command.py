@@ -246,9 +246,12 @@ def _nodes_as_json(
 
 def _metrics_as_json(metrics: NodeMetrics | None) -> dict[str, Any]:
     if metrics is None:
-        return dict.fromkeys([*ClassReport._fields, "memory", "headroom_bytes", "unreadable"])
+        others = ["memory", "headroom_bytes", "unreadable", "migration"]
+        return dict.fromkeys([*ClassReport._fields, *others])
     room = {"memory": metrics.memory._asdict(), "headroom_bytes": metrics.headroom}
-    return metrics.user_class._asdict() | room | {"unreadable": metrics.unreadable or None}
+    migration = None if metrics.migration is None else metrics.migration._asdict()
+    code = {"unreadable": metrics.unreadable or None, "migration": migration}
+    return metrics.user_class._asdict() | room | code
 
 
 def _details_text(details: Details | None) -> str:

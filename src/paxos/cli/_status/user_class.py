@@ -48,6 +48,15 @@ def _leads(status: Described) -> bool:
     return isinstance(status, LogStatus) and status.leads
 
 
+def _running_migrations(details: Mapping[str, Details]) -> list[str]:
+    return [
+        f"{name} has been running migration {running.name} for {running.seconds:.0f} s, and "
+        "commands wait for it"
+        for name, node in details.items()
+        if node.metrics is not None and (running := node.metrics.migration) is not None
+    ]
+
+
 def class_findings(
     members: Collection[str], statuses: Mapping[str, Described], details: Mapping[str, Details]
 ) -> tuple[list[str], list[str]]:
@@ -63,6 +72,7 @@ def class_findings(
     notices, problems = boundary_findings(members, by_member)
     problems += unreadable_states(statuses, details, leads=True)
     notices += unreadable_states(statuses, details, leads=False)
+    notices += _running_migrations(details)
     if not logs or not reports:
         return notices, problems
 

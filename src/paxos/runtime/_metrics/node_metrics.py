@@ -60,6 +60,7 @@ def metrics_of(
     start, newest = log.configurations.steps[-1]
     tls = server.world.tls
     headroom = monitors.memory.headroom
+    pipeline = monitors.controls.pipeline
     load = Load(
         queue_delay_seconds=server.queue_delay,
         refusals=server.world.replies[rpc.Overloaded],
@@ -79,6 +80,7 @@ def metrics_of(
         has_saved_members=log.slots.first >= start,  # slots leave memory once saved
         members_needed=len(newest.members) - newest.quorums.phase1 + 1,
         has_findings=monitors.divergence.has_findings,
+        migration=None if pipeline is None else pipeline.running_migration(server.world.now()),
         has_lost_directory=Doubt.NO_DIRECTORY in monitors.controls.requests.trust.doubts,
         not_ready_reason=reason_to_report(server.not_ready_reason),
         ids=ids,

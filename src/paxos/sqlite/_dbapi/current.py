@@ -15,7 +15,7 @@ from paxos.sqlite._dbapi.scope import Scope
 from paxos.state_machine._database.rows import effect_followers
 
 _ADAPTERS: Final = {
-    "django.db.backends.sqlite3.base": "paxos.sqlite._dbapi.for_django",
+    "django.db": "paxos.sqlite._dbapi.for_django",
     "peewee": "paxos.sqlite._dbapi.for_peewee",
     "sqlalchemy": "paxos.sqlite._dbapi.for_sqlalchemy",
 }
@@ -25,6 +25,9 @@ _adapted: Final = set[str]()
 
 refuses_event_loop: Final[list[Callable[[], bool]]] = []
 """Each returns whether its ORM must not see an event loop."""
+
+settings_checks: Final[list[Callable[[], None]]] = []
+"""Each raises `MisuseError` if its ORM is set up wrongly."""
 
 around_plain_calls: Final[list[Callable[[Scope], AbstractContextManager[None]]]] = []
 """Each returns a block in which a call of a plain instance runs."""
@@ -75,6 +78,13 @@ def adapt_orms() -> None:
         if sys.modules.get(orm) and orm not in _adapted:
             import_module(adapter)
             _adapted.add(orm)
+
+
+def check_orms() -> None:
+    """Raise `MisuseError` for a setting of an ORM with which each call would fail."""
+    adapt_orms()
+    for check in settings_checks:
+        check()
 
 
 def run_as_current[R](scope: Scope, method: Callable[[], R]) -> R:

@@ -8,7 +8,7 @@ from typing import ClassVar, Final, NoReturn, cast
 from paxos._history.sqlite_statistics import without_statistics
 from paxos.errors import MisuseError
 from paxos.sqlite._calls.database import Database
-from paxos.sqlite._dbapi.current import current
+from paxos.sqlite._dbapi.current import check_orms, current
 from paxos.sqlite._node.storage import SQLiteStorage
 from paxos.state_machine._classes.application import StateMachine, command
 from paxos.state_machine._classic.undo import Changes
@@ -54,6 +54,7 @@ class SQLiteStateMachine(DiskStateMachine):
 
     @classmethod
     def _new_storage(cls, place: Place | None) -> Storage:
+        check_orms()
         return SQLiteStorage(
             place, cls.migrations, cls.query_seconds, may_run_once=cls._declaration.may_run_once
         )
