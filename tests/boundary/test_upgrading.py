@@ -298,21 +298,19 @@ class DeclaredTally(CachingTally):
 
 
 @in_event_loop
-async def test_other_attributes_keep_a_class_classic_until_it_sets_the_flag(old, tmp_path, caplog):
-    async with old("alone") as source:
-        await source.start("A", CachingTally)
-        assert await source.call(Tally.add.call("a")) == 3
-        await create_backup(source.cluster, tmp_path / "backup")
-        assert source.stage("A") == "classic"
-    assert "runs_on_every_node" in caplog.text
-    async with restored(source, tmp_path / "backup", tmp_path / "new") as nodes:
-        await nodes.start("A", CachingTally)
-        assert await nodes.call(Tally.add.call("a")) == 4
-        assert nodes.stage("A") == "classic"
-        await nodes.stop("A")
+async def test_a_class_with_other_attributes_must_choose_before_its_directory_changes(old):
+    async with old("alone") as nodes:
+        before = contents_of(nodes.root)
+        with pytest.raises(MisuseError, match=r"log is not annotated.*runs_on_every_node"):
+            await nodes.start("A", CachingTally)
+        assert contents_of(nodes.root) == before
         await nodes.start("A", DeclaredTally)
         await nodes.until_converted("A")
-        assert await nodes.call(Tally.add.call("a")) == 5
+        assert await nodes.call(Tally.add.call("a")) == 3
+
+
+def contents_of(directory):
+    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
 class HoardingShop(Shop):

@@ -31,7 +31,7 @@ from paxos.state_machine import (
     encode_request,
 )
 from paxos.state_machine._database.storage import Place
-from paxos.state_machine._declarations.methods import as_classic
+from paxos.state_machine._declarations.positions import by_position
 from paxos.state_machine._disk import stored
 from paxos.state_machine._types.versions import version_of
 from sqlite.shop import Orders, runs
@@ -39,10 +39,10 @@ from sqlite.shop import Orders, runs
 FIXTURES = Path(__file__).parent / "fixtures"
 
 CALLS = [
-    as_classic(Orders.place.call, "tea"),
-    as_classic(Orders.place.call, "refused"),
-    as_classic(Orders.place.call, "bug"),
-    as_classic(Orders.remind.call, "later", 60),
+    by_position(Orders.place.call, "tea"),
+    by_position(Orders.place.call, "refused"),
+    by_position(Orders.place.call, "bug"),
+    by_position(Orders.remind.call, "later", 60),
 ]
 LOG = [
     Commands((encode_request(ActivateVersion(version_of(6, 1), 0)),)),

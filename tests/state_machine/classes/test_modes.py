@@ -65,7 +65,6 @@ def set_cache(self):
         (flagged(Listed, True), Mode.FLAGGED),
         (flagged(Listed, True, __init__=set_cache), Mode.FLAGGED),
         (flagged(Listed, False, __init__=set_cache), Mode.ONCE),
-        (Slotted, Mode.HAS_ATTRIBUTES),
         (flagged(Slotted, False), Mode.ONCE),
         (flagged(Overriding, False), Mode.ALWAYS_CLASSIC),
         (Database, Mode.ONCE),
@@ -81,6 +80,26 @@ def test_the_mode_of_a_class(cls, mode):
 def test_an_attribute_that_is_not_state_needs_the_flag():
     with pytest.raises(MisuseError, match=r"cache is not annotated.*runs_on_every_node"):
         flagged(Listed, None, __init__=set_cache)()
+
+
+def test_a_slot_needs_the_flag():
+    with pytest.raises(MisuseError, match=r"cache is not annotated.*runs_on_every_node"):
+        Slotted()
+
+
+def test_an_attribute_from_a_factory_needs_the_flag():
+    def make():
+        machine = Listed()
+        set_cache(machine)
+        return machine
+
+    with pytest.raises(MisuseError, match=r"cache is not annotated.*runs_on_every_node"):
+        Replica(make)
+
+
+def test_a_class_with_a_database_is_not_advised_to_run_on_every_node():
+    with pytest.raises(MisuseError, match=r"cache is not in the database.*= False`$"):
+        flagged(Database, None, __init__=set_cache)()
 
 
 def test_a_classic_class_may_not_have_a_set():

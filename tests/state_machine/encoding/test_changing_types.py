@@ -181,7 +181,7 @@ def test_an_attribute_can_be_removed_only_once_it_is_empty():
 
     old = machine_of(int)
     assert [*restarted(Replica(old), Without).machine.snapshot()] == []
-    with pytest.raises(SnapshotError, match="does not know the attribute state: install newer"):
+    with pytest.raises(SnapshotError, match="does not know the attribute state: start the code"):
         restarted(replica_with(old, 1), Without)
 
 

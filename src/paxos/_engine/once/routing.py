@@ -50,5 +50,6 @@ class Routing:
         if not is_own_active(replica.machine):  # the log answers that the command is unknown
             return Route.PROPOSE
         is_kept = self._requests.sessions.keeps_calls and not self._crossing.has_proposed_boundary
-        can_run = not executor_of(replica).switch.why_no_replay
-        return Route.PROPOSE if is_kept and can_run else Route.HOLD
+        if is_kept and not executor_of(replica).switch.why_no_replay:
+            return Route.PROPOSE
+        return Route.HOLD

@@ -10,7 +10,7 @@ from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.timers import CALL
 from paxos.objects._values.stored_coder import stored_coder_for
 from paxos.state_machine._classes.application import TypedStateMachine
-from paxos.state_machine._classic.undo import Changes
+from paxos.state_machine._classic.undo import Changes, changes_of
 from paxos.state_machine._declarations.effects import (
     CancelTimer,
     Effect,
@@ -38,7 +38,7 @@ class EffectHost:
             )
         effects.host = self
         self._recorded = effects.recorded
-        self._journal = effects.journal
+        self._journal = changes_of(own).journal
         self._objects = objects
         self._is_in_command = False
         self._checksum = 0
@@ -109,7 +109,7 @@ def queues_of(cls: type) -> dict[str, JobQueue]:
     queues: dict[str, JobQueue] = {}
     for attribute in effect_attributes(cls):
         if attribute.jobs is not None:
-            coder = stored_coder_for(attribute.jobs.codec.annotation)
+            coder = stored_coder_for(attribute.jobs.annotation)
             queues[attribute.name] = JobQueue(f"queue[{coder.kind}]", coder.with_stored_names)
     return queues
 

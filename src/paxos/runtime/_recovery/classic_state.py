@@ -64,10 +64,8 @@ def check_conversion(replica: Replica[StateMachine], store: LogStore) -> None:
     machine = replica.machine
     if recorded_of(machine) is not None or not is_own_active(machine):
         return
-    if switch.why_no_replay and _has_old_call_in_votes(store):
+    if _has_old_call_in_votes(store) and switch.why_no_replay:
         raise SwitchError(switch.why_no_replay)
-    if switch.mode is Mode.HAS_ATTRIBUTES:
-        log.warning("%s runs on every node: %s", name_of(machine), switch.why_classic)
     if switch.mode is Mode.ONCE and replica.applied_below:
         _try_conversion(replica)
 

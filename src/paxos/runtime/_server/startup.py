@@ -16,6 +16,7 @@ from paxos.runtime._recovery.recover import Recovered, UnknownMachineError, reco
 from paxos.state_machine._calls.composite import WithObjects
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._classes.mode import check_class_is_decided
 from paxos.state_machine._declarations.effects import check_needs_no_objects
 from paxos.state_machine._replica.replica import Make, adapted
 
@@ -56,6 +57,7 @@ class Startup:
         self, node_id: str, make: Make[StateMachine], on_waiting: Callable[[], None]
     ) -> None:
         """Make sure that the directory holds a log: see `bootstrap_log`."""
+        check_class_is_decided(make)
         if isinstance(make, type):  # fail before waiting for the other members
             check_needs_no_objects(make)
         with _advising_on_quorum():
@@ -72,6 +74,7 @@ class Startup:
 
     async def recover(self, make: Make[StateMachine], sessions: SessionLimits) -> Recovered:
         """Open the log and replay it. If this is canceled, the log is closed again."""
+        check_class_is_decided(make)  # opening the log writes to it
         is_adaptable = isinstance(cast("object", make), WithObjects)
         try:
             return await self._recover(make, sessions, may_ask_peers=is_adaptable)

@@ -4,7 +4,7 @@ from paxos._history.rules import select_rules
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import Origin
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, changes_of
-from paxos.state_machine._classic.inactive import InactiveParts
+from paxos.state_machine._classic.inactive import watch_inactive_parts
 from paxos.state_machine._classic.undo import Journal
 from paxos.state_machine._declarations.backing import BACKING
 from paxos.state_machine._incidents import Incidents
@@ -35,7 +35,5 @@ def follow_log(
     journal = changes.journal
     select_rules(journal, machine, origin)
     journal.incidents = incidents or Incidents()
-    if BACKING in vars(own):  # its state is a tree, which keeps the values of inactive versions
-        return
-    inactive = InactiveParts(changes.attributes, vars(own))
-    journal.reset_inactive = inactive.reset if inactive.exist else None
+    if BACKING not in vars(own):  # a tree keeps the values of inactive versions
+        watch_inactive_parts(changes, vars(own))

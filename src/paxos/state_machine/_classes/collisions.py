@@ -18,6 +18,8 @@ from typing import Any
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.application import MachineMethod, StateMachine, TypedStateMachine
 from paxos.state_machine._declarations.effects import EffectAttribute, effect_attributes
+from paxos.state_machine._types.codecs import parts_of
+from paxos.state_machine._types.versions import since_in
 
 
 def check_identity(cls: type) -> None:
@@ -51,8 +53,8 @@ def warnings_of(cls: Any) -> Iterator[str]:
         return
     typed: Any = cls
     versions = [command.since for command in typed._commands]
-    for attribute in typed._attributes.values():
-        versions += [attribute.since, attribute.codec.newest]
+    for annotation in typed._attributes.values():
+        versions += map(since_in, parts_of(annotation))
     versions += [attribute.since for attribute in effect_attributes(cls)]
     newest = max(versions, default=1)
     if newest > cls.version:
@@ -78,7 +80,7 @@ def _declared_kind(machine: StateMachine, name: str) -> str:
             return str(method.kind)
     if name in cls._attributes or isinstance(getattr_static(cls, name), EffectAttribute):
         return "attribute"
-    if name == "active_version":  # not a `ClassVar`, so `attributes_of` lets it be declared
+    if name == "active_version":  # not a `ClassVar`, so `state_annotations` lets it be declared
         subclasses = set(cls.__mro__).difference(TypedStateMachine.__mro__)
         if any(name in get_annotations(subclass) for subclass in subclasses):
             return "attribute"

@@ -4,8 +4,13 @@ from enum import Enum, auto
 from typing import Any
 
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
-from paxos.state_machine._declarations.declaration import Declaration, other_attributes
-from paxos.state_machine._types.schemas import state_annotations
+from paxos.state_machine._classic.classes import classic_of
+from paxos.state_machine._declarations.declaration import (
+    Declaration,
+    check_decided,
+    other_attributes,
+    slots_of,
+)
 
 
 class Mode(Enum):
@@ -15,22 +20,24 @@ class Mode(Enum):
     FLAGGED = auto()
     """The class has `runs_on_every_node = True`."""
 
-    HAS_ATTRIBUTES = auto()
-    """The instance has attributes that are not state, and the class has not set that flag."""
-
     ALWAYS_CLASSIC = auto()
     """The machine encodes its own calls or state, or belongs to the library."""
 
 
 def mode_of(machine: StateMachine) -> Mode:
-    """Return the mode of a fresh instance."""
+    """Return the mode of a fresh instance. Raises `MisuseError` if its class must choose one."""
     if not isinstance(machine, TypedStateMachine) or _declaration(type(machine)).why_never_once:
         return Mode.ALWAYS_CLASSIC
     if machine.runs_on_every_node:
         return Mode.FLAGGED
-    if machine.runs_on_every_node is None and other_attributes(machine):
-        return Mode.HAS_ATTRIBUTES
+    check_decided(type(machine), other_attributes(machine))
     return Mode.ONCE
+
+
+def check_class_is_decided(make: object) -> None:
+    """Raise the error of `mode_of` without creating an instance, if the class alone shows it."""
+    if isinstance(make, type) and issubclass(make, TypedStateMachine):
+        check_decided(make, slots_of(make))
 
 
 def why_classic(machine: StateMachine) -> str:
@@ -45,20 +52,13 @@ def why_classic(machine: StateMachine) -> str:
             return ""
         case Mode.FLAGGED:
             return f"{name} sets `runs_on_every_node = True`: remove that line, or set it to False"
-        case Mode.HAS_ATTRIBUTES:
-            return _declaration(type(machine)).ask_for_flag(machine)
         case Mode.ALWAYS_CLASSIC:
             return _declaration(type(machine)).why_never_once
 
 
 def why_not_classic(cls: type) -> str:
     """Return why a class cannot replay calls or load a classic snapshot, or else ""."""
-    return _declaration(cls).why_not_classic if issubclass(cls, TypedStateMachine) else ""
-
-
-def state_hints(cls: type) -> dict[str, Any]:
-    """Return the annotations of the attributes that are state, without `Timers` and `Outbox`."""
-    return state_annotations(cls, TypedStateMachine)
+    return classic_of(cls).refusal if issubclass(cls, TypedStateMachine) else ""
 
 
 def _declaration(cls: Any) -> Declaration:

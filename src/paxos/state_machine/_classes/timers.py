@@ -1,4 +1,4 @@
-"""`Timers` and `Outbox`, as commands use them. `_effects` describes how they work."""
+"""`Timers` and `Outbox`, as commands use them. `effects` describes how they work."""
 
 from datetime import UTC, datetime, timedelta
 from typing import Any, cast
@@ -6,25 +6,88 @@ from typing import Any, cast
 from msgspec import msgpack
 
 from paxos.errors import MisuseError
-from paxos.state_machine._classes.plain_instances import runs_once
-from paxos.state_machine._classic.shapes import Shape
-from paxos.state_machine._classic.undo import NEWEST
+from paxos.state_machine._classes.direct_calls import runs_once
+from paxos.state_machine._classic.classes import classic_of
+from paxos.state_machine._classic.undo import Changes, Journal
 from paxos.state_machine._declarations.calls import decode_call, named
 from paxos.state_machine._declarations.effects import (
     MAX_BYTES,
     CancelTimer,
+    Effect,
     EffectHandle,
+    Effects,
     PutJob,
     SetTimer,
+    effects_of,
 )
 from paxos.state_machine._declarations.methods import Call
-from paxos.state_machine._errors import CommandError, shown
+from paxos.state_machine._errors import CommandError, TooEarlyError, shown
 from paxos.state_machine._types.codecs import INVALID, Codec
 from paxos.state_machine._types.durations import milliseconds
 from paxos.state_machine._types.sizes import is_far_larger
+from paxos.state_machine._types.versions import NEWEST, VersionedCodec
 
 
-class Timers(EffectHandle):
+class _Handle(EffectHandle):
+    """Passes effects to the evaluator that runs the command, or else to the undo log."""
+
+    @property
+    def _effects(self) -> Effects:
+        return effects_of(self._machine)
+
+    @property
+    def _journal(self) -> Journal:
+        journal: Journal = getattr(self._machine, Changes.KEY).journal
+        return journal
+
+    def _record(self, effect: Effect) -> None:
+        """Make an effect part of the running command."""
+        if self._running is not None:
+            self._running.record(effect)
+            return
+        effects = self._effects
+        if effects.host is not None:
+            effects.host.check(effect)
+        effects.recorded.append(effect)
+        if self._journal.is_open:
+            self._journal.undo.append((list[Effect].pop, effects.recorded))
+
+    def _runs_once(self) -> bool:
+        if self._running is not None:
+            return True
+        return not self._journal.is_open and runs_once(self._machine)
+
+    def _is_dropped(self) -> bool:
+        """Whether this use comes before the attribute's version. A plain instance raises."""
+        if self._running is not None:
+            return False
+        journal = self._journal
+        if journal.version >= self._since:
+            return False
+        if not journal.may_drop:
+            raise TooEarlyError(
+                f"{self._name} belongs to version {self._since}, which older nodes do not support: "
+                f"use it only if `self.active_version >= {self._since}`"
+            )
+        journal.drop(self._name, self._since)
+        return True
+
+    def _check_size(self, what: str, size: int) -> None:
+        if size > MAX_BYTES:
+            raise MisuseError(
+                f"this {what} of {self._name} takes {size} bytes, but the limit is {MAX_BYTES}: "
+                "keep the data in the state, and pass its key"
+            )
+
+    def _check_in_test(self, method: str) -> None:
+        if self._running is not None or self._effects.host is not None:
+            raise MisuseError(
+                f"{self._name}.{method}() is only for unit tests on a plain instance: keep what "
+                "your commands and queries need in an attribute"
+            )
+
+
+class Timers(_Handle):
     """A replicated clock, and commands that run after a delay.
 
     Declare it in a `TypedStateMachine` as `timers: Timers`, without a value. `set` and `cancel` are
@@ -73,11 +136,6 @@ class Timers(EffectHandle):
             self._check_size("timer", len(encoded_key) + len(payload))
             self._record(SetTimer(self._name, encoded_key, delay_ms, payload, call))
 
-    def _runs_once(self) -> bool:
-        if self._running is not None:
-            return True
-        return not self._effects.journal.is_open and runs_once(self._machine)
-
     def _delay_of(self, seconds: float | timedelta | datetime) -> float | timedelta:
         if not isinstance(seconds, datetime):
             return seconds
@@ -94,12 +152,13 @@ class Timers(EffectHandle):
 
     def _by_position(self, call: Call[Any]) -> bytes | None:
         """Return the payload of a classic timer, or None if its version drops it."""
-        commands = self._machine._commands
+        commands = classic_of(type(self._machine)).commands
         method, arguments = commands.decode(commands.by_position(call.payload), NEWEST)
+        codec = method.positions.arguments
         # `.call(5)` converts 5 to a float only in code that has newer parameters. After decoding,
         # the bytes are the same in every version.
-        payload: bytes = method._arguments.encode_for_all(arguments)
-        journal = self._effects.journal
+        payload = codec.encode_for_all(arguments)
+        journal = self._journal
         if method.is_known(payload, journal.version):
             return payload
         if not (journal.may_drop and journal.has_revised_rules):
@@ -111,8 +170,8 @@ class Timers(EffectHandle):
         if method.since > journal.version:
             journal.drop(f"a timer for {method.name}", method.since)
             return None
-        older = journal.without_inactive(method._arguments, arguments)
-        return bytes(method._arguments.encode_for_all(method._arguments.decode(older)))
+        older = journal.without_inactive(codec, arguments)
+        return codec.encode_for_all(codec.decode(older))
 
     def cancel(self, key: str | int) -> None:
         """Cancel the key's timer, if it has one. Its command does not run, even if it is due."""
@@ -141,7 +200,7 @@ class Timers(EffectHandle):
         self._effects.test_time = now.astimezone(UTC)
 
 
-class Outbox[T](EffectHandle):
+class Outbox[T](_Handle):
     """Passes jobs from commands to workers, through the shared queue that has the attribute's name.
 
     Declare it in a `TypedStateMachine` as `mail: Outbox[str]`, without a value. Workers then use
@@ -149,8 +208,8 @@ class Outbox[T](EffectHandle):
     """
 
     @property
-    def _jobs(self) -> Shape:
-        return cast("Shape", self._attribute.jobs)
+    def _codec(self) -> VersionedCodec[Any]:
+        return cast("VersionedCodec[Any]", self._attribute.jobs)
 
     def put(self, job: T) -> None:
         """Append a copy of a job to the queue, unless the command is undone.
@@ -161,14 +220,21 @@ class Outbox[T](EffectHandle):
         """
         if self._is_dropped():
             return
-        if self._running is None:
-            journal = self._effects.journal
-            checked = self._jobs.check(job, journal)
-            encoded = self._jobs.codec.encode(checked, journal.version)
-        else:
+        if self._running is not None:
             encoded = self._encode(self._running.plain(job))
+        elif self._runs_once():
+            encoded = self._encode(job)
+        else:
+            encoded = self._encode_for_version(job)
         self._check_size("job", len(encoded))
         self._record(PutJob(self._name, encoded))
+
+    def _encode_for_version(self, job: T) -> bytes:
+        """Encode a job as a command that every node runs does."""
+        shape = classic_of(type(self._machine)).jobs.get(self._name)
+        if shape is None:  # `on_new_cluster` of a class that cannot be classic
+            return self._encode(job)
+        return shape.codec.encode(shape.check(job, self._journal), self._journal.version)
 
     def _encode(self, job: T) -> bytes:
         if is_far_larger(job, MAX_BYTES):
@@ -176,10 +242,9 @@ class Outbox[T](EffectHandle):
                 f"this job of {self._name} is far larger than the limit of {MAX_BYTES} bytes: keep "
                 "the data in the state, and pass its key"
             )
-        codec = self._jobs.codec
+        codec = cast("Codec[T]", self._codec)
         try:
-            data = codec.checked(job) if isinstance(codec, Codec) else codec.encode(job, NEWEST)
-            return codec.encode(codec.decode(data), NEWEST)
+            return codec.encode(codec.decode(codec.checked(job)))
         except INVALID as error:
             raise MisuseError(f"{self._name} cannot hold {shown(job)}: {error}") from error
 
@@ -187,7 +252,7 @@ class Outbox[T](EffectHandle):
         """In a unit test, return the jobs that have been put, oldest first."""
         self._check_in_test("recorded")
         return [
-            self._jobs.codec.decode(effect.job)
+            self._codec.decode(effect.job)
             for effect in self._effects.recorded
             if isinstance(effect, PutJob) and effect.attribute == self._name
         ]

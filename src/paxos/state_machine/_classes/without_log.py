@@ -3,17 +3,18 @@
 In a replica, such a machine waits in its initial state. A plain instance runs calls, for tests.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-from msgspec import msgpack
+from msgspec import Raw, msgpack
 
 from paxos.codec._decision import UNREADABLE
-from paxos.state_machine._classes.plain_instances import is_plain
-from paxos.state_machine._classic.shapes import Shape
-from paxos.state_machine._classic.undo import NEWEST, Changes
+from paxos.state_machine._classes.direct_calls import is_plain
+from paxos.state_machine._classic.classes import classic_of
+from paxos.state_machine._classic.undo import changes_of
 from paxos.state_machine._declarations.calls import decode_call, encode_result
+from paxos.state_machine._declarations.initial_values import Attribute
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._types.encoded import items_of
 
@@ -23,7 +24,7 @@ class WithoutLog:
 
     def __init__(self, machine: Any) -> None:
         self._machine = machine
-        self._changes: Changes = getattr(machine, Changes.KEY)
+        self._attributes: Mapping[str, Attribute] = machine._declaration.attributes
 
     def apply(self, payload: bytes) -> bytes:
         """Run a command on a plain instance. Raises `MachineError` in a replica."""
@@ -37,8 +38,8 @@ class WithoutLog:
 
     def snapshot(self) -> Iterator[bytes]:
         """Yield the attributes of a plain instance. In a replica, there is no state yet."""
-        shapes = self._changes.attributes.values() if is_plain(self._machine) else ()
-        return iter([shape.head + self._encode(shape) for shape in shapes])
+        names = self._attributes if is_plain(self._machine) else ()
+        return iter([msgpack.encode((name, Raw(self._encode(name)))) for name in names])
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Load a plain instance. In a replica, raise `MachineError` if the chunks have data."""
@@ -46,31 +47,35 @@ class WithoutLog:
             if not all(map(self._is_initial, chunks)):
                 raise self._refusal("load the snapshot of a classic class")
             return
-        shapes = {shape.head: shape for shape in self._changes.attributes.values()}
         for chunk in chunks:
             name, data = items_of(chunk)
-            shape = shapes[chunk[:1] + name]
-            value = _with_options(shape.codec.decode(data), getattr(self._machine, shape.name))
-            setattr(self._machine, shape.name, shape.adopt(value, self._changes.journal))
-        self._changes.accept(self._machine.__dict__)
+            attribute = self._attributes[msgpack.decode(name)]
+            initial = getattr(self._machine, attribute.name)
+            value = _with_options(attribute.codec.decode(data), initial)
+            setattr(self._machine, attribute.name, attribute.checked_copy(value))
+        changes_of(self._machine).accept(self._machine.__dict__)
+
+    def check_nothing_lost(self, _chunks: Iterable[bytes]) -> None:
+        """Do nothing, because in a replica, `restore` has refused any data."""
 
     def _run(self, kind: str, payload: bytes) -> bytes:
         machine = self._machine
         method, arguments = decode_call(type(machine), kind, payload, machine.active_version)
         return encode_result(method, getattr(machine, method.name)(**arguments))
 
-    def _encode(self, shape: Shape) -> bytes:
-        return self._changes.journal.encode(shape.codec, getattr(self._machine, shape.name), NEWEST)
+    def _encode(self, name: str) -> bytes:
+        return self._attributes[name].codec.encode(getattr(self._machine, name))
 
     def _is_initial(self, chunk: bytes) -> bool:
         with suppress(*UNREADABLE, TypeError):
             name, value = msgpack.decode(chunk)
-            shape = self._changes.attributes.get(name)
-            return not value if shape is None else value == msgpack.decode(self._encode(shape))
+            if name not in self._attributes:
+                return not value
+            return bool(value == msgpack.decode(self._encode(name)))
         return False
 
     def _refusal(self, action: str) -> MachineError:
-        where, _, _ = self._machine._declaration.why_not_classic.partition(": ")
+        where, _, _ = classic_of(type(self._machine)).refusal.partition(": ")
         return MachineError(
             f"the type of {where} needs a log of effects, so this class cannot {action}. Start "
             "the node with the class that wrote this data, and edit it once `paxos status` allows "

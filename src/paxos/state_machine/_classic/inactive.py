@@ -9,7 +9,13 @@ from typing import Any
 
 from paxos.state_machine._classic.comparing import encoding_of
 from paxos.state_machine._classic.shapes import RecordShape, Shape
-from paxos.state_machine._classic.undo import MISSING, Journal, State
+from paxos.state_machine._classic.undo import MISSING, Changes, Journal, State
+
+
+def watch_inactive_parts(changes: Changes, state: State) -> None:
+    """Have each command reset what the active version lacks. Call this after each activation."""
+    inactive = InactiveParts(changes.attributes, state)
+    changes.journal.reset_inactive = inactive.reset if inactive.exist else None
 
 
 class InactiveParts:

@@ -10,8 +10,7 @@ The library's own most frequent commands need neither undo nor checks: see `vali
 """
 
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import inf
 from operator import is_
 from traceback import clear_frames
@@ -21,8 +20,10 @@ from paxos._history.running_rules import is_in_replica, runs_commands
 from paxos.errors import MisuseError
 from paxos.state_machine._classic.item_index import ItemIndex
 from paxos.state_machine._classic.untracking import stay_tracked
+from paxos.state_machine._declarations.bookkeeping import Bookkeeping
 from paxos.state_machine._errors import CommandError, MachineError, Reach, TooEarlyError, reach_of
 from paxos.state_machine._incidents import Incidents
+from paxos.state_machine._types.versions import NEWEST
 
 if TYPE_CHECKING:
     from paxos.state_machine._classic.containers import StateDict
@@ -39,9 +40,6 @@ Step: TypeAlias = tuple[Callable[..., object], *tuple[Any, ...]]
 
 SavedRecord: TypeAlias = tuple["RecordShape", Any, Sequence[Any], State | None]
 """A record's shape, the record, and its fields and `__dict__` before the command."""
-
-NEWEST: Final = 1 << 62
-"""The version that applies outside of commands. It allows all fields."""
 
 MISSING: Final = object()
 
@@ -222,13 +220,11 @@ class Journal:
         self.heaps = None
 
 
-class Changes:
+class Changes(Bookkeeping):
     """Runs the commands and queries of one machine as transactions.
 
-    `state` is `vars(machine)`. This object is stored in it, under a key that is not an identifier.
+    `state` is `vars(machine)`. A class that runs once tracks no attribute, unless it replays calls.
     """
-
-    KEY: Final = "(changes)"
 
     __slots__ = (
         "_failed",
@@ -238,40 +234,27 @@ class Changes:
         "_shapes",
         "_unlogged_attributes",
         "always_undoes",
-        "direct_calls",
-        "effects",
-        "initial_kinds",
+        "is_tracking",
         "journal",
         "others",
     )
 
-    def __init__(self, attributes: Mapping[str, Shape], *, always_undoes: bool = False) -> None:
-        """Track the changes of these attributes."""
+    def __init__(self, attributes: Iterable[str], *, always_undoes: bool = False) -> None:
+        """`attributes` are the names of those that are state."""
+        super().__init__()
+        self.is_tracking = False
         self.always_undoes = always_undoes
         """Whether even a method that validates first must run with undo."""
 
         self.journal = Journal()
-        self.effects: object = None
-        """What the machine's `Timers` and `Outbox` have recorded: see `effects_of`."""
-
-        self.direct_calls: Any = None
-        """What runs the calls of a plain instance: see `direct_calls_of`."""
-
         self.others = frozenset[str]()
         """The attributes that are not state, and that no command may assign."""
 
-        self.initial_kinds: dict[str, Any] = {}
-        """For each `dict` attribute whose initial value is a `defaultdict`, a `Counter` or an
-        `OrderedDict`, an empty one. The attribute itself is a plain dict, as in a classic class.
-        """
-
-        self._shapes = attributes
+        self._shapes: Mapping[str, Shape] = {}
         self._names = {*attributes, "active_version", self.KEY}
         """The only keys that `state` may have."""
 
-        self._unlogged_attributes = [
-            shape for shape in attributes.values() if shape.is_read_with_parent
-        ]
+        self._unlogged_attributes: list[Shape] = []
         """The attributes to save before each command, because their changes are not logged."""
 
         self._settled: State = {}
@@ -284,6 +267,21 @@ class Changes:
         """The records that the last command accessed, if it failed. Its generators may still run.
         """
 
+    def track(self, attributes: Mapping[str, Shape]) -> None:
+        """Track the changes of these attributes, whose values must come from their shapes."""
+        self.is_tracking = True
+        self._shapes = attributes
+        self._unlogged_attributes = [
+            shape for shape in attributes.values() if shape.is_read_with_parent
+        ]
+
+    def adopt_attributes(self, state: State) -> None:
+        """Replace the value of each attribute by a tracked copy. Raises `MisuseError`."""
+        for name, shape in self._shapes.items():
+            if name in state:
+                state[name] = shape.adopt(state[name], self.journal)
+                self._settled[name] = state[name]
+
     @property
     def attributes(self) -> Mapping[str, Shape]:
         """The shape of each attribute."""
@@ -293,18 +291,6 @@ class Changes:
     def settled(self) -> State:
         """The attributes as they were before the running command."""
         return self._settled
-
-    def storage_savepoint(self) -> AbstractContextManager[None]:
-        """Undo what a block that raises has done to the machine's storage, if it has one."""
-        return nullcontext()
-
-    def change_storage[R](self, version: int, command: Callable[[], R]) -> R:
-        """Run a command in a transaction of the machine's storage, if it has one."""
-        return command()
-
-    def read_storage[R](self, version: int, query: Callable[[], R]) -> R:
-        """Likewise for a query."""
-        return query()
 
     def has_changed_storage(self) -> bool:
         """Whether the running command has changed the machine's storage, if it has one."""
@@ -529,6 +515,12 @@ class Changes:
         # A command leaves the same changes on all nodes, but a query only on this one.
         if misfit is not None and journal.version == NEWEST:
             raise _cannot_undo(misfit) from misfit
+
+
+def changes_of(machine: object) -> Changes:
+    """Return the object that tracks and undoes the changes to a typed machine's attributes."""
+    changes: Changes = machine.__dict__[Changes.KEY]
+    return changes
 
 
 def _cannot_undo(error: BaseException) -> MachineError:

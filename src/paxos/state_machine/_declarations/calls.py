@@ -5,7 +5,7 @@ from typing import Any, Final
 from msgspec.structs import asdict
 
 from paxos.codec._decision import UNREADABLE
-from paxos.state_machine._declarations.methods import AnyMethod, Operations, parameters_of
+from paxos.state_machine._declarations.methods import AnyMethod, Methods, parameters_of
 from paxos.state_machine._declarations.parameters import split_map
 from paxos.state_machine._errors import MalformedCommandError, UnknownCommandError
 from paxos.state_machine._types.codecs import INVALID
@@ -25,13 +25,13 @@ def decode_call(
         UnknownCommandError: The class lacks the method, or its version is not active.
         MalformedCommandError: An argument is unknown, missing, invalid or not active.
     """
-    operations: Operations = cls._commands if kind == "command" else cls._queries
+    methods: Methods = cls._commands if kind == "command" else cls._queries
     try:
         head_length = 2 + (payload[1] & _SHORT_LENGTH)
-        method = operations.by_head[payload[:head_length]]
+        method = methods.by_head[payload[:head_length]]
         encoded = payload[head_length:]
     except LookupError:
-        method, encoded = _split(cls, kind, operations, payload)
+        method, encoded = _split(cls, kind, methods, payload)
     if method.since > active_version:
         raise UnknownCommandError(_not_active(method.name, method.since))
     parameters = parameters_of(method)
@@ -49,18 +49,18 @@ def decode_call(
     return method, asdict(arguments)
 
 
-def _split(cls: type, kind: str, operations: Operations, payload: bytes) -> tuple[AnyMethod, bytes]:
+def _split(cls: type, kind: str, methods: Methods, payload: bytes) -> tuple[AnyMethod, bytes]:
     """Return the method and the map of arguments of a call by position, or with a long name."""
     try:
-        ((name, encoded),) = split_map(_with_names(operations, payload)).items()
+        ((name, encoded),) = split_map(_with_names(methods, payload)).items()
     except UNREADABLE:
         raise UnknownCommandError(f"this is no call of a {kind} of {cls.__name__}") from None
-    if name not in operations.by_name:
+    if name not in methods.by_name:
         raise UnknownCommandError(
             f"{cls.__name__} has no {kind} {name!r:.100} in the code of the node that ran this "
             "call: check the name, or finish deploying the code that has it"
         )
-    return operations.by_name[name], bytes(encoded)
+    return methods.by_name[name], bytes(encoded)
 
 
 def _not_active(name: str, version: int) -> str:
@@ -80,14 +80,14 @@ def named(cls: Any, payload: bytes) -> bytes:
         return payload
 
 
-def _with_names(operations: Operations, payload: bytes) -> bytes:
+def _with_names(methods: Methods, payload: bytes) -> bytes:
     if not payload or not is_array(payload):
         return payload
     try:
         encoded_name, *values = items_of(payload)
     except UNREADABLE:
         return payload
-    method = next((each for each in operations if each.encoded_name == encoded_name), None)
+    method = next((each for each in methods if each.encoded_name == encoded_name), None)
     if method is None:
         raise UnknownCommandError("nothing of this name can be called")
     parameters = parameters_of(method)

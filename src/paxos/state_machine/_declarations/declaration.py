@@ -1,9 +1,12 @@
-"""What the definition of a typed class allows: to run once, to run on every node, or both."""
+"""Whether a typed class runs once or on every node, as its definition says."""
 
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
 from types import MemberDescriptorType
 from typing import Any, Final
 
+from paxos.errors import MisuseError
+from paxos.state_machine._declarations.initial_values import Attribute
 from paxos.state_machine._declarations.running import RUNNING, stored_vars
 
 _OVERRIDABLE: Final = ("apply", "query", "snapshot", "restore")
@@ -21,17 +24,28 @@ class Declaration:
     may_run_once: bool = False
     """Whether the class has no such reason, and no `runs_on_every_node = True`."""
 
-    why_not_classic: str = ""
-    """What the class has that a classic one may not have."""
+    attributes: Mapping[str, Attribute] = field(default_factory=dict[str, Attribute])
+    """The state of a class that runs once."""
 
-    def ask_for_flag(self, machine: object) -> str:
-        """Explain why a machine with `other_attributes` must set `runs_on_every_node`."""
-        names = ", ".join(other_attributes(machine))
-        return (
-            f"{type(machine).__name__}: {names} is not annotated in the class, so it is not "
-            "stored. Annotate it, as in `names: dict[str, int]`. If it is not state, set "
-            "`runs_on_every_node = False`, or True if each node's copy must see every command"
+    as_classic: Callable[[], Any] = lambda: None
+    """Inspects the class as a classic one, at its first call: see `classic_of`."""
+
+
+def check_decided(cls: Any, others: Collection[str]) -> None:
+    """Raise `MisuseError` if a class has not set its flag, although it has `other_attributes`."""
+    if not others or cls.runs_on_every_node is not None or cls._declaration.why_never_once:
+        return
+    where = f"{cls.__name__}: {', '.join(sorted(others))}"
+    if hasattr(cls, "_new_storage"):  # it has no attributes, and cannot run on every node
+        raise MisuseError(
+            f"{where} is not in the database, so it is not stored. Store it there. If it is not "
+            "state, set `runs_on_every_node = False`"
         )
+    raise MisuseError(
+        f"{where} is not annotated in the class, so it is not stored. Annotate it, as in "
+        "`names: dict[str, int]`. If it is not state, set `runs_on_every_node = False`, or True if "
+        "each node's copy must see every command"
+    )
 
 
 def declaration_of(cls: Any, base: type) -> Declaration:
@@ -51,9 +65,16 @@ def declaration_of(cls: Any, base: type) -> Declaration:
 
 def other_attributes(machine: Any) -> list[str]:
     """Return the names of an instance's attributes and slots that are not state."""
-    names: list[str] = [name for name in stored_vars(machine) if name.isidentifier()]
-    for cls in type(machine).__mro__:
-        if "__slots__" in vars(cls):
-            members = vars(cls).items()
-            names += [name for name, it in members if isinstance(it, MemberDescriptorType)]
-    return sorted(set(names) - {"active_version", RUNNING, *machine._attributes})
+    names = {name for name in stored_vars(machine) if name.isidentifier()}
+    names -= {"active_version", RUNNING, *machine._attributes}
+    return sorted(names | slots_of(type(machine)))
+
+
+def slots_of(cls: type) -> set[str]:
+    """Return the names of the user's slots. None of them is state."""
+    slots: set[str] = set()
+    for base in cls.__mro__:
+        if "__slots__" in vars(base):
+            members = vars(base).items()
+            slots.update(name for name, it in members if isinstance(it, MemberDescriptorType))
+    return slots - {"active_version", RUNNING}

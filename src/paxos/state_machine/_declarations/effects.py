@@ -12,10 +12,9 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from paxos.errors import MisuseError
-from paxos.state_machine._classic.shapes import Shape
-from paxos.state_machine._classic.undo import Changes, Journal
+from paxos.state_machine._declarations.bookkeeping import bookkeeping_of
 from paxos.state_machine._declarations.running import DISGUISED_AS, RUNNING, Running
-from paxos.state_machine._errors import TooEarlyError
+from paxos.state_machine._types.versions import VersionedCodec
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -85,8 +84,7 @@ class Host(Protocol):
 class Effects:
     """The effects of one machine that have not been applied yet."""
 
-    def __init__(self, journal: Journal) -> None:
-        self.journal = journal
+    def __init__(self) -> None:
         self.recorded: list[Effect] = []
         self.host: Host | None = None
         self.test_time = EPOCH
@@ -99,21 +97,13 @@ class Effects:
         """Return the time that the log has recorded, or else that of a unit test."""
         return self.test_time if self.clock is None else self.clock()
 
-    def record(self, effect: Effect) -> None:
-        """Make an effect part of the running command."""
-        if self.host is not None:
-            self.host.check(effect)
-        self.recorded.append(effect)
-        if self.journal.is_open:
-            self.journal.undo.append((list[Effect].pop, self.recorded))
-
 
 def effects_of(machine: object) -> Effects:
     """Return the effects of a typed machine."""
-    changes: Changes = getattr(machine, Changes.KEY)
-    if not isinstance(changes.effects, Effects):
-        changes.effects = Effects(changes.journal)
-    return changes.effects
+    bookkeeping = bookkeeping_of(machine)
+    if not isinstance(bookkeeping.effects, Effects):
+        bookkeeping.effects = Effects()
+    return bookkeeping.effects
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,11 +112,12 @@ class EffectAttribute:
 
     name: str
     since: int
-    jobs: Shape | None
-    """The type of an outbox's jobs, or None for timers."""
+    jobs: VersionedCodec[Any] | None
+    """The codec of an outbox's jobs, or None for timers."""
 
     handle_class: type[EffectHandle]
     annotation: Any
+    """The whole annotation, with its marks."""
 
     def __get__(self, machine: object, owner: type) -> EffectAttribute | EffectHandle:
         if machine is None:
@@ -169,40 +160,3 @@ class EffectHandle:
         self._name = attribute.name
         self._since = attribute.since
         self._running: Running | None = getattr(machine, RUNNING)
-
-    @property
-    def _effects(self) -> Effects:
-        return effects_of(self._machine)
-
-    def _record(self, effect: Effect) -> None:
-        target = self._effects if self._running is None else self._running
-        target.record(effect)
-
-    def _is_dropped(self) -> bool:
-        """Whether this use comes before the attribute's version. A plain instance raises."""
-        if self._running is not None:
-            return False
-        journal = self._effects.journal
-        if journal.version >= self._since:
-            return False
-        if not journal.may_drop:
-            raise TooEarlyError(
-                f"{self._name} belongs to version {self._since}, which older nodes do not support: "
-                f"use it only if `self.active_version >= {self._since}`"
-            )
-        journal.drop(self._name, self._since)
-        return True
-
-    def _check_size(self, what: str, size: int) -> None:
-        if size > MAX_BYTES:
-            raise MisuseError(
-                f"this {what} of {self._name} takes {size} bytes, but the limit is {MAX_BYTES}: "
-                "keep the data in the state, and pass its key"
-            )
-
-    def _check_in_test(self, method: str) -> None:
-        if self._running is not None or self._effects.host is not None:
-            raise MisuseError(
-                f"{self._name}.{method}() is only for unit tests on a plain instance: keep what "
-                "your commands and queries need in an attribute"
-            )

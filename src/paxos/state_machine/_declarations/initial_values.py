@@ -1,46 +1,57 @@
-"""The attributes of a class with types that a classic class may not have, until its first call.
-
-They only check and copy initial values. All calls of such a class run on a tree.
-"""
+"""Checks and copies the initial values of a class that runs once. Its calls run on a tree."""
 
 import dataclasses
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Mapping
 from copy import deepcopy
-from functools import partial
 from typing import Any
 
 from paxos.errors import MisuseError
-from paxos.state_machine._classic.shapes import Shape
+from paxos.state_machine._errors import shown
 from paxos.state_machine._types.annotations import kind_of, origin_of
 from paxos.state_machine._types.codecs import INVALID, Codec, check_type, factory_for, parts_of
-from paxos.state_machine._types.schemas import state_annotations
+from paxos.state_machine._types.versions import NEWEST
 
 
-def untracked_attributes(cls: type, base: type) -> dict[str, Shape]:
-    """Return the state of a class. Raises `MisuseError` for an invalid type or initial value."""
-    annotations = state_annotations(cls, base)
-    return {name: _attribute(cls, name, annotation) for name, annotation in annotations.items()}
+@dataclasses.dataclass(frozen=True, slots=True)
+class Attribute:
+    """An attribute that is state."""
+
+    name: str
+    codec: Codec[Any]
+    initial: Any
+
+    def first(self) -> Any:
+        """Return a new copy of the initial value."""
+        return self.codec.copy(self.initial, NEWEST)
+
+    def checked_copy(self, value: Any) -> Any:
+        """Return a value as it would be decoded. Raises `MisuseError` if it does not fit."""
+        try:
+            return self.codec.copy(value, NEWEST)
+        except INVALID as error:
+            raise MisuseError(f"{self.name} cannot hold {shown(value)}: {error}") from error
 
 
-def untracked_jobs(name: str, job_type: Any, where: str) -> Shape:
-    """Return the shape of the jobs of an outbox."""
+def job_codec(job_type: Any, where: str) -> Codec[Any]:
+    """Return the codec of an outbox. Raises `MisuseError` for an unsupported type."""
     check_type(job_type, where)
-    return Shape(name=name, codec=Codec(job_type))
+    return Codec(job_type)
 
 
-def empty_special_dicts(values: dict[str, Any], shapes: Mapping[str, Shape]) -> dict[str, Any]:
+def empty_special_dicts(values: dict[str, Any], annotations: Mapping[str, Any]) -> dict[str, Any]:
     """Return an empty copy of each special dict among the values of plain `dict` attributes."""
     found: dict[str, Any] = {}
-    for name, shape in shapes.items():
+    for name, annotation in annotations.items():
         is_special = type(values.get(name)) in {Counter, OrderedDict, defaultdict}
-        if is_special and kind_of(shape.codec.annotation) is dict:
+        if is_special and kind_of(annotation) is dict:
             found[name] = values[name].copy()
             found[name].clear()
     return found
 
 
-def _attribute(cls: type, name: str, annotation: Any) -> Shape:
+def attribute_of(cls: type, name: str, annotation: Any) -> Attribute:
+    """Raises `MisuseError` for an invalid type or initial value."""
     where = f"{cls.__qualname__}.{name}"
     check_type(annotation, where)
     factory = kind_of(annotation) or factory_for(annotation)
@@ -57,7 +68,7 @@ def _attribute(cls: type, name: str, annotation: Any) -> Shape:
         codec.checked(value)
     except INVALID as error:
         raise MisuseError(f"{where}: its initial value does not fit its type: {error}") from error
-    return Shape(name=name, codec=codec, first=partial(codec.copy, value))
+    return Attribute(name, codec, value)
 
 
 class _CopyingCodec(Codec[Any]):

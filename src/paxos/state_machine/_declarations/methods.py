@@ -1,11 +1,9 @@
 """The methods of a typed machine: `@command`, `@query`, and their encoded calls."""
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
-from contextvars import ContextVar
 from copy import copy
 from dataclasses import dataclass, field
-from functools import cached_property, partial, wraps
+from functools import cached_property
 from inspect import Signature, iscoroutinefunction
 from types import MethodType, SimpleNamespace
 from typing import (
@@ -14,58 +12,26 @@ from typing import (
     Concatenate,
     Self,
     TypeAlias,
+    cast,
     get_type_hints,
     overload,
 )
 
 import msgspec
 from msgspec import Struct
-from msgspec.structs import asdict, astuple
 
 from paxos.codec._decision import UNREADABLE, MalformedError
-from paxos.codec._decoders import type_info
 from paxos.errors import MisuseError
-from paxos.state_machine._classes.plain_instances import direct_calls_of, runs_once
-from paxos.state_machine._classic.atomic import undone_on_error
-from paxos.state_machine._classic.comparing import has_changed
-from paxos.state_machine._classic.heaps import HeapGuard, uses_heapq
-from paxos.state_machine._classic.undo import NEWEST, Changes, Journal
-from paxos.state_machine._declarations.parameters import NAMED, Parameters, split_map
-from paxos.state_machine._declarations.running import RUNNING
+from paxos.state_machine._declarations.parameters import NAMED, Parameters
+from paxos.state_machine._declarations.positions import WANTS_POSITIONS, Positions
+from paxos.state_machine._declarations.running import BIND, RUNNING
 from paxos.state_machine._declarations.traits import Traits
-from paxos.state_machine._errors import (
-    CommandError,
-    MalformedCommandError,
-    UnknownCommandError,
-)
 from paxos.state_machine._types.codecs import INVALID, decode_known, decoder_for
 from paxos.state_machine._types.renaming import renaming_for
 from paxos.state_machine._types.schemas import (
-    arguments_of,
-    decoder_of,
-    has_keyword_only,
     signature_without_self,
 )
-from paxos.state_machine._types.unknown_fields import unknown_field_check
-from paxos.state_machine._types.versions import VersionedCodec
-
-Machine: TypeAlias = Any
-"""A `TypedStateMachine`, whose module imports this one."""
-
-
-_encode = msgspec.msgpack.Encoder().encode
-_ENCODED_NONE = _encode(None)
-
-_is_classic: ContextVar[bool] = ContextVar("is_classic", default=False)
-
-
-def as_classic[R](run: Callable[..., R], *arguments: object) -> R:
-    """Run a classic command. It builds calls by position, because it may store their bytes."""
-    token = _is_classic.set(True)
-    try:
-        return run(*arguments)
-    finally:
-        _is_classic.reset(token)
+from paxos.state_machine._types.versions import NEWEST
 
 
 @dataclass(frozen=True, init=False)
@@ -119,12 +85,6 @@ class MachineMethod[S, **P, R]:
     `Inventory.reserve.call("bolt", 2)`.
     """
 
-    arguments: type[Struct]
-    """The arguments, tagged with the name of the method."""
-
-    newest: int
-    """The first version that supports every call of this method."""
-
     def __init__(
         self,
         function: Callable[Concatenate[S, P], R],
@@ -142,19 +102,12 @@ class MachineMethod[S, **P, R]:
         """
 
         self.name = function.__name__
-        self.encoded_name = _encode(self.name)
+        self.encoded_name = msgspec.msgpack.encode(self.name)
         self.__doc__ = function.__doc__
-        self._functions: dict[type, Callable[..., R]] = {}
         self._traits = _traits or Traits()
-        self._body: Callable[..., R] = function
-        if self._traits.is_atomic:
-            self._body = _undoing_errors(function)
-        self._is_resolved = False
-        self._has_positions = False
-        self._has_names = False
         self._sends_names = False
         self._twin: Self | None = None
-        self._owner: type | None = None
+        self._owner: Any = None
         """A class whose calls have this method's form."""
 
     @overload
@@ -166,19 +119,8 @@ class MachineMethod[S, **P, R]:
             return self if owner is self._owner else self._for_class(owner)
         if getattr(machine, RUNNING, None) is not None:
             return MethodType(self._call_inner, machine)
-        method: Callable[P, R] = self._body.__get__(machine, owner)
-        changes = getattr(machine, Changes.KEY, None)
-        # Only a direct call of a command, as in a test, needs a transaction of its own.
-        if changes is None:
-            return method
-        if changes.journal.is_open or changes.journal.is_bypassed:
-            return method
-        if runs_once(machine):
-            return self._as_on_leader(machine, method, changes)
-        if self.kind == "query":
-            isolated: Callable[P, R] = changes.isolated(method)
-            return isolated
-        return self._in_transaction(machine, method, changes)
+        bind: Callable[[Self], Callable[P, R]] | None = getattr(machine, BIND, None)
+        return MethodType(self.function, machine) if bind is None else bind(self)
 
     def _for_class(self, owner: type) -> Self:
         """Return this method, or a copy if this class sends the other form of calls."""
@@ -186,9 +128,8 @@ class MachineMethod[S, **P, R]:
         if declaration is None:
             return self
         self.resolve(may_run_once=declaration.may_run_once)
-        if not self._is_resolved:  # the first class to ask decides the form
+        if self._owner is None:  # the first class to ask decides the form
             self._sends_names = declaration.may_run_once
-            self._is_resolved = True
             self._owner = owner
         if declaration.may_run_once == self._sends_names:
             return self
@@ -201,35 +142,6 @@ class MachineMethod[S, **P, R]:
     def _call_inner(self, machine: S, /, *args: Any, **kwargs: Any) -> Any:
         return getattr(machine, RUNNING).call_inner(self, machine, args, kwargs)
 
-    def _as_on_leader(self, machine: S, method: Callable[P, R], changes: Changes) -> Callable[P, R]:
-        @wraps(method)
-        def run(*args: P.args, **kwargs: P.kwargs) -> R:
-            if changes.journal.is_open:  # the caller has kept this bound method
-                return method(*args, **kwargs)
-            parameters = self._traits.parameters
-            try:
-                payload = parameters.encode(args, kwargs)
-            except INVALID as error:
-                self._signature.bind(*args, **kwargs)  # a missing argument is a `TypeError`
-                raise self._invalid(error) from error
-            arguments = payload.removeprefix(parameters.head)
-            result = direct_calls_of(machine).run(machine, self, arguments)
-            return Call[R](self.name, self.kind, payload, parameters.result.decoder).decode(result)
-
-        return run
-
-    def _in_transaction(
-        self, machine: S, method: Callable[P, R], changes: Changes
-    ) -> Callable[P, R]:
-        @wraps(method)
-        def run(*args: P.args, **kwargs: P.kwargs) -> R:
-            """Run the method as a node does."""
-            call = partial(self._function_of(machine), machine, *args, **kwargs)
-            answer: R = as_classic(changes.run, vars(machine), call)
-            return answer
-
-        return run
-
     def __str__(self) -> str:
         return f"{self.name}{self._signature}"
 
@@ -239,49 +151,52 @@ class MachineMethod[S, **P, R]:
 
     def resolve(self, *, may_run_once: bool = False) -> None:
         """Read the annotations, once. Raises `MisuseError` for an unsupported type."""
-        if may_run_once and not self._has_names:
-            parameters = Parameters(self.function)
-            self._traits.parameters = parameters
-            if not self._has_positions:
-                self.arguments = parameters.struct
-                self.newest = max(self.since, parameters.newest)
-            self._has_names = True
-        elif not may_run_once and not self._has_positions:
-            self._resolve_positions()
+        traits = self._traits
+        if may_run_once and not hasattr(traits, "parameters"):
+            traits.parameters = Parameters(self.function)
+        elif not may_run_once and traits.positions is None:
+            traits.positions = Positions(self.function)
 
-    def _resolve_positions(self) -> None:
-        arguments, answer = arguments_of(self.function)
-        self._arguments = VersionedCodec[Struct](arguments)
-        self._answers = VersionedCodec[R](answer)
-        self.arguments = arguments
-        self.newest = max(self.since, self._arguments.newest)
-        self._has_keyword_only = has_keyword_only(self.function)
-        self._traits.check_fields = unknown_field_check(type_info(self.arguments))
-        self._has_positions = True
+    @property
+    def arguments(self) -> type[Struct]:
+        """The arguments as a struct."""
+        return parameters_of(self).struct if self._sends_names else positions_of(self).struct
+
+    @property
+    def newest(self) -> int:
+        """The first version that supports every call of this method."""
+        if self._sends_names:
+            return max(self.since, parameters_of(self).newest)
+        return max(self.since, positions_of(self).arguments.newest)
 
     def call(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Build a call to send to the cluster. Raises `MisuseError` for invalid arguments."""
-        if self._sends_names and not (self._has_positions and _is_classic.get()):
+        if self._sends_names and not (WANTS_POSITIONS.get() and self._has_positions()):
             parameters = self._traits.parameters
             try:
                 payload = parameters.encode(args, kwargs)
             except INVALID as error:
                 raise self._invalid(error) from error
             return Call(self.name, self.kind, payload, parameters.result.decoder, self)
-        if not self._is_resolved:
+        positions = self._traits.positions
+        if positions is None:
             raise MisuseError(f"{self.name} needs a class derived from TypedStateMachine")
         try:
-            if self._has_keyword_only:
-                arguments = self.arguments(**self._signature.bind(*args, **kwargs).arguments)
+            if positions.has_keyword_only:
+                arguments = positions.struct(**self._signature.bind(*args, **kwargs).arguments)
             else:
-                arguments = self.arguments(*args, **kwargs)
-            payload = self._arguments.encode_for_all(arguments)
-            self._arguments.decode(payload)
-            if self._traits.check_fields is not None:
-                self._traits.check_fields(payload)
+                arguments = positions.struct(*args, **kwargs)
+            payload = positions.arguments.encode_for_all(arguments)
+            positions.arguments.decode(payload)
+            if positions.check_fields is not None:
+                positions.check_fields(payload)
         except (TypeError, OverflowError, *UNREADABLE) as error:
             raise self._invalid(error) from error
-        return Call(self.name, self.kind, payload, self._answers.decoder, self)
+        return Call(self.name, self.kind, payload, positions.result.decoder, self)
+
+    def _has_positions(self) -> bool:
+        self._owner._declaration.as_classic()
+        return self._traits.positions is not None
 
     def _invalid(self, error: Exception) -> MisuseError:
         return MisuseError(f"invalid arguments ({error}): the signature is {self}")
@@ -289,82 +204,10 @@ class MachineMethod[S, **P, R]:
     def is_known(self, payload: bytes, version: int) -> bool:
         """Whether code of this version supports this call."""
         if payload[:1] != NAMED:
-            return self.since <= version and self._arguments.is_known(payload, version)
-        parameters = self._traits.parameters
+            return self.since <= version and positions_of(self).arguments.is_known(payload, version)
+        parameters = parameters_of(self)
         arguments = parameters.decode(payload.removeprefix(parameters.head))
         return max(self.since, parameters.version_needed_by(arguments)) <= version
-
-    def run(self, machine: Machine, arguments: Struct) -> bytes:
-        """Call the method and return its encoded result. Add its name to any exception."""
-        state: Any = machine.__dict__
-        changes: Changes = state[Changes.KEY]
-        try:
-            if machine.active_version < self.validates_first_since or changes.always_undoes:
-                journal = changes.journal
-                if journal.is_open:  # a nested call is part of the outer one
-                    return self._answer(machine, arguments, journal)
-                if self.kind != "command":
-                    query_arguments = (machine, arguments, changes)
-                    return changes.run_and_undo(state, self._answer_query, query_arguments)
-                return changes.run(state, self._answer, (machine, arguments, journal))
-            # The method validates first, so neither its changes nor its result need checks.
-            if self.kind == "command":
-                values = (machine, *astuple(arguments))
-                return _encode(changes.run_without_undo(state, self.function, values))
-            function: Callable[..., R] = self.function
-            return _encode(function(machine, *astuple(arguments)))
-        except BaseException as error:
-            error.add_note(f"in {self.kind} {self.name}")
-            raise
-
-    def _answer(self, machine: Machine, arguments: Struct, journal: Journal) -> bytes:
-        try:
-            answer = self._invoke(arguments, machine)
-        except CommandError:
-            if self._traits.is_atomic is None and self.kind == "command":
-                self._warn_of_kept_changes(machine)
-            raise
-        if answer is None and machine.active_version >= self._answers.newest:
-            return _ENCODED_NONE
-        return journal.encode(self._answers, answer, machine.active_version)
-
-    def _warn_of_kept_changes(self, machine: Machine) -> None:
-        changes = changes_of(machine)
-        journal = changes.journal
-        if journal.incidents is None or self.name in journal.incidents.not_atomic:
-            return
-        if changes.has_changed_storage() or has_changed(machine.__dict__, changes.settled, journal):
-            journal.incidents.record_kept_changes(self.name)
-
-    def _answer_query(self, machine: Machine, arguments: Struct, changes: Changes) -> bytes:
-        journal = changes.journal
-        journal.is_read_only = self._traits.is_read_only
-        try:
-            answer = self._invoke(arguments, machine)
-        finally:
-            journal.is_read_only = False
-        return journal.encode(self._answers, answer, machine.active_version)
-
-    def _invoke(self, arguments: Struct, machine: Machine) -> R:
-        function = self._functions.get(machine.__class__) or self._function_of(machine)
-        if self._has_keyword_only:
-            return function(machine, **asdict(arguments))
-        return function(machine, *astuple(arguments))
-
-    def _function_of(self, machine: object) -> Callable[..., R]:
-        cls = type(machine)
-        if cls not in self._functions:  # not earlier: its helpers may be defined below the class
-            may_use = self.kind == "command" and getattr(cls, "_may_use_heapq", True)
-            has_heaps = may_use and uses_heapq(cls, self.function)
-            self._functions[cls] = self._run_with_heaps if has_heaps else self._body
-        return self._functions[cls]
-
-    def _run_with_heaps(self, machine: Any, /, *args: Any, **kwargs: Any) -> R:
-        """Call a method that uses `heapq`, and have its lists checked when it is settled."""
-        journal = changes_of(machine).journal
-        journal.heaps = HeapGuard(machine.__dict__, journal)
-        with journal.heaps.watching():
-            return self._body(machine, *args, **kwargs)
 
     if not TYPE_CHECKING:  # let type checkers report this error at the call site
 
@@ -372,21 +215,6 @@ class MachineMethod[S, **P, R]:
             """Raise an error that suggests `.call(...)`."""
             name = self.function.__qualname__
             raise MisuseError(f"cannot run this method on the class: write {name}.call(...)")
-
-
-def _undoing_errors[R](function: Callable[..., R]) -> Callable[..., R]:
-    """Wrap a command so that even a `CommandError` undoes it."""
-
-    @wraps(function)
-    def run(machine: Machine, /, *args: Any, **kwargs: Any) -> R:
-        changes = changes_of(machine)
-        if changes.journal.version == NEWEST:  # a query has called it, and keeps no change anyway
-            return function(machine, *args, **kwargs)
-        in_memory = undone_on_error(machine.__dict__, (args, kwargs), changes.journal)
-        with changes.storage_savepoint(), in_memory:
-            return function(machine, *args, **kwargs)
-
-    return run
 
 
 @overload
@@ -468,6 +296,22 @@ def parameters_of(method: AnyMethod) -> Parameters:
     return method._traits.parameters  # pyright: ignore[reportPrivateUsage] - same module
 
 
+def positions_of(method: AnyMethod) -> Positions:
+    """Return what encodes the calls of a method by position, after `resolve`."""
+    return cast("Positions", traits_of(method).positions)
+
+
+def direct_call(method: AnyMethod, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call[Any]:
+    """Build a call by name. Like Python, raise `TypeError` for a missing or unknown argument."""
+    parameters = parameters_of(method)
+    try:
+        payload = parameters.encode(args, kwargs)
+    except INVALID as error:
+        signature_without_self(method.function).bind(*args, **kwargs)
+        raise method._invalid(error) from error  # pyright: ignore[reportPrivateUsage] - same module
+    return Call(method.name, method.kind, payload, parameters.result.decoder)
+
+
 def validates_first[M: AnyMethod](*, since: int = 1) -> Callable[[M], M]:
     """Declare that a built-in method needs no undo log, and no checks of the values that it stores.
 
@@ -495,100 +339,38 @@ def validates_first[M: AnyMethod](*, since: int = 1) -> Callable[[M], M]:
     return mark
 
 
-class Operations:
-    """The commands or the queries of a machine. Decodes calls into methods and arguments."""
+class Methods:
+    """The commands or the queries of a class."""
 
-    def __init__(
-        self,
-        operations: Iterable[AnyMethod],
-        *,
-        has_positions: bool = True,
-        accepts_names: bool = False,
-    ) -> None:
-        """Without `has_positions`, the class is not classic, and only `decode_call` reads calls."""
-        self._methods = list(operations)
-        self.by_name = {method.name: method for method in self._methods}
-        self.by_head = {NAMED + method.encoded_name: method for method in self._methods}
+    def __init__(self, methods: Iterable[AnyMethod]) -> None:
+        self.by_name = {method.name: method for method in methods}
+        self.by_head = {NAMED + method.encoded_name: method for method in self}
         """The methods by the first bytes of a call by name."""
 
-        classic = self._methods if has_positions else []
-        self._by_arguments = {
-            method.arguments: (method, traits_of(method).check_fields) for method in classic
-        }
-        self._decoder = decoder_of(self._by_arguments)
-        self._accepts_names = accepts_names
-
     def __iter__(self) -> Iterator[AnyMethod]:
-        return iter(self._methods)
-
-    def by_position(self, payload: bytes, version: int = NEWEST) -> bytes:
-        """Return a call as a classic class sends it. One that this version lacks stays as it is."""
-        if payload[:1] != NAMED:
-            return payload
-        with suppress(*INVALID, KeyError):
-            ((name, encoded),) = split_map(payload).items()
-            method = self.by_name[name]
-            method.resolve(may_run_once=True)
-            parameters = parameters_of(method)
-            given = asdict(parameters.decode(encoded))
-            if version < method.newest and not parameters.is_known(encoded, version):
-                return payload
-            codec = method._arguments  # pyright: ignore[reportPrivateUsage] - same module
-            return codec.encode_for_all(method.arguments(**given))
-        return payload
-
-    def decode(self, payload: bytes, active_version: int) -> tuple[AnyMethod, Struct]:
-        """Decode a call into its method and arguments. Raises `CommandError` if that fails.
-
-        These error messages are replicated results, so they must never change, and must not quote
-        msgspec. For a command whose version is not active, new code raises the same error as old
-        code, which does not know the command.
-        """
-        if self._accepts_names:
-            payload = self.by_position(payload, active_version)
-        try:
-            arguments = self._decoder.decode(payload)
-            operation, check_fields = self._by_arguments[type(arguments)]
-            if check_fields is not None:
-                check_fields(payload)
-            if active_version >= operation.newest or operation.is_known(payload, active_version):
-                return operation, arguments
-        except (*UNREADABLE, KeyError):
-            pass
-        # The call is invalid. If it starts with the name of an active method, blame the arguments.
-        for method in self:
-            # Skip the array header. A decoder's nesting limit could differ between nodes.
-            if method.since <= active_version and payload[1:].startswith(method.encoded_name):
-                raise MalformedCommandError(f"the arguments of {method.name} do not fit")
-        raise UnknownCommandError("nothing of this name can be called")
+        return iter(self.by_name.values())
 
 
-def changes_of(machine: Machine) -> Changes:
-    """Return the object that tracks and undoes the changes to a machine's attributes."""
-    changes: Changes = machine.__dict__[Changes.KEY]
-    return changes
-
-
-def operations_of(cls: type) -> list[AnyMethod]:
+def methods_of(cls: type) -> list[AnyMethod]:
     """Return the methods of a class and its bases. Raises `MisuseError` if invalid."""
-    operations: dict[str, AnyMethod] = {}
+    methods: dict[str, AnyMethod] = {}
     for base in reversed(cls.__mro__):
         for name, member in vars(base).items():
             if isinstance(member, MachineMethod):
-                operations[name] = member
-            elif name in operations:
+                methods[name] = member
+            elif name in methods:
                 raise MisuseError(
-                    f"{cls.__qualname__}.{name} overrides a {operations[name].kind}: "
-                    f"mark it with @{operations[name].kind}, too"
+                    f"{cls.__qualname__}.{name} overrides a {methods[name].kind}: "
+                    f"mark it with @{methods[name].kind}, too"
                 )
-    for name, operation in operations.items():
-        if name != operation.name:
+    for name, method in methods.items():
+        if name != method.name:
             raise MisuseError(
-                f"{cls.__qualname__}.{name}: the function has a different name, {operation.name}"
+                f"{cls.__qualname__}.{name}: the function has a different name, {method.name}"
             )
-        if iscoroutinefunction(operation.function):
+        if iscoroutinefunction(method.function):
             raise MisuseError(
-                f"{cls.__qualname__}.{name}: a {operation.kind} cannot be async: do the work "
+                f"{cls.__qualname__}.{name}: a {method.kind} cannot be async: do the work "
                 "outside, and pass its result as an argument"
             )
-    return list(operations.values())
+    return list(methods.values())

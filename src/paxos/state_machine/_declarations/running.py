@@ -6,6 +6,9 @@ from typing import Any, Final, Protocol
 RUNNING: Final = "__paxos_running__"
 """The attribute of a machine that is a `Running`, or None. Such a machine needs no undo log."""
 
+BIND: Final = "__paxos_bind__"
+"""The method of any other instance that binds one of its commands or queries."""
+
 DISGUISED_AS: Final = "__paxos_disguised_as__"
 """In the `vars` of a subclass that the library has made, the user's class."""
 

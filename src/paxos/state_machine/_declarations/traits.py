@@ -1,9 +1,9 @@
 """What the library knows about a command or query, besides the public members of its method."""
 
-from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from paxos.state_machine._declarations.parameters import Parameters
+from paxos.state_machine._declarations.positions import Positions
 
 
 @dataclass(slots=True)
@@ -20,8 +20,8 @@ class Traits:
     migration_seconds: float = 0.0
     """The time limit of a `@migration`, or 0 for any other method."""
 
-    check_fields: Callable[[bytes], object] | None = None
-    """Rejects a call with unknown fields, if its decoder cannot. `resolve` sets it."""
-
     parameters: Parameters = field(init=False)
     """Encodes calls by name. `resolve` sets it, unless only classic classes have the method."""
+
+    positions: Positions | None = None
+    """Encodes calls by position. `resolve` sets it once a class is inspected as a classic one."""

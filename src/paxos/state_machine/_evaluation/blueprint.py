@@ -6,9 +6,10 @@ from decimal import getcontext
 from typing import Any, Final
 
 from paxos.errors import MisuseError
-from paxos.state_machine._classes.mode import state_hints
+from paxos.state_machine._declarations.attributes import state_hints
+from paxos.state_machine._declarations.bookkeeping import bookkeeping_of
 from paxos.state_machine._declarations.declaration import other_attributes
-from paxos.state_machine._declarations.methods import changes_of, parameters_of
+from paxos.state_machine._declarations.methods import parameters_of
 from paxos.state_machine._evaluation.cache import ScanCache
 from paxos.state_machine._evaluation.descriptions import cached_properties
 from paxos.state_machine._evaluation.instances import ended_class, running_class
@@ -104,7 +105,7 @@ def kept_from_init(cls: type) -> MisuseError:
 def _initial_value(own: Any, name: str) -> Any:
     """Return a real container. An instance may hold `name: dict = Counter()` as a plain dict."""
     value = deepcopy(getattr(own, name))
-    empty = changes_of(own).initial_kinds.get(name)
+    empty = bookkeeping_of(own).initial_kinds.get(name)
     if empty is None:
         return value
     special: Any = copy(empty)

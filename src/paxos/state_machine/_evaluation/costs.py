@@ -5,7 +5,7 @@ from sys import _getframe  # pyright: ignore[reportPrivateUsage] - Python docume
 from types import FrameType
 from typing import Final
 
-from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._declarations.base import StateMachine
 from paxos.state_machine._evaluation.shapes import Shape
 from paxos.state_machine._tree.nodes import Node, is_smaller
 

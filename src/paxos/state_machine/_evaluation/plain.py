@@ -16,8 +16,8 @@ from msgspec.structs import asdict
 
 from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.errors import MisuseError
-from paxos.state_machine._classic.undo import Changes
 from paxos.state_machine._database.rows import Rows
+from paxos.state_machine._declarations.bookkeeping import Bookkeeping, bookkeeping_of
 from paxos.state_machine._declarations.effects import Effect, effects_of
 from paxos.state_machine._declarations.methods import AnyMethod, parameters_of, traits_of
 from paxos.state_machine._declarations.running import stored_vars
@@ -76,29 +76,30 @@ class _OwnRows:
     """What a call needs of `Rows`. The instance's own transaction is around the call."""
 
     def __init__(self, machine: Any) -> None:
-        self._changes: Any = getattr(machine, Changes.KEY)
+        self._bookkeeping: Any = bookkeeping_of(machine)
 
     def read[R](self, query: Callable[[], R]) -> R:
         return query()
 
     def savepoint(self) -> AbstractContextManager[None]:
-        return cast("Changes", self._changes).storage_savepoint()
+        return cast("Bookkeeping", self._bookkeeping).storage_savepoint()
 
     def migrate(self, version: int, method: Callable[[], None]) -> None:
-        self._changes.receipts.prepare(version)
-        self._changes.receipts.storage.change_tables(method)
+        self._bookkeeping.receipts.prepare(version)
+        self._bookkeeping.receipts.storage.change_tables(method)
 
     def request_scan(self) -> None:
         """There are no other nodes to compare with."""
 
     def open_reader(self) -> Any:
-        return self._changes.receipts.storage.open_reader()
+        return self._bookkeeping.receipts.storage.open_reader()
 
 
 class PlainInstance:
     """The state of one instance. It does not refer to that, so a database is closed with it."""
 
-    def __init__(self, machine: Any) -> None:
+    def __init__(self, machine: Any, initial: dict[str, Any]) -> None:
+        """`initial` has the values that the instance was created with."""
         self._lock = RLock()
         self._is_in_command = False
         self._use(machine.__class__, initial_values_of(machine), others_of(machine))
@@ -106,7 +107,7 @@ class PlainInstance:
         self._attributes = layout.attributes
         self._tree = Tree({SCHEMA: layout.schema})
         self._class = _lending_class(self._blueprint.cls, list(self._attributes))
-        self._lent: dict[str, Any] = dict(getattr(machine, Changes.KEY).settled)
+        self._lent = dict(initial)
         """The values that the instance has handed out, as opposed to those that were assigned."""
 
         self._outdated = Kept(is_thorough=True)
@@ -133,10 +134,10 @@ class PlainInstance:
                 self._outdated_before = self._outdated_before or self._outdated.before_command()
 
     def _query(self, machine: Any, call: _DirectQuery) -> bytes:
-        changes: Changes = getattr(machine, Changes.KEY)
+        bookkeeping = bookkeeping_of(machine)
         context = _context_of(machine, refuse_effect)
         query = partial(self._evaluator.run_query, self._tree.root, context, call, None)
-        result = changes.read_storage(machine.active_version, partial(_in_new_context, query))
+        result = bookkeeping.read_storage(machine.active_version, partial(_in_new_context, query))
         if len(result) > MAX_VALUE_BYTES:  # a node checks this as it replies
             raise MisuseError(
                 f"the result has {len(result)} bytes, but the limit is {MAX_VALUE_BYTES}: return "
@@ -145,7 +146,7 @@ class PlainInstance:
         return result
 
     def _command(self, machine: Any, call: _DirectCommand) -> bytes:
-        changes: Changes = getattr(machine, Changes.KEY)
+        bookkeeping = bookkeeping_of(machine)
         context = _context_of(machine, lambda _: None)
         command = partial(self._evaluator.run_command, self._tree.root, context, call)
         evaluations: list[Evaluation] = []
@@ -153,7 +154,7 @@ class PlainInstance:
 
         def run() -> None:
             keeps_changes = call.traits.is_atomic is False
-            with nullcontext() if keeps_changes else changes.storage_savepoint():
+            with nullcontext() if keeps_changes else bookkeeping.storage_savepoint():
                 evaluations.append(_in_new_context(command))
                 if evaluations[0].error is not None:
                     raise evaluations[0].error
@@ -163,7 +164,7 @@ class PlainInstance:
             if call.traits.migration_seconds:
                 _OwnRows(machine).migrate(machine.active_version, run)
             else:
-                changes.change_storage(machine.active_version, run)
+                bookkeeping.change_storage(machine.active_version, run)
         except CommandError:
             for evaluation in evaluations:
                 self._apply(machine, call, evaluation)
@@ -197,8 +198,7 @@ class PlainInstance:
     def _store_edits(self, machine: Any) -> None:
         """Store what the test has read or assigned, and take back what it no longer holds."""
         state = stored_vars(machine)
-        changes: Changes = getattr(machine, Changes.KEY)
-        changes.stop_tracking()
+        bookkeeping_of(machine).stop_tracking()
         self._follow_other_attributes(machine)
         seen = {name: self._store(name, state[name]) for name in self._attributes if name in state}
         before = self._outdated_before
@@ -296,7 +296,7 @@ def _context_of(machine: Any, check_effect: Callable[[Effect], None]) -> Context
 
 
 def _plain_of(machine: Any) -> PlainInstance:
-    plain: PlainInstance = getattr(machine, Changes.KEY).direct_calls
+    plain: PlainInstance = bookkeeping_of(machine).direct_calls
     return plain
 
 

@@ -7,7 +7,7 @@ from typing import Any, Final, NoReturn
 from weakref import finalize
 
 from paxos.errors import MisuseError
-from paxos.state_machine._classic.undo import Changes
+from paxos.state_machine._declarations.bookkeeping import Bookkeeping
 from paxos.state_machine._declarations.effects import Effect
 from paxos.state_machine._declarations.running import RUNNING
 from paxos.state_machine._evaluation.blueprint import IN_COMMAND, Blueprint, kept_from_init
@@ -23,12 +23,12 @@ MAX_COPY_BYTES: Final = 256 << 10
 
 
 def become_view(own: Any, blueprint: Blueprint, tree: Tree, context: Callable[[], Context]) -> None:
-    """Drop the classic state of an instance. From now on, it can only read the tree."""
+    """Drop the state of an instance. From now on, it can only read the tree."""
     state: dict[str, Any] = own.__dict__
     for name in blueprint.hints:
         state.pop(name, None)
-    if Changes.KEY in state:
-        state[Changes.KEY].stop_tracking()
+    if Bookkeeping.KEY in state:
+        state[Bookkeeping.KEY].stop_tracking()
     was_view = RUNNING in state
     state[RUNNING] = _Standing(blueprint, tree, context)
     if not was_view:

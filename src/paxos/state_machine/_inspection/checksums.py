@@ -21,10 +21,9 @@ from paxos.state_machine._classes.application import (
     MachineMethod,
     StateMachine,
     TypedStateMachine,
-    changes_of,
     name_of,
 )
-from paxos.state_machine._classes.mode import why_not_classic
+from paxos.state_machine._classic.classes import classic_of
 from paxos.state_machine._classic.shapes import Shape
 from paxos.state_machine._database.storage import LOCAL_HEAD
 from paxos.state_machine._declarations.backing import BACKING, HEAD
@@ -224,9 +223,7 @@ def attributes_in(machine: StateMachine) -> Mapping[str, Shape]:
     own = own_machine(machine)
     if _has_tree(own):
         return {}
-    if not isinstance(own, TypedStateMachine) or why_not_classic(type(own)):
-        return {}
-    return changes_of(own).attributes
+    return classic_of(type(own)).attributes if isinstance(own, TypedStateMachine) else {}
 
 
 def meanings_of(machine: StateMachine) -> dict[str, int]:

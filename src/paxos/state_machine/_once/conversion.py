@@ -8,7 +8,7 @@ from collections.abc import Generator
 from typing import Any
 
 from paxos.state_machine._classes.application import TypedStateMachine
-from paxos.state_machine._classes.mode import state_hints
+from paxos.state_machine._declarations.attributes import state_hints
 from paxos.state_machine._evaluation.containers import DictShape, ListShape
 from paxos.state_machine._evaluation.layout import Layout
 from paxos.state_machine._evaluation.records import RecordShape, entries_in

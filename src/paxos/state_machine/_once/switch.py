@@ -1,7 +1,7 @@
 """Switches a replica's machine from calls to records, and loads the snapshots of both."""
 
 from collections.abc import Callable, Generator, Iterable, Iterator
-from functools import partial
+from functools import cached_property, partial
 from hashlib import blake2b
 from itertools import chain, islice
 from typing import Final
@@ -56,14 +56,32 @@ class Switch:
         self.mode = mode_of(own)
         self.blueprint = blueprint_of(own) if self.mode is Mode.ONCE else None
         self.why_classic = "" if self.mode is Mode.ONCE else why_classic(own)
-        self.why_no_replay = _why_no_replay(own)
-        """Why this code can neither run old calls nor load their state, or an empty string."""
-
+        self._class = type(own)
+        self._name = own.machine_name or type(own).__name__
         self.accepts_other_digest = False
         """Whether to go on with a conversion that differs from the seal. Only a salvage does."""
 
         self.has_other_digest = False
         self._conversion: Iterator[None] | None = None
+
+    @cached_property
+    def why_no_replay(self) -> str:
+        """Why this code can neither run old calls nor load their state, or an empty string.
+
+        Ask only if there are any, because this inspects the class as a classic one.
+        """
+        if issubclass(self._class, MissingClass):
+            return (
+                f"this data needs your class {self._name}, whose commands have run on every node: "
+                f"specify its file, as in --with my.py:{self._name}"
+            )
+        if reason := why_not_classic(self._class):
+            cause, *_ = reason.split(". ")  # the rest advises a classic class
+            return (
+                f"this code cannot load the data from when {self._name} ran on every node "
+                f"({cause:.200}). {UPGRADE_ADVICE}"
+            )
+        return ""
 
     @property
     def is_converting(self) -> bool:
@@ -150,7 +168,7 @@ class Switch:
         chunks = chain(head, chunks)
         if head and head[0].startswith(HEAD):
             self._restore_records(machine, chunks)
-        elif self.why_no_replay and head and not head[0].startswith(OBJECTS_MARK):
+        elif head and not head[0].startswith(OBJECTS_MARK) and self.why_no_replay:
             raise SwitchError(self.why_no_replay)
         else:
             machine.restore(chunks)
@@ -180,22 +198,6 @@ class Switch:
 def is_own_active(machine: StateMachine) -> bool:
     """Whether calls reach the user's class. One that was added to a log waits for activation."""
     return not isinstance(machine, Composite) or machine.has_own
-
-
-def _why_no_replay(own: StateMachine) -> str:
-    if isinstance(own, MissingClass):
-        name = name_of(own)
-        return (
-            f"this data needs your class {name}, whose commands have run on every node: specify "
-            f"its file, as in --with my.py:{name}"
-        )
-    if reason := why_not_classic(type(own)):
-        cause, *_ = reason.split(". ")  # the rest advises a classic class
-        return (
-            f"this code cannot load the data from when {name_of(own)} ran on every node "
-            f"({cause:.200}). {UPGRADE_ADVICE}"
-        )
-    return ""
 
 
 def _until_objects(chunks: Iterable[bytes], first_of_objects: list[bytes]) -> Iterator[bytes]:

@@ -25,6 +25,9 @@ from paxos.errors import MisuseError
 from paxos.state_machine._errors import TooEarlyError, shown
 from paxos.state_machine._types.annotations import origin_of
 
+NEWEST: Final = 1 << 62
+"""The version that applies outside of commands. It allows all fields."""
+
 _encode = msgspec.msgpack.Encoder().encode
 
 
