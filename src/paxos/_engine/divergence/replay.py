@@ -438,7 +438,9 @@ def _code_of(replica: Replica[Any]) -> Code:
         meanings_of(machine),
         versions_of(machine),
         effects=tuple(each.name for each in effect_attributes(type(own_machine(machine)))),
-        parameters={it.name: [*it.arguments.__struct_fields__] for it in commands_of(machine)},
+        parameters={
+            it.name: [*it.positions.struct.__struct_fields__] for it in commands_of(machine)
+        },
         schema=b"" if blueprint is None else msgpack.encode(release_schema(blueprint.layout({}))),
     )
 

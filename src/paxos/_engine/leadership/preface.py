@@ -58,7 +58,7 @@ def first_mode(replica: Replica[Any]) -> list[Request]:
     match executor_of(replica).switch.mode:
         case Mode.ONCE:
             return [StartRecords()] if replica.applied_below < RESTORED_FROM else []
-        case Mode.FLAGGED | Mode.HAS_ATTRIBUTES:
+        case Mode.FLAGGED:
             return [KeepCalls()]
         case Mode.ALWAYS_CLASSIC:
             return []

@@ -238,11 +238,9 @@ def _check_class(
 
 
 def _check_mode(replica: Replica[StateMachine], store: LogStore, cluster: Cluster) -> None:
-    """Refuse a new cluster whose class must set its flag, or does not fit its first entry."""
+    """Refuse a new cluster whose class does not fit its first entry."""
     switch = executor_of(replica).switch
     is_new = not _has_commands(store) and not _is_joining(store, cluster)
-    if switch.mode is Mode.HAS_ATTRIBUTES and (is_new or switch.why_no_replay):
-        raise MisuseError(switch.why_classic)
     if is_new and switch.mode is not Mode.ONCE and starts_with_records(store):
         raise MisuseError(
             "this cluster was created for a class that runs on its leader only, which this machine "

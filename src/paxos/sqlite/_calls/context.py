@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 from typing import cast
 from weakref import proxy
 
+from paxos.state_machine._classic.undo import Journal, changes_of
 from paxos.state_machine._declarations.effects import Effects, effect_attributes, effects_of
 from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 from paxos.state_machine._disk.receipts import Receipts
@@ -20,18 +21,19 @@ class Context:
 
         self._machine = cast("DiskStateMachine", proxy(machine))
         self._effects = cast("Effects", proxy(effects_of(machine)))
+        self._journal = cast("Journal", proxy(changes_of(machine).journal))
         self._receipts = cast("Receipts", proxy(receipts_of(cast("DiskStateMachine", machine))))
         self._has_timers = any(it.jobs is None for it in effect_attributes(type(machine)))
 
     @property
     def is_revised(self) -> bool:
         """Whether the log has activated the revised rules."""
-        return self._effects.journal.has_revised_rules
+        return self._journal.has_revised_rules
 
     @property
     def has_version_8(self) -> bool:
         """Whether the log has activated version 8 of the objects."""
-        return self._effects.journal.has_version_8
+        return self._journal.has_version_8
 
     @property
     def may_be_revised(self) -> bool:

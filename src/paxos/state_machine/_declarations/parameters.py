@@ -32,7 +32,7 @@ from paxos.state_machine._types.codecs import (
 from paxos.state_machine._types.encoded import map_of
 from paxos.state_machine._types.models import encode_any, is_model_class
 from paxos.state_machine._types.renaming import renaming_for
-from paxos.state_machine._types.schemas import check_parameter, classic_shape, hints_of
+from paxos.state_machine._types.schemas import check_parameter, classic_codec, hints_of
 from paxos.state_machine._types.sizes import is_far_larger
 from paxos.state_machine._types.versions import VersionedCodec, since_in
 
@@ -206,7 +206,7 @@ def _versioned_codecs(hints: dict[str, Any], names: list[str]) -> dict[str, Vers
     codecs: dict[str, VersionedCodec[Any]] = {}
     for name in names:
         with suppress(MisuseError):
-            codecs[name] = classic_shape(name, hints[name]).codec
+            codecs[name] = classic_codec(hints[name], name)
     return {name: codec for name, codec in codecs.items() if codec.newest > 1}
 
 

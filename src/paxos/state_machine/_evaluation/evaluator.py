@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.errors import MisuseError
-from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._declarations.base import StateMachine
 from paxos.state_machine._declarations.effects import Effect
 from paxos.state_machine._declarations.running import RUNNING
 from paxos.state_machine._errors import CommandError

@@ -1,6 +1,7 @@
 """Looks at the calls in a log without running them."""
 
 from contextlib import suppress
+from typing import Any
 
 import msgspec
 
@@ -18,6 +19,7 @@ from paxos.state_machine._classes.application import (
     traits_of,
 )
 from paxos.state_machine._classes.mode import why_not_classic
+from paxos.state_machine._classic.operations import ClassicMethod
 from paxos.state_machine._declarations.backing import BACKING
 from paxos.state_machine._declarations.calls import decode_call
 from paxos.state_machine._declarations.parameters import NAMED, split_map
@@ -74,15 +76,21 @@ def typed_name_of(call: bytes) -> str:
     return name[:MAX_NAME_LENGTH] if isinstance(name, str) and name.isprintable() else ""
 
 
-def commands_of(machine: StateMachine) -> list[AnyMethod]:
+def commands_of(machine: StateMachine) -> list[ClassicMethod]:
     """Return the commands of the user's class. Only a class that can be classic has any."""
     typed = _typed(machine)
-    return [] if typed is None or why_not_classic(type(typed)) else list(command_table_of(typed))
+    if typed is None:
+        return []
+    commands = command_table_of(typed)
+    return list(map(commands.operation_of, commands))
 
 
 def marked_commands(machine: StateMachine) -> list[AnyMethod]:
     """Return the commands of the user's class that have `adds_data`."""
-    return [method for method in commands_of(machine) if traits_of(method).adds_data]
+    typed: Any = _typed(machine)
+    if typed is None:
+        return []
+    return [method for method in typed._commands if traits_of(method).adds_data]
 
 
 def is_marked(machine: StateMachine, call: bytes) -> bool:
@@ -95,12 +103,12 @@ def is_marked(machine: StateMachine, call: bytes) -> bool:
 def signatures_of(machine: StateMachine) -> dict[str, int]:
     """Return a checksum of the parameters of each command."""
     version = own_machine(machine).version
-    return {method.name: signature_of(method.arguments, version) for method in commands_of(machine)}
+    return {it.name: signature_of(it.positions.struct, version) for it in commands_of(machine)}
 
 
 def versions_of(machine: StateMachine) -> dict[str, int]:
     """Return the version that last changed the parameters of each command."""
-    return {method.name: method.newest for method in commands_of(machine)}
+    return {operation.name: operation.newest for operation in commands_of(machine)}
 
 
 def may_decode(machine: StateMachine, call: bytes) -> bool:
@@ -110,7 +118,7 @@ def may_decode(machine: StateMachine, call: bytes) -> bool:
         return True
     payload = without_fences(call)
     try:
-        if why_not_classic(type(typed)):
+        if BACKING in vars(typed) or why_not_classic(type(typed)):
             decode_call(type(typed), "command", payload, typed.version)
         else:
             command_table_of(typed).decode(payload, typed.version)

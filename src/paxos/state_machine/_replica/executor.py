@@ -221,7 +221,7 @@ class Executor[M: StateMachine]:
             self._slot = slot
             self._requests = decode_requests(commands)
         apply_once = self.sessions.apply
-        if self.switch.why_no_replay and recorded_of(self.machine) is None:
+        if self.switch.blueprint is not None and recorded_of(self.machine) is None:
             apply_once = self._apply_without_replay
         run = self._run if self.tracer is None else self._run_traced
         is_cached = self._is_cached
@@ -253,14 +253,14 @@ class Executor[M: StateMachine]:
         run: Callable[[bytes], bytes],
         is_exempt: Callable[[bytes], bool] | None = None,
     ) -> Outcome:
-        """Like `Sessions.apply`, for code that must stop at an old call of the user's class."""
+        """Like `Sessions.apply`, for code that may be unable to run an old call of the class."""
         is_own = not is_for_objects(request.command) and recorded_of(self.machine) is None
         if is_own and not self.sessions.is_settled(request.session, request.sequence):
             self._require_replay()
         return self.sessions.apply(request, run, is_exempt)
 
     def _require_replay(self) -> None:
-        if self.switch.why_no_replay and is_own_active(self.machine):
+        if is_own_active(self.machine) and self.switch.why_no_replay:
             self._stop(SwitchError(self.switch.why_no_replay))
 
     def _run_timers(self, must_pause: Callable[[], bool] | None) -> bool:
