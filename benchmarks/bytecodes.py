@@ -23,7 +23,8 @@ import threading
 import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, ExitStack, aclosing, asynccontextmanager, contextmanager
+from functools import partial
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -166,6 +167,34 @@ def new_cluster(directory: Path) -> Cluster:
     return read_cluster_file(path)
 
 
+async def reverse_values(size: int, transaction: Any) -> None:
+    rows = transaction.dict[str, str]("bulk")
+    keys = [f"key-{number}" for number in range(size)]
+    found = await rows.get_many(keys)
+    for key in keys:
+        await rows.set(key, found.get(key, VALUE)[::-1])
+
+
+async def pass_jobs(objects: Any, size: int) -> None:
+    """Put this many jobs, receive them, and acknowledge them."""
+
+    async def put_all(transaction: Any) -> None:
+        for _ in range(size):
+            await transaction.queue[str]("jobs").put(VALUE)
+
+    queue = objects.queue[str]("jobs")
+    await (queue.put(VALUE) if size == 1 else objects.transact(put_all))
+    jobs = await queue.receive_many(size)
+    for job in jobs:
+        await job.ack(wait=job is jobs[-1])
+
+
+async def set_and_see(watched: Any, changes: Any, key: str) -> None:
+    await watched.set("key", key)
+    while (await anext(changes)).value != key:
+        pass
+
+
 @asynccontextmanager
 async def running_cluster() -> AsyncGenerator[dict[str, Callable[[str], Awaitable[object]]]]:
     """Run the nodes with A as their leader, and yield a client's operations."""
@@ -191,11 +220,18 @@ async def running_cluster() -> AsyncGenerator[dict[str, Callable[[str], Awaitabl
         shared = objects.dict[str, str]("rows")
         await shared.set("first", VALUE)
         await objects.call(Rows.put.call("first", VALUE))
+        watched = objects.dict[str, str]("watched")
+        changes = await stack.enter_async_context(aclosing(watched.watch()))
         yield {
             "dict.set": lambda key: shared.set(key, VALUE),
             "dict.get": lambda _: shared.get("first"),
             "own.put": lambda key: objects.call(Rows.put.call(key, VALUE)),
             "own.get": lambda _: objects.ask(Rows.get.call("first")),
+            "transact.2": lambda _: objects.transact(partial(reverse_values, 2)),
+            "transact.100": lambda _: objects.transact(partial(reverse_values, 100)),
+            "jobs.1": lambda _: pass_jobs(objects, 1),
+            "jobs.100": lambda _: pass_jobs(objects, 100),
+            "watched.set": partial(set_and_see, watched, changes),
         }
 
 
@@ -212,9 +248,11 @@ async def measure(clock: VirtualClock, operation: str, callers: int) -> dict[str
         await asyncio.gather(*(run_caller(prefix, callers, rounds) for prefix in prefixes))
         await asyncio.sleep(DRAIN_SECONDS)
 
-    rounds = max(12, 100 // callers)
+    is_single_call = operation.startswith(("dict.", "own."))
+    rounds = max(12, 100 // callers) if is_single_call else 12
     async with running_cluster() as operations:
-        if not operation.endswith("get"):  # fill the history, and use up the allowances for bursts
+        if is_single_call and not operation.endswith("get"):
+            # Fill the history, and use up the allowances for bursts.
             await load("fill", callers=64, rounds=66)
         await load("warm", callers, rounds)
         with counting() as counts:
@@ -233,6 +271,7 @@ def count_workload(workload: str) -> dict[str, float]:
 def main() -> int:
     operations = ("dict.set", "own.put", "dict.get", "own.get")
     workloads = [f"{operation}:{callers}" for operation in operations for callers in (1, 64)]
+    workloads += ["transact.2:1", "transact.100:1", "jobs.1:1", "jobs.100:1", "watched.set:1"]
     parser = argparse.ArgumentParser(description="Count the bytecodes of a write and a read.")
     parser.add_argument("workloads", nargs="*", default=workloads, metavar="OPERATION:CALLERS")
     parser.add_argument("--record", action="store_true", help="make the counts the new budget")

@@ -63,6 +63,11 @@ def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
             timed.append(calls.hit_sliding.call("w", "dict", windows, 0.5, 9, [1, number], 1000))
             timed.append(calls.hit_moving.call("m", "dict", key, objects.now, 9, [number], 1000))
             timed.append(calls.end_delays_early.call(queue, "queue", 1))
+        if objects.active_version >= 10:
+            reads = {name: ("dict", {key: None}), queue: ("queue", {})}
+            writes = [(name, key, value), (queue, None, value), (name, b"0", value)]
+            timed.append(calls.transact_plain.call(reads, writes))
+            timed += [calls.finish_many.call(lease, [number, *objects._taken_by(lease)])] * 2
         if objects.active_version >= 7:
             timed += [calls.record_time.call(objects.unix_time // 2), calls.reset_time.call()] * 2
         yield rng.choice(

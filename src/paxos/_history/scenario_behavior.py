@@ -53,7 +53,7 @@ BEHAVIORS = {
 BEHAVIORS[3] = BEHAVIORS[2]._replace(objects=7, headroom=True, fills_gaps=True)
 BEHAVIORS[4] = BEHAVIORS[3]._replace(objects=8)
 BEHAVIORS[5] = BEHAVIORS[4]._replace(objects=9)
-BEHAVIORS[6] = BEHAVIORS[5]._replace(level=2)
+BEHAVIORS[6] = BEHAVIORS[5]._replace(objects=10, level=2)
 
 CURRENT_BEHAVIOR = max(BEHAVIORS)
 """The row that has no stand-ins."""

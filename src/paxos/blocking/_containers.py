@@ -206,6 +206,9 @@ class Dict[K, V](SharedObject):
         keep_ttl: bool = False,
     ) -> None:
         """Set a key to a value."""
+        has_options = ttl is not None or holding is not None or ephemeral or keep_ttl
+        if not has_options and self._inner._set_at_once(key, value):  # pyright: ignore[reportPrivateUsage] - its wrapper
+            return
         self._wait(
             self._inner.set(
                 key, value, ttl=ttl, holding=holding, ephemeral=ephemeral, keep_ttl=keep_ttl
@@ -447,6 +450,8 @@ class Queue[V](SharedObject):
         self, item: V, *, delay: float | timedelta | None = None, holding: Holding = None
     ) -> None:
         """Append an item."""
+        if delay is None and holding is None and self._inner._put_at_once(item):  # pyright: ignore[reportPrivateUsage] - its wrapper
+            return
         self._wait(self._inner.put(item, delay=delay, holding=holding))
 
     def pop(self, *, holding: Holding = None) -> V | None:

@@ -7,8 +7,10 @@ no lock: it only posts a call and waits, and the loop's thread does the rest.
 import asyncio
 import os
 import threading
+from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, Protocol
 
@@ -69,6 +71,9 @@ class LoopThread:
 
         self.kept: list[object] = []
         """Objects that a forked child must not free. The dead thread's frames keep them alive."""
+
+        self._unawaited = deque[tuple[Context, ThreadCall[Any]]]()
+        """The calls of `soon` that the loop has yet to begin."""
 
         self._is_ending = False
         self._ending = asyncio.Event()
@@ -156,7 +161,25 @@ class LoopThread:
 
     def soon(self, coroutine: Coroutine[Any, Any, object]) -> None:
         """Run a coroutine without waiting for it, unless the thread has ended."""
-        self._submit(ThreadCall(coroutine, None))
+        call = ThreadCall(coroutine, None)
+        if self._is_ending or self.is_forked:
+            call.coroutine.close()
+            return
+        self._calls[call] = None  # first, so that an exiting thread finds it
+        entry = copy_context(), call
+        self._unawaited.append(entry)
+        # Each wake-up hands the GIL to the loop, so those behind the first call share its own.
+        try:
+            is_first = self._unawaited[0] is entry
+        except IndexError:  # the loop has taken it
+            return
+        if self._is_ending or (is_first and not self._post(self._begin_unawaited)):
+            self._end(call, CLOSED)
+
+    def _begin_unawaited(self) -> None:
+        while self._unawaited:
+            context, call = self._unawaited.popleft()
+            context.run(self._begin, call)
 
     def _submit(self, call: ThreadCall[Any]) -> None:
         self._calls[call] = None  # first, so that an exiting thread finds it
@@ -169,6 +192,8 @@ class LoopThread:
         if self._loop is None or self.is_forked:
             return False
         try:
+            if self._unawaited:  # first, to keep the order
+                self._loop.call_soon_threadsafe(self._begin_unawaited)
             self._loop.call_soon_threadsafe(callback)
         except RuntimeError:  # the loop is closed
             return False

@@ -159,7 +159,7 @@ NEVER_REFUSED = """
     remove delete pop_first take take_job take_many attempt finish refund return_later cancel move
     move_to_end delete_if_empty put_again tick elapse elapse_after open_lease end_lease renew claim
     claim_as release identify record_time reset_time retry_failed discard_failed elapse_at
-    record_clocks confirm_gap end_delays_early
+    record_clocks confirm_gap end_delays_early finish_many
 """
 KEY = "keys", "dict", b"key"
 NEW_KEY = "keys", "dict", b"new"
@@ -198,6 +198,10 @@ CALLS: list[tuple[Any, Any]] = [
     (Objects.while_leased.call([], GROWING.payload), SHRINKING),
     (Objects.transact.call({}, [GROWING.payload]), Objects.transact.call({}, [SHRINKING.payload])),
     (Objects.transact_4.call({}, [SHRINKING.payload, GROWING.payload]), SHRINKING),
+    (
+        Objects.transact_plain.call({}, [("keys", b"key", b"equal"), ("jobs", None, b"")]),
+        Objects.transact_plain.call({}, [("keys", b"key", b"equal")]),
+    ),
 ]
 """A call that is refused, and one that is allowed."""
 

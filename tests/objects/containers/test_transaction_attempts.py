@@ -18,7 +18,7 @@ from paxos.testing import LocalCluster
 
 NOT_IN_A_TRANSACTION = """
     put_fitting put_many fenced elapse_at record_clocks confirm_gap end_delays_early hit_moving
-    hit_sliding
+    hit_sliding transact_plain finish_many
     create delete delete_if_empty put_under swap_under put_again guarded while_leased transact
     transact_4 append_attempted pop_first take take_job take_many attempt finish refund return_later
     cancel move move_to_end open_lease end_lease renew claim claim_as release identify tick elapse

@@ -70,6 +70,10 @@ def more_calls(rng, last_change):
         Objects.news.call([Watched(*place[:2], last_change - rng.randrange(7))]),
         Objects.is_current.call({place[0]: ("dict", {place[2]: digest_of(old)})}),
         failing_transaction(*place),
+        Objects.transact_plain.call(
+            {place[0]: ("dict", {place[2]: digest_of(old)}), "jobs": ("queue", {})},
+            [(place[0], place[2], old), ("jobs", None, old), (rng.choice("ab"), b"0", old)],
+        ),
     ]
 
 
@@ -97,6 +101,7 @@ def crashing_workers(objects, rng):
                 *[Objects.append.call("jobs", "queue", encode(objects.last))] * 2,
                 *[Objects.take_many.call(sources, True, 3, lease, objects.token + 1)] * 2,
                 rng.choice([Objects.finish, Objects.release]).call(lease, number),
+                Objects.finish_many.call(lease, [number, number + 1, number]),
                 Objects.put_under.call(*place, b"0", lease, []),
                 Objects.put_keeping.call(*place, b"1", 0),
                 Objects.elapse.call(objects.now, 400, objects.timers_set),

@@ -40,6 +40,7 @@ OBJECT_CALLS = {
     "guarded": "write under a lock",
     "take": "take from a queue",
     "finish": "this item is done",
+    "finish_many": "these items are done",
     "pop_first": "take the first item",
 }
 """Descriptions of the shared-object calls whose names are not self-explanatory."""

@@ -115,6 +115,14 @@ class SharedObject(Named, NoOperators):
             call, holding, places, removes=removes, sized_as=sized_as, kept=kept
         )
 
+    @cached_property
+    def _plain_attempt(self) -> Attempt | None:
+        """The transaction of this object, if its writes need no read, nor any state of a client."""
+        check_name(self._name)
+        cluster = cast("ObjectClient | Attempt", self._cluster)
+        has_records = any(coder.has_records or coder.classes for coder in self._coders)
+        return cluster if isinstance(cluster, Attempt) and not has_records else None
+
     async def _stored_key(
         self, key: object, *, to_store: bool = False, stale: bool = False, is_checked: bool = False
     ) -> bytes:

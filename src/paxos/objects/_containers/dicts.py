@@ -190,13 +190,26 @@ class Dict[K, V](SharedObject):
                 a record with unknown fields would be lost, as when an item of a list is replaced.
         """
         if ttl is not None or ephemeral or keep_ttl or not self._writes_blindly or SCOPES.get():
-            lifetime = lifetime_of(ttl, holding, ephemeral=ephemeral, keep_ttl=keep_ttl)
-            await self._set_in_steps(key, value, holding, lifetime)
+            has_options = ttl is not None or holding is not None or ephemeral or keep_ttl
+            if has_options or not self._set_at_once(key, value):
+                lifetime = lifetime_of(ttl, holding, ephemeral=ephemeral, keep_ttl=keep_ttl)
+                await self._set_in_steps(key, value, holding, lifetime)
             return
         data = self._value.encode(value)
         stored_key = self._key.encode(key, is_key=True)
         put = Objects.put.call(self._name, self.kind, stored_key, data)
         await self._cluster.overwrite(put, holding, [(self._name, stored_key)], removes=False)
+
+    def _set_at_once(self, key: K, value: V) -> bool:
+        """Set a key in a transaction, from any thread. Return False if that takes `set`."""
+        attempt = self._plain_attempt
+        if attempt is None or attempt.unknown_fields.exist or not self._key.is_exact:
+            return False
+        data = self._value.encode(value)
+        stored_key = self._key.encode(key, is_key=True)
+        put = Objects.put.call(self._name, self.kind, stored_key, data)
+        attempt.run_at_once(put, overwritten=(self._name, stored_key))
+        return True
 
     @cached_property
     def _writes_blindly(self) -> bool:

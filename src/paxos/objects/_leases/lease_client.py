@@ -17,7 +17,7 @@ given up on the lease. The log's clock stops during an outage, so the claim may 
 import random
 from collections.abc import Callable
 from functools import partial
-from itertools import islice
+from itertools import batched, islice
 from typing import Any, ClassVar, Final, TypeAlias
 
 from paxos._engine.client.operations import Priority
@@ -42,6 +42,9 @@ MAX_RELEASES: Final = 2000
 """How many unanswered releases stop new claims. Each claim that times out in an outage adds some.
 """
 
+MAX_FINISHED: Final = 100
+"""How many acknowledgments share one command."""
+
 RENEWALS: Final = 3
 """How many times a lease is renewed per lease duration."""
 
@@ -58,6 +61,7 @@ PRIORITIES: Final = {
     Objects.refund.name: Priority.RELEASE,
     Objects.return_later.name: Priority.RELEASE,
     Objects.finish.name: Priority.RELEASE,
+    Objects.finish_many.name: Priority.RELEASE,
     Objects.end_lease.name: Priority.RELEASE,
 }
 
@@ -94,6 +98,9 @@ class LeaseClient:
 
         self.is_identifying = False
         """Whether the call that records the process is in flight."""
+
+        self.has_bulk_writes = False
+        """Whether the log knows `finish_many`."""
 
         self.keys = self.keys_class(self._on_lease_ended)
 
@@ -216,7 +223,8 @@ class LeaseClient:
         """
         if self.lease and now >= self.good_until:
             self._end_lease()
-        orders = [self._release(release) for release in self._releases if now >= release.send_at]
+        due = [release for release in self._releases if now >= release.send_at]
+        orders = self._release_all(due) if due else []
         if not (self._requests or self._batches) and self.keys.is_empty:
             return orders
         if now >= self._next_call and not (self._is_opening or self._is_renewing):
@@ -527,6 +535,39 @@ class LeaseClient:
 
     def _retry_release(self, release: Release, now: float) -> None:
         release.send_at = now + RETRY_DELAY
+
+    def _release_all(self, due: list[Release]) -> list[PendingCall]:
+        """Return the calls for these releases. The lease's acknowledgments share them."""
+        calls: list[PendingCall] = []
+        acknowledgments: list[Release] = []
+        for release in due:
+            is_acknowledgment = release.call.name == Objects.finish.name
+            if is_acknowledgment and self.has_bulk_writes and release.lease == self.lease:
+                acknowledgments.append(release)
+            else:
+                calls.append(self._release(release))
+        return [*map(self._finish, batched(acknowledgments, MAX_FINISHED, strict=False)), *calls]
+
+    def _finish(self, releases: tuple[Release, ...]) -> PendingCall:
+        """Return one call for these acknowledgments, whose outcome is that of each."""
+        parts = [self._release(release) for release in releases]
+        if len(parts) == 1:
+            return parts[0]
+
+        def answered(results: list[bool], now: float) -> None:
+            for part, was_found in zip(parts, results, strict=True):
+                part.answered(was_found, now)
+
+        def failed(now: float) -> None:
+            for part in parts:
+                part.failed(now)
+
+        def refused(refusal: Refusal, now: float) -> None:
+            for part in parts:
+                part.refuse(refusal, now)
+
+        call = Objects.finish_many.call(self.lease, [each.request.number for each in releases])
+        return PendingCall(call, answered, failed, about=releases, refused=refused, deadline=NEVER)
 
     def _release(self, release: Release) -> PendingCall:
         """Return the call that ends a claim.

@@ -11,13 +11,13 @@ from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects._client.deadlines import OneTry, deadline_after, give_up_time, moving_timeout
 from paxos.objects._leases.ephemeral_keys import KeyWrite, Overwrite, Place
-from paxos.objects._leases.lease_client import LeaseClient, priority_of
+from paxos.objects._leases.lease_client import MAX_FINISHED, LeaseClient, priority_of
 from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._node.combined import MARK
-from paxos.runtime._client.client_driver import answer_timeout
+from paxos.runtime._client.client_driver import answer_timeout, has_switched_formats
 from paxos.runtime._client.inquiries import ONE_TRY_TIMEOUT
 from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._errors import (
@@ -53,6 +53,10 @@ class CallSender(Protocol):
 
     def check_size(self, call: Call[Any]) -> None:
         """Raise `MisuseError` if a call is too large."""
+        ...
+
+    def fits(self, call: Call[Any]) -> bool:
+        """Whether a call is within the size limit."""
         ...
 
     def marked[R](self, call: Call[R]) -> Call[R]:
@@ -247,6 +251,8 @@ class LeaseDriver:
         loop = asyncio.get_running_loop()
         now = loop.time()
         if not self.is_closed:
+            if not self._lease_client.has_bulk_writes:
+                self._lease_client.has_bulk_writes = self._may_finish_many()
             for order in self._lease_client.orders(now):
                 self._send(order)
         for overwrite, turn in self._overwrites.items():
@@ -256,6 +262,11 @@ class LeaseDriver:
         if not (self._has_timer or self._lease_client.is_idle or self.is_closed):
             loop.call_later(RETRY_DELAY, self._on_timer)
             self._has_timer = True  # last, so that an interrupt cannot stop the renewals
+
+    def _may_finish_many(self) -> bool:
+        if not has_switched_formats(self._cluster.client):
+            return False
+        return self._cluster.fits(Objects.finish_many.call(LARGEST, [LARGEST] * MAX_FINISHED))
 
     def step_soon(self) -> None:
         """Schedule one step for all changes in this iteration of the event loop."""

@@ -17,7 +17,7 @@ from paxos.objects._machine.lifecycle import Lifecycle
 from paxos.objects._machine.listing import Listing
 from paxos.objects._machine.many_keys import ManyKeys
 from paxos.objects._machine.records import Taken
-from paxos.objects._machine.state import SAFE_DEFAULTS
+from paxos.objects._machine.state import BULK_WRITES
 from paxos.objects._machine.transactions import TransactionStore
 
 
@@ -38,7 +38,7 @@ class Objects(
     To change what a command does, add a version, and keep its old effect in `OldVersions`.
     """
 
-    version: ClassVar[int] = SAFE_DEFAULTS
+    version: ClassVar[int] = BULK_WRITES
     _may_use_heapq: ClassVar[bool] = False
 
     def topics_of(self, query: bytes) -> list[Topic] | None:

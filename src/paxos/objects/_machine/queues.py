@@ -21,6 +21,7 @@ from paxos.objects._machine.records import (
     Taken,
 )
 from paxos.objects._machine.state import (
+    BULK_WRITES,
     LARGEST,
     SAFE_DEFAULTS,
     QueueMarks,
@@ -191,6 +192,21 @@ class QueueStore(KeyStore, LockStore):
         self._forget_failures(taken.queue, taken.token)
         self._drop({lease: [number]})
         return True
+
+    @validates_first()
+    @command(since=BULK_WRITES)
+    def finish_many(self, lease: int, numbers: list[int]) -> list[bool]:
+        """Acknowledge taken items, and return the result of `finish` for each."""
+        finished: list[int] = []
+        results: list[bool] = []
+        for number in numbers:
+            taken = self._pop_taken(lease, number)
+            results.append(taken is not None)
+            if taken is not None:
+                self._forget_failures(taken.queue, taken.token)
+                finished.append(number)
+        self._drop({lease: finished})
+        return results
 
     @command(since=3)
     def refund(self, lease: int, number: int) -> bool:

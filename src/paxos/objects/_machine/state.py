@@ -48,6 +48,9 @@ RESETS_TIME: Final = 7
 SAFE_DEFAULTS: Final = 9
 """The version from which timers count downtime, and other defaults give no wrong answer."""
 
+BULK_WRITES: Final = 10
+"""The version with quicker commands for transactions and acknowledgments. It needs level 2."""
+
 ITEM_BYTES: Final = 64
 """The approximate size of an item without its key and value."""
 

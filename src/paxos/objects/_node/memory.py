@@ -79,6 +79,8 @@ def adds_data(objects: Objects, command: bytes, depth: int = 0) -> bool:
         return adds_data(objects, arguments["call"], depth + 1)
     if name in TRANSACTIONS:
         return any(adds_data(objects, write, depth + 1) for write in arguments["writes"])
+    if name == "transact_plain":
+        return any(_enlarges_object(objects, *write) for write in arguments["writes"])
     if name in PUTS or name in SWAPS or name in UPDATES:
         return _enlarges_key(objects, name, arguments)
     if name in HITS:
@@ -89,6 +91,10 @@ def adds_data(objects: Objects, command: bytes, depth: int = 0) -> bool:
     if name == "create":
         return arguments["name"] not in objects.objects
     return name in APPENDS
+
+
+def _enlarges_object(objects: Objects, name: str, key: bytes | None, value: bytes) -> bool:
+    return key is None or _enlarges_key(objects, "put", {"name": name, "key": key, "value": value})
 
 
 def _enlarges_window(objects: Objects, command: str, arguments: dict[str, Any]) -> bool:

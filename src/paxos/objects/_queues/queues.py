@@ -101,6 +101,8 @@ class Queue[V](SharedObject):
             MisuseError: The item is too large, or would not be read back intact.
         """
         check_name(self._name)
+        if delay is None and holding is None and self._put_at_once(item):
+            return
         data = self._item.encode(item)
         delay_ms = 0 if delay is None else milliseconds("delay", delay, may_be_zero=True)
         # If the item was read with fields that this code does not know, keep them.
@@ -114,6 +116,14 @@ class Queue[V](SharedObject):
             command = Objects.append_later.call(self._name, self.kind, data, delay_ms)
         # The size limit of an item is the same with and without a delay.
         await self._cluster.change(command, holding, sized_as=append_now)
+
+    def _put_at_once(self, item: V) -> bool:
+        """Append in a transaction, from any thread. Return False if that takes `put`."""
+        attempt = self._plain_attempt
+        if attempt is None or attempt.unknown_fields.exist:
+            return False
+        attempt.run_at_once(Objects.append.call(self._name, self.kind, self._item.encode(item)))
+        return True
 
     @one_deadline
     async def pop(self, *, holding: Holding = None) -> V | None:

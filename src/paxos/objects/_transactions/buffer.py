@@ -1,18 +1,19 @@
 """The read set and the write buffer of a transaction, without I/O.
 
-A draft copies each key that the transaction reads into a private `Objects`, and runs the
-transaction's calls there. The transaction therefore sees its own writes. It gets the same results
-and errors as on the cluster, unless a key that it has read changes, which the commit checks.
+The buffer itself gets, sets and appends. For any other call, it copies the keys that it knows into
+a private `Objects`, and from then on runs all calls there. The transaction therefore sees its own
+writes. It gets the same results and errors as on the cluster, unless a key that it has read
+changes, which the commit checks.
 """
 
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from msgspec.msgpack import decode
 
 from paxos.errors import MisuseError
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import ONLY, fingerprint
-from paxos.objects._machine.transactions import Reads
+from paxos.objects._machine.transactions import PlainWrite, Reads
 from paxos.state_machine._classes.application import Call
 
 MAX_OPERATIONS: Final = 1000
@@ -33,6 +34,7 @@ _OF_A_KEY: Final = {
 _OF_A_COUNTER: Final = {"add", "add_for"}
 _OF_A_QUEUE: Final = {"append", "append_later"}
 _SUPPORTED: Final = _OF_A_KEY | _OF_A_COUNTER | _OF_A_QUEUE
+_PLAIN: Final = {"get", "get_many", "put", "append"}
 
 
 class TransactionBuffer:
@@ -41,13 +43,13 @@ class TransactionBuffer:
     def __init__(self) -> None:
         self.writes: list[bytes] = []
         self._reads: Reads = {}
-        self._known = set[tuple[str, bytes | None]]()
-        """The keys that were read or written, so that `_copy` has their values."""
+        self._known: dict[tuple[str, bytes], bytes | None] = {}
+        """The keys that were read or written. Their values are current until there is a `_copy`."""
 
+        self._plain_writes: list[PlainWrite] = []
+        self._copy: Objects | None = None
         self._operations = 0
         self._read_bytes = 0
-        self._copy = Objects()
-        self._copy.active_version = Objects.version
 
     def missing(self, call: Call[Any]) -> tuple[str, str, bytes] | None:
         """Return the name, type and key that must be fetched before this call, or None."""
@@ -87,39 +89,81 @@ class TransactionBuffer:
         if read_bytes > MAX_READ_BYTES:
             raise MisuseError(f"a transaction reads at most {MAX_READ_BYTES >> 20} MiB")
         self._read_bytes = read_bytes
-        fingerprints = self._admit(name, kind, key)
+        fingerprints = self._admit(name, kind)
         fingerprints[key] = fingerprint(value)
-        if value is not None:
+        self._known[name, key] = value
+        if value is not None and self._copy is not None:
             self._copy.put(name, kind, key, value)
 
     def run[R](self, call: Call[R]) -> R:
         """Return the result of a call, and buffer it if it is a write."""
+        if self._copy is None and call.name in _PLAIN:
+            return cast("R", self._run_plain(call))
+        copy = self._copy or self._make_copy()
         if call.kind == "query":
-            return call.decode(self._copy.query(call.payload))
+            return call.decode(copy.query(call.payload))
         name, kind, key, _ = _target_of(call)
-        self._admit(name, kind, key)
-        result = self._copy.apply(call.payload)
+        self._admit(name, kind)
+        if key is not None:
+            self._known.setdefault((name, key), None)
+        result = copy.apply(call.payload)
         self.writes.append(call.payload)
         return call.decode(result)
+
+    def _run_plain(self, call: Call[Any]) -> object:
+        _, name, kind, *arguments = decode(call.payload)
+        if call.kind == "query":
+            declared, _ = self._reads.get(name, (kind, None))
+            if declared != kind:
+                raise _two_types(name, declared, kind)
+            (wanted,) = arguments
+            if call.name == "get":
+                return self._known[name, wanted]
+            return [self._known[name, key] for key in wanted]
+        self._admit(name, kind)
+        key: bytes | None = None
+        value = arguments[-1]
+        if call.name == "put":
+            key = cast("bytes", arguments[0])
+            self._known[name, key] = value
+        self._plain_writes.append((name, key, value))
+        self.writes.append(call.payload)
+        return None
+
+    def _make_copy(self) -> Objects:
+        """Copy the known keys. Queues do not matter, because a transaction cannot read them."""
+        copy = Objects()
+        copy.active_version = Objects.version
+        for (name, key), value in self._known.items():
+            if value is not None:
+                kind, _ = self._reads[name]
+                copy.put(name, kind, key, value)
+        self._copy = copy
+        return copy
 
     def validation(self) -> Call[bool]:
         """Return the query that checks whether all reads are current, and thus consistent."""
         return Objects.is_current.call(self._reads)
 
-    def commit(self) -> Call[bool]:
+    def commit(self, *, has_bulk_writes: bool = False) -> Call[bool]:
         """Return the command that validates the reads and applies the writes."""
+        if has_bulk_writes and self._copy is None:
+            return Objects.transact_plain.call(self._reads, self._plain_writes)
         return Objects.transact.call(self._reads, self.writes)
 
-    def _admit(self, name: str, kind: str, key: bytes | None) -> dict[bytes, bytes | None]:
+    def _admit(self, name: str, kind: str) -> dict[bytes, bytes | None]:
         """Count one more read or write of a key, and return the reads of its object."""
         if self._operations >= MAX_OPERATIONS:
             raise MisuseError(f"a transaction has at most {MAX_OPERATIONS} reads and writes")
         declared, keys = self._reads.setdefault(name, (kind, {}))
         if declared != kind:
-            raise MisuseError(f"this transaction uses {name!r} as a {declared} and as a {kind}")
+            raise _two_types(name, declared, kind)
         self._operations += 1
-        self._known.add((name, key))
         return keys
+
+
+def _two_types(name: str, declared: str, kind: str) -> MisuseError:
+    return MisuseError(f"this transaction uses {name!r} as a {declared} and as a {kind}")
 
 
 def _target_of(call: Call[Any]) -> tuple[str, str, bytes | None, bool]:

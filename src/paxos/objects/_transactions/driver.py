@@ -1,6 +1,7 @@
 """The I/O of a transaction: its reads, its commit, and its retries. Both APIs share this."""
 
 import asyncio
+from _thread import RLock
 from collections.abc import Sequence
 from typing import Final, NoReturn, cast
 
@@ -11,7 +12,7 @@ from paxos.objects._leases.ephemeral_keys import Place
 from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._transactions.buffer import UNSUPPORTED, TransactionBuffer
 from paxos.objects._values.unknown_fields import UnknownFields
-from paxos.runtime._client.client_driver import answer_timeout
+from paxos.runtime._client.client_driver import answer_timeout, has_switched_formats
 from paxos.runtime._client.inquiries import ONE_TRY_TIMEOUT
 from paxos.runtime._errors import UnknownOutcomeError
 from paxos.state_machine._classes.application import Call
@@ -56,6 +57,8 @@ class Attempt:
 
         self._has_read = False
         self._has_ended = False
+        self._lock = RLock()  # gevent does not patch this kind
+        """Protects the draft, because blocking callers use `run_at_once` in their own threads."""
 
     @classmethod
     async def first(
@@ -86,7 +89,8 @@ class Attempt:
                 return False
         cluster = await self._timed()
         draft = self._draft
-        self._has_ended = True
+        with self._lock:
+            self._has_ended = True
         if error is None and draft.writes and self._is_inherited:
             raise MisuseError(
                 "this process was forked inside the function of a transaction, whose writes only "
@@ -94,8 +98,9 @@ class Attempt:
             )
         if error is None and (draft.writes or self._holding):
             kept = {place for place, is_kept in self._written.items() if is_kept}
+            commit = draft.commit(has_bulk_writes=has_switched_formats(cluster.client))
             is_valid = await cluster.overwrite(
-                draft.commit(), self._holding, self._written, removes=True, kept=kept
+                commit, self._holding, self._written, removes=True, kept=kept
             )
         else:
             skips_validation = isinstance(error, UnknownOutcomeError) or not self._has_read
@@ -142,11 +147,21 @@ class Attempt:
             raise MisuseError("pass `holding` to `transact`, not to a write of the transaction")
         while not self._has_ended and (missing := self._draft.next_read(call)):
             await self._load(missing)
-        if self._has_ended:
-            raise MisuseError("this transaction has ended: use its objects only in its function")
-        return self._draft.run(call)
+        return self.run_at_once(call)
 
     read = change
+
+    def run_at_once[R](self, call: Call[R], overwritten: Place | None = None) -> R:
+        """Run a call that needs no read from the cluster. Any thread may call this."""
+        with self._lock:
+            if self._has_ended:
+                raise MisuseError(
+                    "this transaction has ended: use its objects only in its function"
+                )
+            result = self._draft.run(call)
+            if overwritten is not None:
+                self._written[overwritten] = False
+            return result
 
     async def _load(self, get_many: Call[list[bytes | None]]) -> None:
         try:
@@ -155,12 +170,14 @@ class Attempt:
         except CommandError:  # the client may have moved to a lagging node
             cluster = await self._timed()
             values = await cluster.read(get_many)
-        self._draft.load_page(get_many, values)
+        with self._lock:
+            self._draft.load_page(get_many, values)
         self._has_read = True
 
     async def read_for_library[R](self, call: Call[R]) -> R:
         """Like `read`, but it does not count toward the transaction's limit."""
-        self._draft.exempt(call)
+        with self._lock:
+            self._draft.exempt(call)
         return await self.read(call)
 
     async def read_outside[R](self, call: Call[R]) -> R:

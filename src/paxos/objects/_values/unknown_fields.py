@@ -130,6 +130,11 @@ class UnknownFields:
             self._removed[key] = stored
             self._replace(name, stored)
 
+    @property
+    def exist(self) -> bool:
+        """Whether any value that was read has unknown fields."""
+        return self._has_unknown
+
     def write(
         self, name: str, key: bytes | None, coder: Coder[Any], data: bytes, value: object
     ) -> bytes:

@@ -65,6 +65,7 @@ from paxos.runtime._sockets.dial import (
 )
 from paxos.runtime._sockets.protocol import Frames
 from paxos.state_machine._calls.sessions import Verdict
+from paxos.state_machine._levels import LEVEL_2
 
 STUCK_DELAY = 1.0
 STUCK_ROUND_TRIPS = 4
@@ -603,6 +604,11 @@ def answer_timeout(client: object, seconds: float) -> float:
     if not isinstance(client, ClientDriver):  # an `ObjectCluster` accepts a stand-in
         return seconds
     return for_round_trip(seconds, client._round_trip())
+
+
+def has_switched_formats(client: object) -> bool:
+    """Whether the log had format level 2 when this client last connected to a node."""
+    return isinstance(client, ClientDriver) and client._pin.node.active_level >= LEVEL_2
 
 
 def connection_problems(client: object) -> str:

@@ -120,6 +120,7 @@ class Program:
     def _start(self) -> None:
         """Start a process that holds no locks. Each process has its own `holder`."""
         self.holder = self.part(LeaseClient)(self._sharing.length, self._rng)
+        self.holder.has_bulk_writes = True
         self.line = ClientTransport(self._calls, self._rng, self._profile, self._members)
         self._blocks: list[LockedBlock] = []
         self._last_fence: tuple[str, int] | None = None

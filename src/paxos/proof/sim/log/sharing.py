@@ -5,6 +5,7 @@ from itertools import starmap
 from typing import Any
 
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from paxos.log.entries import Commands
 from paxos.objects._machine.machine import Objects
@@ -102,6 +103,18 @@ def has_downtime(plan: LogPlan) -> bool:
 def _applied_call(command: bytes, outcome: Outcome) -> AppliedCall:
     name, *arguments = msgpack.decode(command.removeprefix(MARK))
     return AppliedCall(name, arguments, outcome)
+
+
+def _one_by_one(call: AppliedCall) -> list[AppliedCall]:
+    """Return the calls of `finish` that a `finish_many` stands for, or else the call itself."""
+    if call.name != Objects.finish_many.name or call.outcome.verdict is not Verdict.ANSWERED:
+        return [call]
+    lease, numbers = call.arguments
+    answers = map(msgpack.encode, msgpack.decode(call.outcome.answer))
+    return [
+        AppliedCall(Objects.finish.name, [lease, number], replace(call.outcome, answer=answer))
+        for number, answer in zip(numbers, answers, strict=True)
+    ]
 
 
 class SharedObjectsWorkload:
@@ -262,7 +275,7 @@ class SharedObjectsWorkload:
             if outcome.repeated or outcome.verdict not in (Verdict.ANSWERED, Verdict.REJECTED):
                 continue
             if isinstance(request, ClientRequest) and not is_ask(request.command):
-                calls.append(_applied_call(request.command, outcome))
+                calls += _one_by_one(_applied_call(request.command, outcome))
         if commands:
             calls += starmap(_applied_call, replica._executor.fired)
         self.checker.applied(calls)

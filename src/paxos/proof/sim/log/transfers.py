@@ -89,7 +89,7 @@ class Transfers(Activity):
             for account, amount in ((payer, -1), (payee, 1)):
                 new_balance = msgpack.encode(balances[account] + amount)
                 transaction.run(Objects.put.call(*BANK, account, new_balance))
-            last_call = transaction.commit()
+            last_call = transaction.commit(has_bulk_writes=payer < payee)  # both kinds
         is_valid = yield last_call
         if not is_valid:
             self.verdicts.reach(self.claim)  # a conflict was detected
