@@ -3,15 +3,29 @@
 import inspect
 
 import pytest
+from msgspec import msgpack
 
 from paxos.errors import FaultError, MisuseError
+from paxos.log.entries import Commands
+from paxos.objects import with_objects
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import EmptyMachine
 from paxos.sqlite import SQLiteStateMachine
-from paxos.state_machine import Replica, StateMachine, TypedStateMachine, command, query
+from paxos.state_machine import (
+    Outbox,
+    Replica,
+    StateMachine,
+    Timers,
+    TypedStateMachine,
+    command,
+    query,
+)
+from paxos.state_machine._calls.sessions import StartRecords, encode_request
 from paxos.state_machine._classes.collisions import warnings_of
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._classes.mode import Mode, mode_of, why_classic, why_not_classic
+from paxos.state_machine._declarations.methods import traits_of
+from paxos.testing import LocalCluster
 from state_machine.machines import Journal, apply_next, plain, restarted
 
 
@@ -105,6 +119,57 @@ def test_a_class_with_a_database_is_not_advised_to_run_on_every_node():
 def test_a_classic_class_may_not_have_a_set():
     with pytest.raises(MisuseError, match="a set has no order"):
         flagged(Tags, True)
+
+
+def test_a_class_that_runs_once_is_not_inspected_as_a_classic_one():
+    class Shop(TypedStateMachine):
+        stock: dict[str, int]
+        timers: Timers
+        mail: Outbox[str]
+
+        @command
+        def add(self, item: str) -> None:
+            self.stock[item] = 1
+            self.mail.put(item)
+            self.timers.set(item, 60, Shop.add.call(item))
+
+    shop = Shop()
+    assert type(shop.stock) is dict
+    shop.add("tea")
+    with LocalCluster(machine=Shop) as cluster:
+        client = cluster.connect("client")
+        client.call(Shop.add.call("tea"))
+        cluster.sleep(1)
+        cluster.stop("A")
+        cluster.start("A")
+        client.call(Shop.add.call("jam"))
+        cluster.sleep(1)
+    assert traits_of(Shop.add).positions is None
+
+
+def test_a_replayed_command_stores_the_call_of_another_class_by_position():
+    class Other(TypedStateMachine):
+        @command
+        def note(self, text: str) -> None:
+            pass
+
+    class Planner(TypedStateMachine):
+        planned: bytes = b""
+
+        @command
+        def plan(self) -> None:
+            self.planned = Other.note.call("a").payload
+
+    replica = Replica(Planner)
+    apply_next(replica, plain(Planner.plan.call().payload))
+    assert msgpack.decode(replica.machine.planned) == ["note", "a"]
+
+
+def test_a_failure_of_the_objects_has_nothing_to_undo_in_a_tree():
+    replica = Replica(with_objects(Listed))
+    apply_next(replica, Commands((encode_request(StartRecords()),)))
+    replica.machine.run_undone(lambda: None)
+    assert replica.machine.own.tags == []
 
 
 def test_the_source_of_a_class_that_runs_once_is_not_read(monkeypatch):

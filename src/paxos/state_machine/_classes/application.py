@@ -230,8 +230,8 @@ def _inspect_to_run_on_every_node(cls: Any) -> None:
 
 
 def command_table_of(machine: TypedStateMachine) -> Operations:
-    """Return the commands of a machine, for the calls that every node runs."""
-    return classic_of(type(machine)).commands
+    """Return the commands of a machine. A method could collide with one of the user's."""
+    return machine._commands  # pyright: ignore[reportPrivateUsage] - same module
 
 
 def _backing_of(machine: TypedStateMachine) -> Backing:
