@@ -3,6 +3,7 @@
 Any difference stops the node before it becomes permanent, unless the operator has accepted that.
 """
 
+from functools import cached_property
 from typing import Any, Final
 
 from msgspec import msgpack
@@ -130,7 +131,7 @@ class ReplayCheck:
         self._max_state_bytes = max_state_bytes
         self._accepts_loss = accepts_loss
         self._accepts_changes = accepts_changes
-        self._code = _code_of(replica)
+        self._short_code = _code_of(replica)
         self._old_code = record.code
         self._accepted_code = record.code or self._code
         """The class as of the last time that no difference was unresolved."""
@@ -147,6 +148,31 @@ class ReplayCheck:
         self.skip_to(logged.start)
         if self._earlier is not None and self._earlier.first < logged.start:
             self.difference = self._earlier  # a snapshot has made it permanent
+
+    @property
+    def _code(self) -> Code:
+        """The class with which this node has started, as far as the log depends on it."""
+        replica = self._replica
+        if (recorded := recorded_of(replica.machine)) is not None:
+            has_calls = recorded.conversion is not None
+        elif executor_of(replica).switch.blueprint is None or not replica.is_blank:
+            has_calls = True
+        else:
+            old = self._old_code
+            has_calls = old is not None and bool(old.signatures or old.meanings)
+        return self._code_for_calls if has_calls else self._short_code
+
+    @cached_property
+    def _code_for_calls(self) -> Code:
+        machine = self._replica.machine
+        commands = commands_of(machine)
+        return replace(
+            self._short_code,
+            signatures=signatures_of(machine),
+            meanings=meanings_of(machine),
+            versions=versions_of(machine),
+            parameters={it.name: [*it.positions.struct.__struct_fields__] for it in commands},
+        )
 
     def check_entry(
         self, slot: int, entry: Commands[bytes], outcomes: list[Outcome]
@@ -430,17 +456,13 @@ class ReplayCheck:
 
 
 def _code_of(replica: Replica[Any]) -> Code:
-    """Describe the class with which a node starts."""
+    """Describe a class, without what only matters for calls that every node runs."""
     machine = replica.machine
     blueprint = executor_of(replica).switch.blueprint
     return Code(
-        signatures_of(machine),
-        meanings_of(machine),
-        versions_of(machine),
+        signatures={},
+        meanings={},
         effects=tuple(each.name for each in effect_attributes(type(own_machine(machine)))),
-        parameters={
-            it.name: [*it.positions.struct.__struct_fields__] for it in commands_of(machine)
-        },
         schema=b"" if blueprint is None else msgpack.encode(release_schema(blueprint.layout({}))),
     )
 

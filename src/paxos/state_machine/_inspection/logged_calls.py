@@ -1,7 +1,6 @@
 """Looks at the calls in a log without running them."""
 
 from contextlib import suppress
-from typing import Any
 
 import msgspec
 
@@ -19,6 +18,7 @@ from paxos.state_machine._classes.application import (
     traits_of,
 )
 from paxos.state_machine._classes.mode import why_not_classic
+from paxos.state_machine._classic.classes import classic_of
 from paxos.state_machine._classic.operations import ClassicMethod
 from paxos.state_machine._declarations.backing import BACKING
 from paxos.state_machine._declarations.calls import decode_call
@@ -81,16 +81,16 @@ def commands_of(machine: StateMachine) -> list[ClassicMethod]:
     typed = _typed(machine)
     if typed is None:
         return []
-    commands = command_table_of(typed)
+    commands = classic_of(type(typed)).commands
     return list(map(commands.operation_of, commands))
 
 
 def marked_commands(machine: StateMachine) -> list[AnyMethod]:
     """Return the commands of the user's class that have `adds_data`."""
-    typed: Any = _typed(machine)
+    typed = _typed(machine)
     if typed is None:
         return []
-    return [method for method in typed._commands if traits_of(method).adds_data]
+    return [method for method in command_table_of(typed) if traits_of(method).adds_data]
 
 
 def is_marked(machine: StateMachine, call: bytes) -> bool:
@@ -121,7 +121,7 @@ def may_decode(machine: StateMachine, call: bytes) -> bool:
         if BACKING in vars(typed) or why_not_classic(type(typed)):
             decode_call(type(typed), "command", payload, typed.version)
         else:
-            command_table_of(typed).decode(payload, typed.version)
+            classic_of(type(typed)).commands.decode(payload, typed.version)
     except CommandError:
         return False
     except Exception:  # noqa: BLE001 - a bug in a `__post_init__`, which becomes the result
