@@ -1,21 +1,25 @@
 """Tests of Django's own features. `test_django.py` runs them."""
 
 import asyncio
+import json
 import sqlite3
+from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from uuid import uuid4
 
 import pytest
+from django.apps import apps
 from django.core.exceptions import SynchronousOnlyOperation
+from django.core.management import call_command
 from django.core.signals import request_finished
 from django.db import IntegrityError, connection, connections, transaction
 from django.db.models import F, StdDev, Sum
 from django.db.models.functions import MD5, Lower, Now, Random, TruncMonth
-from django.test.utils import CaptureQueriesContext
+from django.test.utils import CaptureQueriesContext, modify_settings, override_settings
 
 from paxos.errors import MisuseError
-from paxos.state_machine import CommandError, command
+from paxos.state_machine import CommandError, Outbox, command
 from paxos.testing import LocalCluster
 from sqlite.orms.on_django import Line, Order, Shop
 from sqlite.orms.scripted import scripted
@@ -118,6 +122,77 @@ def test_a_failed_atomic_block_keeps_the_writes_before_it(shop):
 
     shop.write(write)
     assert shop.read(Order.objects.count) == 1
+
+
+def test_a_failed_atomic_block_takes_its_jobs_and_the_writes_of_self_db():
+    class Shipping(Shop):
+        jobs: Outbox[str]
+
+    def write():
+        for serial in ["cup", "cup", "pot"]:
+            with suppress(IntegrityError), transaction.atomic():
+                shop.jobs.put(serial)
+                shop.db.execute("insert into t values (?)", [serial])
+                shop.place([serial])
+        return [serial for (serial,) in shop.db.execute("select * from t")]
+
+    shop = scripted(Shipping)
+    shop.write(lambda: shop.db.execute("create table t(serial)"))
+    assert shop.write(write) == shop.jobs.recorded() == ["cup", "pot"]
+
+
+def test_loaddata_takes_a_child_before_its_parent(shop, tmp_path):
+    order = uuid4().hex
+    line = {"model": "shop.line", "pk": 1, "fields": {"order": order, "serial": "cup"}}
+    fixture = tmp_path / "rows.json"
+    fixture.write_text(json.dumps([line, {"model": "shop.order", "pk": order, "fields": {}}]))
+    shop.write(lambda: call_command("loaddata", fixture, verbosity=0))
+    assert shop.serials() == {"cup": order}
+
+
+def test_turning_the_checks_of_foreign_keys_off_is_refused(shop):
+    with pytest.raises(MisuseError, match="@migration"):
+        shop.write(connection.disable_constraint_checking)
+
+
+@pytest.fixture
+def cached(shop):
+    """The managers of content types and of sites."""
+    tables = """
+        create table django_content_type(id integer primary key, app_label, model);
+        create table django_site(id integer primary key, domain, name);
+        insert into django_site values (1, 'example.com', 'first')
+    """
+    shop.write(lambda: shop.db.executescript(tables))
+    more = ["django.contrib.contenttypes", "django.contrib.sites"]
+    with modify_settings(INSTALLED_APPS={"append": more}), override_settings(SITE_ID=1):
+        yield (
+            apps.get_model("contenttypes.ContentType").objects,
+            apps.get_model("sites.Site").objects,
+        )
+
+
+@pytest.mark.parametrize("is_in_one_call", [False, True])
+def test_no_cached_row_outlives_its_undoing(shop, cached, is_in_one_call):
+    types, sites = cached
+
+    def fail():
+        sites.update(name="undone")
+        sites.get_current()
+        types.get_for_model(Order)
+        raise KeyError
+
+    def look():
+        if is_in_one_call:
+            with suppress(KeyError), transaction.atomic():
+                fail()
+        ids = [types.get_for_model(model).id for model in [Line, Order]]
+        return ids, sites.get_current().name
+
+    if not is_in_one_call:
+        with pytest.raises(KeyError):
+            shop.write(fail)
+    assert shop.write(look) == ([1, 2], "first")
 
 
 def test_a_query_may_use_atomic_blocks(shop):

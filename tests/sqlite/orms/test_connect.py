@@ -275,6 +275,11 @@ def test_turning_foreign_keys_off_fails_the_command(machine, name, value):
         machine.write(write)
 
 
+def test_the_refusal_of_self_db_names_the_alternative_too(machine):
+    with pytest.raises(MisuseError, match="@migration"):
+        machine.write(lambda: machine.db.execute("pragma foreign_keys = off"))
+
+
 def test_foreign_keys_stay_on_in_a_transaction_as_in_a_file(machine):
     def write():
         connection = connect()

@@ -178,6 +178,15 @@ def test_the_recipe_for_foreign_keys_leaves_transactions_on(shop):
     assert list(shop.serials()) == ["cup"]
 
 
+def test_a_lasting_connection_begins_anew_in_each_call(shop):
+    other = create_engine("sqlite://", creator=lambda: connect(isolation_level=None))
+    event.listen(other, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
+    connection = shop.write(other.connect)
+    shop.write(lambda: connection.execute(insert(Order)))
+    shop.write(lambda: (connection.execute(insert(Order)), connection.rollback()))
+    assert len(shop.read(lambda: connection.execute(select(Order)).all())) == 1
+
+
 def test_a_command_that_raises_keeps_its_error_despite_unsaved_changes():
     class Careless(Shop):
         @command

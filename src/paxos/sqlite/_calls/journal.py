@@ -41,7 +41,7 @@ class Journal:
         self.savepoints: list[Savepoint] = []
         """Those that are open, oldest first."""
 
-        self.overruled: list[object] = []
+        self.overruled = set[object]()
         """The authors of the writes that `self.db` has rolled back."""
 
         self._writes: list[tuple[int, object]] = []
@@ -87,7 +87,7 @@ class Journal:
         del self._writes[-len(undone) :]
         clear_caches()
         if self.author is None:  # a DB-API transaction knows better when it has begun
-            self.overruled += set(undone).difference([None])
+            self.overruled.update(undone)
             self.withdraw_effects(moment)
 
     def writes_since(self, moment: int) -> Iterator[tuple[int, object]]:

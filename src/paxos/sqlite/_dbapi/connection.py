@@ -8,7 +8,7 @@ from functools import cache, lru_cache
 from operator import methodcaller
 from sqlite3 import Connection
 from types import new_class
-from typing import Any, Self, cast
+from typing import Any, NoReturn, Self, cast
 
 from paxos.errors import MisuseError
 from paxos.sqlite._calls.call import RowFactory
@@ -287,15 +287,20 @@ class ScopedCursor(sqlite3.Cursor):
                 raise sqlite3.OperationalError("cannot start a transaction within a transaction")
             transactions.begin(connection)
         elif connection.autocommit is False:
-            self._scope.refuse(
-                f"{verb.name} is refused with autocommit=False: call {verb.name.lower()}() instead"
-            )
+            self._refuse_end(verb)
         elif not connection.in_transaction:
             raise sqlite3.OperationalError(f"cannot {verb.name.lower()} - no transaction is active")
         elif verb is Verb.COMMIT:
             transactions.commit(connection)
         else:
             transactions.rollback(connection)
+
+    def _refuse_end(self, verb: Verb) -> NoReturn:
+        """`sqlite3` would go on without a transaction, which the user is unlikely to mean."""
+        self._scope.refuse(
+            "SQL that ends the transaction is refused with autocommit=False: call "
+            f"{verb.name.lower()}() instead"
+        )
 
     def _control_savepoint(self, action: Action) -> None:
         transactions = self._scope.transactions
@@ -306,6 +311,8 @@ class ScopedCursor(sqlite3.Cursor):
             transactions.savepoint(connection, action.name)
         elif action.verb is Verb.RELEASE:
             transactions.release(connection, action.name)
+            if connection.autocommit is False and not transactions.is_open(connection):
+                self._refuse_end(Verb.COMMIT)
         else:
             transactions.rollback_to(connection, action.name)
 

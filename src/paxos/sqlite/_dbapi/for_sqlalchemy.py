@@ -7,7 +7,7 @@ have connected by then, so each session is followed, and is judged only when tha
 from contextlib import suppress
 from functools import partial
 from typing import Final, cast
-from weakref import WeakSet
+from weakref import WeakSet, ref
 
 from sqlalchemy import event
 from sqlalchemy.engine import Connection, Dialect, Engine
@@ -151,6 +151,13 @@ def _separate(pooled: object, _record: object, proxy: PoolProxiedConnection) -> 
         proxy.dbapi_connection = duplicate  # type: ignore[misc] # the slot is in a subclass
 
 
+@event.listens_for(Pool, "reset")
+def _close_duplicate(returned: object, *_: object) -> None:
+    """With `autocommit=True`, the pool's rollback would not end a transaction that SQL began."""
+    if isinstance(returned, ScopedConnection) and returned.autocommit is True:
+        returned.close()
+
+
 @event.listens_for(Engine, "begin")
 def _on_begin(connection: Connection) -> None:
     """SQLAlchemy sends nothing at the start of a transaction."""
@@ -158,6 +165,14 @@ def _on_begin(connection: Connection) -> None:
     if scope is not None and (ours := _scoped(connection)) is not None:
         _our_dialects.add(connection.dialect)
         scope.transactions.set_start(ours, Start(scope.journal.now))
+        scope.cleanups[ours] = partial(_forget_transaction, ref(connection))
+
+
+def _forget_transaction(reference: ref[Connection]) -> None:
+    """Make a connection that outlives its call begin anew. This no longer undoes any row."""
+    connection = reference()
+    if connection is not None and connection.in_transaction():
+        connection.rollback()
 
 
 @event.listens_for(Session, "before_attach")

@@ -4,7 +4,7 @@ from functools import lru_cache
 from typing import Final
 
 from paxos.sqlite._language.actions import Action, Verb
-from paxos.sqlite._language.rules import OWN_TABLES
+from paxos.sqlite._language.rules import KEYS_STAY_ON, OWN_TABLES
 from paxos.sqlite._language.sql import (
     CACHED_STATEMENTS,
     ROWID_NAMES,
@@ -55,12 +55,7 @@ def why_refuse_setting(action: Action, *, in_transaction: bool) -> str:
         return ""
     if action.name == "legacy_alter_table":
         return "PRAGMA legacy_alter_table = ON is refused here: change tables in a @migration"
-    if in_transaction:  # where SQLite ignores it too
-        return ""
-    return (
-        "PRAGMA foreign_keys = OFF is refused, because foreign keys are always on in a command, "
-        "where a rebuild or a REPLACE would delete child rows. Do this in a @migration"
-    )
+    return "" if in_transaction else KEYS_STAY_ON  # there, SQLite ignores it too
 
 
 @lru_cache(maxsize=CACHED_STATEMENTS)
