@@ -7,6 +7,7 @@ import sqlite3
 from collections.abc import Sequence
 from typing import Final
 
+from paxos.sqlite._language.actions import action_of
 from paxos.sqlite._language.sql import names_in
 
 OWN_TABLES: Final = ("_paxos", "_paxos_migrations", "_paxos_receipts")
@@ -64,6 +65,11 @@ _REFUSED_ACTIONS: Final = {
     sqlite3.SQLITE_CREATE_VTABLE: "CREATE VIRTUAL TABLE is refused, because it cannot be copied",
     sqlite3.SQLITE_SAVEPOINT: f"SAVEPOINT {_IS_A_TRANSACTION}",
 }
+
+KEYS_STAY_ON: Final = (
+    "PRAGMA foreign_keys = OFF is refused, because foreign keys are always on in a command, where "
+    "a rebuild or a REPLACE would delete child rows. Do this in a @migration"
+)
 
 NOW: Final = "_paxos_now"
 """A function like CURRENT_TIMESTAMP, but with milliseconds."""
@@ -163,6 +169,8 @@ def why_refuse_text(sql: str) -> str:
     match [name for name in names_in(sql) if name not in {"if", "not", "exists"}]:
         case ["analyze", *_]:  # it creates its tables even if it has nothing to analyze
             return _REFUSED_ACTIONS[sqlite3.SQLITE_ANALYZE]
+        case ["pragma", "foreign_keys", _, *_] if action_of(sql).is_unusual:
+            return KEYS_STAY_ON
         case ["create", "trigger", "temp", ".", name, *_]:
             action = sqlite3.SQLITE_CREATE_TEMP_TRIGGER
             return why_refuse_action(action, name, None, "temp", may_write=True)
