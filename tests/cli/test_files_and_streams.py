@@ -44,6 +44,8 @@ COMMANDS = {
     "members": "--cluster {root}/log.toml",
     "activate": "1 --cluster {root}/log.toml",
     "call": "count --with {root}/own.py:KeyValues --cluster {root}/log.toml",
+    "state": "--cluster {root}/Shop.toml",
+    "sql": "select+1 --cluster {root}/Tables.toml",
     "timers": "--cluster {root}/log.toml",
     "transfer": "A --cluster {root}/log.toml",
     "objects": "--cluster {root}/log.toml",
@@ -134,6 +136,7 @@ def cases() -> list[tuple[str, str, str]]:
         for form in FORMS
         # A whole demo takes long, and a site needs downloads. Other tests run those.
         if name not in {"--keep", "--site"} or form not in kind_of(command, name).works
+        if (command, name) != ("try-deploy", "--cluster")  # beside --with, it is not read
     ]
 
 
@@ -169,6 +172,7 @@ def site(tmp_path_factory) -> Generator[dict[str, object]]:
         assert main(["backup", f"{root}/backup", *cluster]) == 0
         shutil.copytree(root / "log", root / "stopped")
         start_half_of_a_pair(root, tls, stack)
+        start_classes(root, tls, stack)
         (root / "scenario").write_text(SCENARIO)
         (root / "history").write_text(
             '{"process": 1, "type": "invoke", "f": "read"}\n'
@@ -181,6 +185,24 @@ def site(tmp_path_factory) -> Generator[dict[str, object]]:
         )
         assert main(["grade", f"{root}/student.py:Mine", "--new"]) == 0
         yield {"root": root, "port": lab.port}
+
+
+def start_classes(root: Path, tls: str, stack: ExitStack) -> None:
+    """Run a node with attributes, and one with a database."""
+    (root / "classes.py").write_text(
+        "from paxos.sqlite import SQLiteStateMachine\n"
+        "from paxos.state_machine import TypedStateMachine\n"
+        "class Shop(TypedStateMachine): sold: int = 0\n"
+        "class Tables(SQLiteStateMachine): migrations = ['create table sales(item)']\n"
+    )
+    addresses = stack.enter_context(free_addresses(2))
+    for name, address in zip(("Shop", "Tables"), addresses, strict=True):
+        text = f'cluster = "{name}"\nmode = "log"\nmachine = "classes.py:{name}"\n'
+        (root / f"{name}.toml").write_text(f'{text}[nodes.A]\naddress = "{address}"\n{tls}')
+        node = forked.start(["node", "--node", "A", "--cluster", f"{root}/{name}.toml"], root)
+        stack.callback(node.join)
+        stack.callback(node.kill)
+        poll(lambda address=address: is_listening(address.port))
 
 
 def start_half_of_a_pair(root: Path, tls: str, stack: ExitStack) -> None:

@@ -107,8 +107,7 @@ def inventory(request, tmp_path):
 def test_a_node_without_the_class_of_the_cluster_is_refused(inventory, kind):
     inventory.kinds["D"] = kind
     inventory.start("D")
-    reasons = "Run the same program", "this node supports only", "install newer code"
-    poll(lambda: any(reason in inventory.log_of("D") for reason in reasons))
+    poll(lambda: 'write machine = "app.py:' in inventory.log_of("D"))
     assert inventory.attempt("paxos members --add D --timeout 2").returncode != 0
     inventory.stop("D")
     assert inventory.run("paxos members").split()[::2] == ["A"]

@@ -49,7 +49,7 @@ def default_of(field: msgspec.structs.FieldInfo) -> object:
         return "5, or ten times `window` if that is longer"
     if field.name == "address":
         return "required for TCP"
-    if field.name == "secret_file":
+    if field.name in {"machine", "secret_file"}:
         return "none"
     if field.required:
         return "required"

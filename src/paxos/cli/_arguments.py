@@ -33,6 +33,7 @@ from paxos.cli._shell.argument_types import (
 
 JSON_HELP = "print JSON instead of text"
 TIMEOUT_HELP = "how long to wait for a reply (default: 10)"
+IN_THE_FILE = "(default: machine in the cluster file)"
 
 SEPARATE_STORE = "To share data with Python programs, use `paxos objects` instead."
 
@@ -271,7 +272,7 @@ def _add_node_commands(commands: Subparsers) -> None:
     )
     text = "the node's ID. On its first start, the node bootstraps the cluster with its peers"
     _add(node, "--node ID", text)
-    text = "run your own state machine, such as shop.py:Inventory or shop.state:Inventory"
+    text = f"your own class, such as shop.py:Inventory or shop.state:Inventory {IN_THE_FILE}"
     _add(node, "--with FILE.py:CLASS", text, dest="own")
     text = "json: write the log and all messages as one JSON object per line (default: text)"
     node.add_argument("--log-format", choices=("text", "json"), default="text", help=text)
@@ -393,7 +394,7 @@ def _add_call(commands: Subparsers) -> None:
     example = "--with shop.py:Inventory reserve bolt count=2"
     call = _command(commands, "call", "_client.call:call_method", text, example)
     call.takes_text = True
-    _add(call, "--with FILE.py:CLASS", "the class that the nodes run", dest="own", required=True)
+    _add(call, "--with FILE.py:CLASS", f"the class that the nodes run {IN_THE_FILE}", dest="own")
     _add(call, "METHOD", "a command or query; omit it to list them", nargs="?")
     text = "VALUE or NAME=VALUE, as JSON; a string needs no quotes"
     _add(call, "ARGUMENT", text, nargs="*", default=[])
@@ -556,7 +557,8 @@ def _add_deploy_commands(commands: Subparsers) -> None:
     trial = _command(commands, "try-deploy", "_host.divergence:try_class", text, example)
     text = "a node's data directory, which is not changed. The node may be running"
     trial.add_argument("data_dir", type=file_name, metavar="DIR", help=text)
-    _add(trial, "--with FILE.py:CLASS", "the new class", dest="own", required=True)
+    _add(trial, "--with FILE.py:CLASS", f"the new class {IN_THE_FILE}", dest="own")
+    _add_cluster(trial)
     trial.takes_text = True
     _add(trial, "METHOD", "a @migration to run on the copy", nargs="?")
     _add(trial, "ARGUMENT", "its arguments, as for `paxos call`", nargs="*", default=[])

@@ -268,6 +268,6 @@ async def test_joining_twice_is_refused(one: LogLoopback) -> None:
 async def test_the_data_directory_of_another_machine_is_refused(one: LogLoopback) -> None:
     async with serve_log(one.cluster, one.data_dir("A"), Ledger), one.client() as client:
         await client.call(Ledger.add.call("tea"))
-    with pytest.raises(MisuseError, match="holds the state of Ledger, not of paxos"):
+    with pytest.raises(MisuseError, match="Ledger, and this node lacks that class"):
         async with join(one.cluster, "A", data_dir=one.data_dir("A")):
             pass

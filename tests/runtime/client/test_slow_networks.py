@@ -17,6 +17,7 @@ from typing import NamedTuple
 import pytest
 from msgspec import msgpack
 
+from cli.test_state import Shop, Tables
 from paxos import FaultError, cli
 from paxos._engine.pacing.timeouts import stretched
 from paxos.cli._arguments import program
@@ -81,6 +82,8 @@ def at_the_limits(test):
 class World:
     """Three nodes, which run whenever the test or a command runs the loop."""
 
+    machine = KeyValues
+
     def __init__(self, layout, directory, loop):
         self.layout = layout
         self.file = directory / "cluster.toml"
@@ -125,7 +128,7 @@ class World:
     async def _serve(self, node):
         options = {"network": self.network(node), "session_ttl": self.layout.patience}
         options["timeout"] = self.layout.patience
-        async with join(self.file, node, machine=KeyValues, **options) as self.nodes[node]:
+        async with join(self.file, node, machine=self.machine, **options) as self.nodes[node]:
             await asyncio.Future()
 
     async def stop(self, nodes):
@@ -415,7 +418,22 @@ def connecting_commands(name, parser):
 def test_each_command_that_connects_is_run_on_a_slow_network():
     commands = connecting_commands("", program())
     missing = [name for name in commands if not any(it.startswith(name) for it in COMMANDS)]
-    assert missing == ["decide"]  # it has a test of its own
+    assert missing == ["decide", "state", "sql"]  # these have tests of their own
+
+
+@pytest.fixture(params=[(Shop, "state --set 1 next_id"), (Tables, "sql --write select+1")])
+def correction(request, monkeypatch):
+    """Have the world run a class. A correction of it also reads."""
+    machine, line = request.param
+    monkeypatch.setattr(World, "machine", machine)
+    return line
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("world", [Layout("tcp", 1.0)], indirect=True, ids=str)
+def test_the_state_of_a_class_is_corrected(correction, world, capsys):
+    line = f"{correction} --timeout {world.layout.patience}"
+    assert world.paxos(line) == 0, capsys.readouterr()
 
 
 @pytest.fixture

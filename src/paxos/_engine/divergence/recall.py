@@ -1,19 +1,17 @@
 """Lets a client compare a node's log with what it has seen: see `client.memory`."""
 
-from typing import Any, Final
+from typing import Any
 
 from paxos._engine.divergence.comparison import DIGEST_BYTES
 from paxos._engine.divergence.monitor import Monitor
 from paxos._wire.rpc import Position, Recall, Recalled
 from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._classes.absent import ONLY_OBJECTS
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._once.switch import is_own_active
 from paxos.state_machine._replica.replica import Replica
-
-ONLY_OBJECTS: Final = "paxos.objects"
-"""The stored name of a machine that has no class besides the shared objects."""
 
 
 def position_of(replica: Replica[Any]) -> Position:

@@ -258,6 +258,7 @@ class PeerGate:
             predecessor=conflicting_incarnation(log, peer.node_id, peer.incarnation),
             is_successor=self.succession.is_successor(peer.node_id, peer.incarnation, log),
             differences=peer.common.differs_from(self.settings),
+            machine=self.settings.machine,
         )
 
     def _current_facts(self, peer: LogPeerHandshake) -> Facts:

@@ -23,6 +23,7 @@ Before that, the `Authenticator` checks what applies to clients too: the name an
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum, auto
+from itertools import permutations
 from typing import Final, NamedTuple
 
 from paxos._engine.peers.affiliation import Affiliation
@@ -30,6 +31,7 @@ from paxos._engine.reports.advice import NEEDS_QUORUM
 from paxos._wire.handshakes import LogPeerHandshake
 from paxos._wire.protocol import RefusalKind
 from paxos.log.entries import is_joiner
+from paxos.state_machine._classes.absent import how_to_name, lacks_class
 
 # Do two nodes belong to the same cluster?
 
@@ -153,6 +155,9 @@ class Facts(NamedTuple):
     differences: str = ""
     """The `SharedSettings` that differ."""
 
+    machine: str = ""
+    """The name of this node's state machine."""
+
     @property
     def own_id(self) -> str:
         """This node's ID."""
@@ -194,6 +199,10 @@ def _other_cluster(facts: Facts) -> str:
 
 
 def _other_settings(facts: Facts) -> str:
+    machines = {facts.own_id: facts.machine, facts.peer_id: facts.handshake.common.machine}
+    for (node_id, own), (other_id, other) in permutations(machines.items()):
+        if lacks_class(own, other):
+            return f"{other_id} runs {other}, and {node_id} lacks that class: {how_to_name(other)}"
     return (
         f"the settings of {facts.peer_id} and {facts.own_id} differ: {facts.differences}. "
         "Run the same program with the same limits on all nodes. If a new node reached no member "

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from paxos.cli._cluster.call_words import call_of, methods_of, without_module
-from paxos.cli._cluster.machine_class import load_class
+from paxos.cli._cluster.machine_class import load_class, required_class
 from paxos.cli._cluster.requests import read_log_cluster, run_request
 from paxos.cli._shell.output import FAILED, OK, Answer, Output, encode_json, write_line
 from paxos.errors import MisuseError
@@ -29,7 +29,7 @@ from paxos.state_machine._types.models import to_encodable
 def call_method(options: argparse.Namespace, out: Output) -> Answer:
     """Print the result of a method as JSON, or list the methods."""
     with redirect_stdout(sys.stderr):  # what the file prints is not part of the result
-        machine = load_class(options.own)
+        machine = load_class(*required_class(options))
     if not issubclass(machine, TypedStateMachine):
         raise MisuseError(f"{machine.__name__} has no typed methods: send it bytes with LogClient")
     if options.method is None:

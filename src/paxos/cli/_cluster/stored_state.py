@@ -106,5 +106,7 @@ def _load(backup: Path) -> Replica[Any]:
 
 def _stand_in(name: str, version: int, *, has_database: bool) -> type[StateMachine]:
     """Return a class that can follow the records of a log."""
-    cls = with_objects(missing_class(name, MissingDatabaseClass if has_database else MissingClass))
-    return type(name, (cls,), {"version": cls.version + added_of(version)})
+    base = MissingDatabaseClass if has_database else MissingClass
+    added = added_of(version)
+    cls = with_objects(missing_class("the class" if added else name, base))
+    return type(name, (cls,), {"machine_name": name, "version": cls.version + added})

@@ -3,17 +3,19 @@
 import argparse
 import asyncio
 import time
+from functools import partial
 from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Any
 
-from paxos.cli._cluster.machine_class import load_for_node
+from paxos.cli._cluster.machine_class import ClassName, class_of, load_for_node
 from paxos.cli._cluster.requests import cluster_of
 from paxos.cli._host.downtime import describe_overdue
 from paxos.cli._shell.output import OK, Answer, Output, name_of_file
 from paxos.cli._shell.temporary import temporary_files
 from paxos.cli._status.replies import with_node_ids
 from paxos.errors import MisuseError
+from paxos.runtime._backup.conversion import NeedsClassError
 from paxos.runtime._backup.create import create_backup, machine_in, rescue
 from paxos.runtime._backup.format import (
     IMPORTED_CLUSTER,
@@ -29,7 +31,9 @@ from paxos.runtime._bootstrap.first_start import BOOTSTRAP_DIR
 from paxos.runtime._bootstrap.from_backup import BACKUP
 from paxos.runtime._bootstrap.restore import restore
 from paxos.runtime._config.cluster_file import read_cluster_file
+from paxos.runtime._config.cluster_url import find_settings
 from paxos.runtime._message_network.settings import on_network
+from paxos.state_machine._classes.absent import ONLY_OBJECTS, how_to_name, lacks_class
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._database.storage import STORAGE_DIR
@@ -66,14 +70,23 @@ def _back_up_directories(options: argparse.Namespace, out: Output) -> Answer:
     data_dirs: list[Path] = options.data_dir
     name = max(map(machine_in, data_dirs))  # some may have no name
     has_database = any((path / STORAGE_DIR).is_dir() for path in data_dirs)
-    machine = machine_named(name, options.own, has_database=has_database)
-    result = rescue(
+    save = partial(
+        rescue,
         data_dirs,
         options.file,
-        machine,
         salvage=options.salvage,
         check_heaps=not options.no_heap_checks,
     )
+    own_class = None if options.own is None else ClassName(options.own)
+    if own_class is None and name == ONLY_OBJECTS:  # a class may have been added since
+        own_class = _class_in_cluster_file(options)
+    try:
+        result = save(machine_named(name, own_class, has_database=has_database))
+    except NeedsClassError:
+        own_class = _class_in_cluster_file(options)
+        if own_class is None:
+            raise
+        result = save(load_for_node(own_class))
     info = result.backup
     out.print(f"Wrote {name_of_file(options.file)}: {_summary(info)}")
     for warning in result.warnings():
@@ -88,6 +101,13 @@ def _back_up_directories(options: argparse.Namespace, out: Output) -> Answer:
         "differences": result.differences,
         "known_below": result.known_below,
     }
+
+
+def _class_in_cluster_file(options: argparse.Namespace) -> ClassName | None:
+    try:
+        return class_of(find_settings(options.cluster))
+    except MisuseError:  # a data directory can be saved without that file
+        return None
 
 
 def restore_node(options: argparse.Namespace, out: Output) -> Answer:
@@ -110,6 +130,8 @@ def restore_node(options: argparse.Namespace, out: Output) -> Answer:
     others = sorted(cluster.addresses.keys() - cluster.joining - {node_id})
     if others:
         out.print(f"Restore {', '.join(others)} from the same file, then start all nodes")
+    if cluster.machine is None and lacks_class(ONLY_OBJECTS, info.machine):
+        out.print(f"The nodes need the class {info.machine}: {how_to_name(info.machine)}")
     _warn_of_kept_files(file, info, data_dir)
     return OK, {"folder": str(data_dir), "backup": _as_json(info), "overdue": overdue}
 
@@ -179,7 +201,7 @@ def _as_json(info: LogBackup) -> dict[str, Any]:
 
 
 def machine_named(
-    name: str, user_class: str | None, *, has_database: bool = False
+    name: str, user_class: ClassName | None, *, has_database: bool = False
 ) -> Make[StateMachine]:
     """Return the state machine class with this name, with shared objects added if possible.
 

@@ -12,9 +12,10 @@ from paxos import durable
 from paxos._engine.cluster.bootstrap import BootstrapRecord
 from paxos._engine.decision_service import Status
 from paxos._wire.rpc import LogStatus
-from paxos.cli._cluster.machine_class import load_for_node
+from paxos.cli._cluster.machine_class import ClassName, class_of, load_for_node
 from paxos.cli._host.entries import show_entries
 from paxos.cli._host.signals import stop_on_signal
+from paxos.cli._shell.argument_types import is_stream
 from paxos.cli._shell.logs import LoggedOutput, begin_log
 from paxos.cli._shell.output import FAILED, OK, Answer, Output, json_value, plural
 from paxos.cli._status.replies import status_as_json
@@ -41,20 +42,16 @@ from paxos.runtime._data_dir.links import without_links
 from paxos.runtime._driver.disk_thread import InlineDisk
 from paxos.runtime._message_network.settings import on_network
 from paxos.runtime._process.event_loop import new_event_loop
-from paxos.runtime._recovery.recover import OtherMachineError
 from paxos.runtime._sockets.protocol import text
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._classes.key_values import KeyValues
 lazy from paxos.cli._host.backup import show
 lazy from paxos.objects._node.combined import with_objects
 
-DESCRIPTOR_DIRS = Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd")
-"""Directories of file descriptors, such as /dev/stdin. A data directory cannot go there."""
-
 
 def default_data_dir(cluster: Cluster, options: argparse.Namespace) -> Path:
     """Return the data directory of a node for which the command line names none."""
-    if not options.cluster.is_file() or options.cluster.parent in DESCRIPTOR_DIRS:
+    if is_stream(options.cluster):
         raise MisuseError(
             "there is no default data directory when the cluster file is a stream: "
             f"name the data directory, as in: paxos {options.command} --node {options.node} "
@@ -87,7 +84,7 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
             f"there is no node in {data_dir}. If it has run before, check the path. For its first "
             f"start, name the node, as in: {suggested_command}"
         )
-    own_class: str | None = getattr(options, "own", None)
+    own_class = class_of(cluster) if options.own is None else ClassName(options.own)
     if own_class is not None and not cluster.is_log:
         raise MisuseError(f'a state machine needs a log: add mode = "log" to {options.cluster}')
     data_dir = without_links(data_dir)
@@ -156,10 +153,7 @@ async def _serve_built_in(
     """Start a node with shared objects, and the key-value state machine if its log has that."""
     machine = with_objects(KeyValues)
     machine.may_be_added = False  # a user's own state machine can still be added later
-    try:
-        return await stack.enter_async_context(serving(machine))
-    except OtherMachineError as error:
-        raise MisuseError(f"{error}, as in --with app.py:{error.found}") from error
+    return await stack.enter_async_context(serving(machine))
 
 
 async def _stop_once_removed(server: LogServer, stop: asyncio.Event, out: Output) -> None:

@@ -224,3 +224,9 @@ def name_in(known: Collection[str], query: str, noun: str, listing: str) -> str:
         matches = difflib.get_close_matches(fragment, known, n=1, cutoff=0.4)
     hint = f" Did you mean {' or '.join(matches)}?" if matches else ""
     raise MisuseError(f"there is no {noun} {query!r}.{hint} `paxos {listing}` lists them")
+
+
+def is_stream(file: Path) -> bool:
+    """Whether a file is a pipe or a descriptor, like /dev/stdin, so that nothing is beside it."""
+    descriptor_dirs = Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd")
+    return not file.is_file() or file.parent in descriptor_dirs

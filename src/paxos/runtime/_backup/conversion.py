@@ -20,13 +20,17 @@ from paxos.state_machine._replica.snapshots import machine_parts
 _OTHER_STATE = "this class and this data give another state than a quorum has agreed on"
 
 
+class NeedsClassError(MisuseError):
+    """A directory cannot be read without the user's class."""
+
+
 def require_class(machine: StateMachine, survivors: Sequence[Survivor]) -> None:
-    """Raise `MisuseError` if the user's class is missing, but has calls or a state to read."""
+    """Raise `NeedsClassError` if the user's class is missing, but has calls or a state to read."""
     own = own_machine(machine)
     newest = max(survivors, key=lambda survivor: survivor.start)
     if isinstance(own, MissingClass) and not starts_with_records(newest):
         name = name_of(own)
-        raise MisuseError(
+        raise NeedsClassError(
             f"{newest.path} holds the state of your class {name}: specify its file, as in --with "
             f"my.py:{name}"
         )

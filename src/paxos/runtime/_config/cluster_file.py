@@ -183,6 +183,9 @@ class Cluster:
     max_command_seconds: float = DEFAULT_COMMAND_SECONDS
     """How long a command may run on the leader, before its call fails."""
 
+    machine: str | None = None
+    """The class for the `paxos` command, such as `app.py:Shop`, relative to the cluster file."""
+
     def __post_init__(self) -> None:
         if isinstance(self.value_bytes, DefaultBytes):
             default = DefaultBytes.LOG if self.is_log else DefaultBytes.DECISION
@@ -369,7 +372,7 @@ class _Limits(_Section):
     max_command_seconds: Annotated[float, Meta(gt=0)] = DEFAULT_COMMAND_SECONDS
 
 
-_TOP_LEVEL_FIELDS = ("secret_file", "insecure")
+_TOP_LEVEL_FIELDS = ("machine", "secret_file", "insecure")
 _SIZE_FIELDS = ("value_bytes", "object_bytes")
 
 
@@ -402,6 +405,7 @@ class _File(_Section):
     """The `_Node` sections. Each is decoded separately, so that errors can name the node."""
 
     mode: Literal["decision", "log"] = "decision"
+    machine: str | None = None
     secret_file: str | None = None
     insecure: bool = False
     quorums: _Quorums | None = None
@@ -507,6 +511,7 @@ def _file_of(cluster: Cluster) -> _File:
         cluster=cluster.name,
         nodes=nodes,
         mode="log" if cluster.is_log else "decision",
+        machine=cluster.machine,
         secret_file=None if cluster.secret_file is None else str(cluster.secret_file),
         insecure=cluster.insecure,
         quorums=_Quorums(cluster.quorums.phase1, cluster.quorums.phase2),
@@ -677,6 +682,7 @@ def _cluster(file: _File, directory: Path) -> Cluster:
         object_bytes=file.limits.object_bytes,
         max_query_seconds=file.limits.max_query_seconds,
         max_command_seconds=file.limits.max_command_seconds,
+        machine=file.machine,
         secret_file=_secret_file(file.secret_file, directory),
         insecure=file.insecure,
         tls=_tls(file.tls, directory),
@@ -787,6 +793,8 @@ def _check_sections(file: _File, weights: Mapping[str, int]) -> None:
 
 
 def _check_single_decision(file: _File) -> None:
+    if file.machine is not None:
+        raise MisuseError('machine requires log mode: remove it, or write mode = "log"')
     if file.lease is not None:
         raise MisuseError('a single decision has no leases: remove [lease], or write mode = "log"')
     if file.access is not None:

@@ -24,7 +24,7 @@ from paxos.state_machine._operator.calls import HAS_DATABASE, Edit, Edited
 from paxos.state_machine._operator.finding import Found, Link, find, require, top_of
 from paxos.state_machine._operator.listing import count_items, text_of
 from paxos.state_machine._operator.outline import SetForm, first_index, json_text
-from paxos.state_machine._operator.validators import run_validators
+from paxos.state_machine._operator.validators import has_validators, run_validators
 from paxos.state_machine._tree.nodes import NIL, Node, is_smaller, join
 
 MAX_SHOWN_BYTES: Final = 16 << 10
@@ -218,7 +218,8 @@ def _part_slot(outer: _Slot, found: Found, link: Link) -> _Slot | None:
     """Return a place in a large value, or None if that can only be replaced whole."""
     shape = outer.shape.of_node(link.parts)
     if isinstance(shape, RecordShape):
-        return _field_slot(outer, shape, link)
+        is_checked_whole = has_validators(shape.kind) and not isinstance(found.node, dict | list)
+        return None if is_checked_whole else _field_slot(outer, shape, link)
     if not shape.has_view or not isinstance(view := outer.get(), View):
         return None
     if isinstance(shape, ListShape) and isinstance(link.parts, list):

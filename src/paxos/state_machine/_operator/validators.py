@@ -8,6 +8,11 @@ from paxos.state_machine._evaluation.shapes import Shape
 from paxos.state_machine._tree.nodes import Node, join
 
 
+def has_validators(cls: type) -> bool:
+    """Whether a class of records may check more than the types of its fields."""
+    return hasattr(cls, "__pydantic_root_model__") or hasattr(cls, "__attrs_attrs__")
+
+
 def run_validators(shape: Shape, data: bytes, old: Node | None) -> None:
     """Raise what a validator raises for a new value, unless the old one fails as well.
 
@@ -38,7 +43,7 @@ def _first_error(shape: Shape, data: bytes) -> Exception | None:
 
 
 def _validate(record: Any, fields: dict[str, Any]) -> None:
-    if hasattr(record, "__pydantic_validator__") and hasattr(record, "model_validate"):
+    if hasattr(record, "__pydantic_root_model__"):
         data = fields["root"] if record.__pydantic_root_model__ else fields
         record.model_validate(data, by_alias=False, by_name=True)
     for attribute in getattr(record, "__attrs_attrs__", ()):
