@@ -11,7 +11,7 @@ from msgspec import to_builtins
 from paxos._engine.divergence.findings import EARLIER_STATE
 from paxos._wire import rpc
 from paxos.cli._cluster.call_words import call_of
-from paxos.cli._cluster.machine_class import for_node, load_class
+from paxos.cli._cluster.machine_class import for_node, load_class, required_class
 from paxos.cli._cluster.requests import read_log_cluster, run_request
 from paxos.cli._shell.output import FAILED, OK, UNKNOWN, Answer, Output
 from paxos.cli._shell.temporary import temporary_files
@@ -37,9 +37,12 @@ def try_class(options: argparse.Namespace, out: Output) -> Answer:
     """Check a new class against a copy of a node's data."""
     data_dir = options.data_dir
     machine_in(data_dir)  # raises a clear error for a wrong path
+    own_class = required_class(options)
+    if options.own is None:
+        out.print(f"Trying {own_class.text}, which the cluster file names")
     # What the class prints must not end up in JSON.
     with temporary_files(fallback=data_dir), redirect_stdout(sys.stderr):
-        machine = load_class(options.own)
+        machine = load_class(*own_class)
         call = None
         if options.method is not None:
             call = call_of(machine, options.method, options.argument)

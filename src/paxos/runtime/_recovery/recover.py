@@ -38,6 +38,7 @@ from paxos.runtime._recovery.classic_state import (
 )
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import SessionLimits
+from paxos.state_machine._classes.absent import how_to_name, lacks_class
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.collisions import check_identity, collisions_of, warnings_of
 from paxos.state_machine._classes.mode import Mode
@@ -63,10 +64,10 @@ class OtherMachineError(MisuseError):
 
     def __init__(self, data_dir: Path, found: str, wanted: str) -> None:
         # Do not suggest `machine_name`: an unrelated class under that name would destroy the state.
-        super().__init__(
-            f"{data_dir} holds the state of {found}, not of {wanted}: start the node with {found}"
-        )
-        self.found = found
+        problem = f"not of {wanted}: start the node with {found}"
+        if lacks_class(wanted, found):
+            problem = f"and this node lacks that class: {how_to_name(found)}"
+        super().__init__(f"{data_dir} holds the state of {found}, {problem}")
 
 
 class UnknownMachineError(Exception):

@@ -8,6 +8,7 @@ from typing import cast
 
 from paxos import durable
 from paxos._engine.reports.advice import NEEDS_QUORUM
+from paxos.errors import MisuseError
 from paxos.runtime._bootstrap.first_start import bootstrap_log, machine_of_peers, pending_bootstrap
 from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._config.tls import TLS
@@ -15,6 +16,7 @@ from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._recovery.recover import Recovered, UnknownMachineError, recover
 from paxos.state_machine._calls.composite import WithObjects
 from paxos.state_machine._calls.sessions import SessionLimits
+from paxos.state_machine._classes.absent import how_to_name, lacks_class
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._classes.mode import check_class_is_decided
 from paxos.state_machine._declarations.effects import check_needs_no_objects
@@ -81,6 +83,11 @@ class Startup:
         except UnknownMachineError as error:
             node_id = error.node_id
         cluster_machine = await machine_of_peers(self.cluster, node_id, self.tls)
+        if lacks_class(getattr(make, "machine_name", ""), cluster_machine):
+            raise MisuseError(
+                f"{self.cluster.name} runs {cluster_machine}, and this node lacks that class: "
+                f"{how_to_name(cluster_machine)}"
+            )
         return await self._recover(adapted(make, cluster_machine), sessions, may_ask_peers=False)
 
     async def _recover(

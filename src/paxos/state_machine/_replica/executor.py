@@ -48,6 +48,7 @@ from paxos.state_machine._calls.sessions import (
     answered,
     decode_requests,
 )
+from paxos.state_machine._classes.absent import how_to_support
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._declarations.effects import check_needs_no_objects
 from paxos.state_machine._disk import stored
@@ -608,8 +609,8 @@ class Executor[M: StateMachine]:
         if not knows(self.machine.version, request.version):
             self._failure = OutdatedError(
                 f"slot {self._slot} activates version {version_text(request.version)}, "
-                f"but this node supports only {version_text(self.machine.version)}: install "
-                "newer code, and restart the node"
+                f"but this node supports only {version_text(self.machine.version)}: "
+                f"{how_to_support(request.version, self.machine.version)}, and restart the node"
             )
             raise self._failure
         version = request.version

@@ -34,6 +34,7 @@ from paxos.state_machine._calls.sessions import (
     SessionLimits,
     Sessions,
 )
+from paxos.state_machine._classes.absent import how_to_support
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._database.storage import LOCAL_HEAD, Place
 from paxos.state_machine._disk import stored
@@ -468,7 +469,8 @@ class Replica[M: StateMachine]:
         if not knows(supported, description.active_version):
             raise SnapshotError(
                 f"it requires command version {version_text(description.active_version)}, but "
-                f"this node supports only {version_text(self.machine.version)}: install newer code"
+                f"this node supports only {version_text(self.machine.version)}: "
+                f"{how_to_support(description.active_version, supported)}"
             )
         if description.limits != self.limits:
             raise SnapshotError(
