@@ -1,8 +1,7 @@
 # ruff: noqa: T201 - a script prints its report
 """Deploy harmless edits of a large classic machine, by the safe procedure and under load.
 
-    python benchmarks/deploys.py memory --megabytes 100
-    python benchmarks/deploys.py sqlite --megabytes 1000
+    python benchmarks/deploys.py --megabytes 100
 
 The exit status is 1 if a call fails, a node exits or logs an error, a comparison fails, or the
 leader changes other than by a handover.
@@ -31,7 +30,7 @@ WRITERS = 8
 WRITES_PER_SECOND = 400
 PATIENCE = 600.0
 
-IN_MEMORY = """
+SOURCE = """
 from paxos.state_machine import TypedStateMachine, command
 
 class Table(TypedStateMachine):
@@ -42,20 +41,6 @@ class Table(TypedStateMachine):
     def put(self, number: int, value: bytes) -> None:
         release = {release}
         self.rows[number] = value
-"""
-
-IN_SQLITE = """
-from paxos.sqlite import SQLiteStateMachine
-from paxos.state_machine import command
-
-class Table(SQLiteStateMachine):
-    runs_on_every_node = True
-    migrations = ["create table rows(number integer primary key, value)"]
-
-    @command
-    def put(self, number: int, value: bytes) -> None:
-        release = {release}
-        self.db.execute("insert or replace into rows values (?, ?)", [number, value])
 """
 
 
@@ -177,12 +162,11 @@ async def run(site: Site, rows: int, deploys: int, logs: Path | None) -> bool:
 def main() -> None:
     """Run the benchmark."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("storage", choices=["memory", "sqlite"])
     parser.add_argument("--megabytes", type=int, default=100, help="the size of the state")
     parser.add_argument("--deploys", type=int, default=10, help="how many releases to deploy")
     parser.add_argument("--logs", type=Path, help="a file to which the nodes' logs are appended")
     options = parser.parse_args()
-    site = Site(IN_MEMORY if options.storage == "memory" else IN_SQLITE)
+    site = Site(SOURCE)
     rows = options.megabytes * 10**6 // ROW_BYTES
     sys.exit(not asyncio.run(run(site, rows, options.deploys, options.logs)))
 

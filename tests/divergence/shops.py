@@ -10,7 +10,7 @@ from paxos.state_machine import CommandError
 
 COMMON = """
 from uuid import uuid4
-from paxos.sqlite import SQLiteStateMachine
+from sqlite.earlier import ClassicSQLite
 from paxos.state_machine import CommandError, Outbox, Timers, TypedStateMachine, command, query
 
 PRICES = {"basic": 900, "free": 0}
@@ -28,8 +28,7 @@ class InMemory(TypedStateMachine):
     def stored(self) -> list[str]:
         return self.rows
 
-class InSQLite(SQLiteStateMachine):
-    runs_on_every_node = True
+class InSQLite(ClassicSQLite):
     migrations = [f"create table rows(row); create table padding as select zeroblob({PADDING})"]
     query_seconds = 60
 

@@ -29,6 +29,7 @@ from paxos._engine.divergence.record import (
     encode_page,
     result_of,
 )
+from paxos._history.call_receipts import checksum_of_effect
 from paxos._wire.peers import Digests
 from paxos.codec._decision import MalformedError
 from paxos.log import Commands
@@ -36,7 +37,6 @@ from paxos.state_machine import Replica
 from paxos.state_machine._calls.markers import COMPARISON
 from paxos.state_machine._calls.sessions import Outcome, Verdict
 from paxos.state_machine._declarations.effects import CancelTimer, PutJob, SetTimer
-from paxos.state_machine._disk.receipts import checksum_of_effect
 from paxos.state_machine._inspection.checksums import checksums_of
 from paxos.state_machine._inspection.logged_calls import signatures_of, versions_of
 from paxos.state_machine._inspection.type_checksums import meanings_in

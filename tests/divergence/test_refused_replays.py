@@ -151,19 +151,6 @@ async def test_a_large_database_commits_when_it_is_idle(tmp_path, shop):
 
 
 @pytest.mark.long
-@in_event_loop
-async def test_many_small_commits_lead_to_a_sync(tmp_path, shop, monkeypatch):
-    monkeypatch.setattr(_storage_upkeep, "MAX_EARLY_COMMITS", 3)
-    machine = shop(SQLITE)
-    async with deployment(tmp_path, "A") as nodes:
-        await nodes.start("A", machine)
-        for _ in range(4):
-            await renew(nodes, machine)
-            await asyncio.sleep(1)
-        assert nodes.servers["A"].status().snapshot_below
-
-
-@pytest.mark.long
 @pytest.mark.parametrize("edit", ["now succeeds", "job", "state"])
 @in_event_loop
 async def test_an_acknowledged_rewrite_needs_the_setting_no_longer(tmp_path, shop, edit):

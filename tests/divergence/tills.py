@@ -8,6 +8,7 @@ from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import CommandError, TypedStateMachine, command, query
 from runtime.event_loop import until
+from sqlite.earlier import ClassicSQLite
 
 
 class Till(TypedStateMachine):
@@ -54,8 +55,7 @@ class FailingTill(Till):
         raise KeyError(cents)
 
 
-class Unfinished(SQLiteStateMachine):
-    runs_on_every_node = True
+class Unfinished(ClassicSQLite):
     machine_name = "Till"
     migrations = ("create table payments(cents); create table padding(data)",)
     query_seconds = 30

@@ -6,7 +6,7 @@ COMMON = """
 from enum import Enum
 from typing import Annotated, ClassVar
 from msgspec import Meta, Struct
-from paxos.sqlite import SQLiteStateMachine
+from sqlite.earlier import ClassicSQLite
 from paxos.state_machine import CommandError, Outbox, Since, Timers, TypedStateMachine
 from paxos.state_machine import command, query
 
@@ -86,7 +86,7 @@ IN_SQLITE = """
 
 SOURCES = {
     "memory": COMMON.format(base="TypedStateMachine", storage=IN_MEMORY),
-    "sqlite": COMMON.format(base="SQLiteStateMachine", storage=IN_SQLITE),
+    "sqlite": COMMON.format(base="ClassicSQLite", storage=IN_SQLITE),
 }
 
 

@@ -10,13 +10,12 @@ from uuid import UUID
 
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
-from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import ActivateVersion, ClientRequest, Replica, command, encode_request
 from paxos.state_machine._types.versions import version_of
+from sqlite.earlier import ClassicSQLite
 
 
-class Family(SQLiteStateMachine):
-    runs_on_every_node = True
+class Family(ClassicSQLite):
     migrations = (
         """create table p(id integer primary key autoincrement, at default current_timestamp);
         create table c(p references p on delete cascade);

@@ -1,7 +1,8 @@
-"""One replica with a database, whose log a test writes by hand."""
+"""One replica with a database, whose log of old calls a test writes by hand."""
 
 from contextlib import suppress
 from functools import partial
+from unittest.mock import patch
 
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
@@ -16,8 +17,9 @@ from paxos.state_machine import (
 )
 from paxos.state_machine._database.storage import Place
 from paxos.state_machine._disk import stored
-from paxos.state_machine._disk.migrations import request_for, scripted_storage_of, why_failed
+from paxos.state_machine._disk.migrations import scripted_storage_of
 from paxos.state_machine._types.versions import version_of
+from sqlite.earlier import ClassicSQLite, request_for
 
 NOW = 1_000_000_000.25
 """2001-09-09 01:46:40.250"""
@@ -57,7 +59,7 @@ def app(*migrations):
 
 
 def classic(*migrations):
-    return type("App", (App,), {"migrations": migrations, "runs_on_every_node": True})
+    return type("App", (App, ClassicSQLite), {"migrations": migrations})
 
 
 def index_of(function):
@@ -66,8 +68,8 @@ def index_of(function):
 
 
 class Solo:
-    def __init__(self, *migrations, directory=None, log=None, objects=8, make=app):
-        self._make = with_objects(make(*migrations))
+    def __init__(self, *migrations, directory=None, log=None, objects=8):
+        self._make = with_objects(app(*migrations))
         place = Place(str(directory or ""), "the owner")
         self.replica = Replica(partial(stored.made_at, place, self._make))
         self.machine = self.replica.machine
@@ -109,9 +111,17 @@ class Solo:
     def migrate(self):
         """Log all pending migrations, and return why they were refused."""
         versions = range(self.version + 1, self.machine.own.version + 1)
-        number = len(self.log)
-        self.append(request_for(scripted_storage_of(self.machine), versions, number))
-        return why_failed(self.machine, number)
+        storage = scripted_storage_of(self.machine)
+        run_scripts = storage.run_scripts
+        failures = []
+
+        def run_and_tell(*arguments):
+            failures.append(run_scripts(*arguments))
+            return failures[-1]
+
+        with patch.object(storage, "run_scripts", run_and_tell):
+            self.append(request_for(storage, versions, len(self.log)))
+        return "".join(failures)
 
     def check_copy(self):
         stream = self.replica.snapshot()

@@ -1,20 +1,17 @@
 """What the members check before a migration, and what its caller learns."""
 
-import shutil
 import sqlite3
 from random import Random
 
 import pytest
 
-from paxos import FaultError
 from paxos._wire import rpc
 from paxos.runtime import RefusedError
-from paxos.sqlite._writing.scripts import checksum_of
 from paxos.state_machine._disk.migrations import scripted_storage_of
 from paxos.testing import LocalCluster
 from runtime.event_loop import in_event_loop, until
 from sqlite.shop import open_shop
-from sqlite.solo import App, classic
+from sqlite.solo import App, app, classic
 
 TABLE = "create table t(x); insert into t values (1)"
 INDEX = "create index i on t(x)"
@@ -23,16 +20,7 @@ UNIQUE = "create unique index i on t(x)"
 pytestmark = pytest.mark.long
 
 
-def running_once(*migrations):
-    return type("App", (App,), {"migrations": migrations, "runs_on_every_node": False})
-
-
-@pytest.fixture(params=[running_once, classic])
-def app(request):
-    return request.param
-
-
-async def deploy(shop, app, **scripts):
+async def deploy(shop, **scripts):
     await shop.nodes["A"].call(App.run.call(""))
     await shop.stop("ABC")
     for name, script in scripts.items():
@@ -48,17 +36,17 @@ def follower_of(shop):
 
 
 @in_event_loop
-async def test_members_with_different_scripts_activate_nothing(tmp_path, app):
+async def test_members_with_different_scripts_activate_nothing(tmp_path):
     async with open_shop(tmp_path, machine=app(TABLE)) as shop:
-        client = await deploy(shop, app, A=INDEX, B=UNIQUE, C=INDEX)
+        client = await deploy(shop, A=INDEX, B=UNIQUE, C=INDEX)
         with pytest.raises(RefusedError, match="script of migration 2 differs"):
             await client.activate_version(2)
 
 
 @in_event_loop
-async def test_a_script_that_one_members_sqlite_rejects_is_not_proposed(tmp_path, app):
+async def test_a_script_that_one_members_sqlite_rejects_is_not_proposed(tmp_path):
     async with open_shop(tmp_path, machine=app(TABLE)) as shop:
-        client = await deploy(shop, app, **dict.fromkeys("ABC", "update t set x = max(1, 2, 3)"))
+        client = await deploy(shop, **dict.fromkeys("ABC", "update t set x = max(1, 2, 3)"))
         follower = follower_of(shop)
         storage = scripted_storage_of(follower.replica.machine)
         limited = storage._new_scratch()
@@ -69,9 +57,9 @@ async def test_a_script_that_one_members_sqlite_rejects_is_not_proposed(tmp_path
 
 
 @in_event_loop
-async def test_a_member_that_does_not_answer_is_named(tmp_path, app):
+async def test_a_member_that_does_not_answer_is_named(tmp_path):
     async with open_shop(tmp_path, machine=app(TABLE)) as shop:
-        client = await deploy(shop, app, **dict.fromkeys("ABC", INDEX))
+        client = await deploy(shop, **dict.fromkeys("ABC", INDEX))
         follower = follower_of(shop)
         follower._service._database.exists = False
         with pytest.raises(RefusedError, match=f"{follower.identity.node_id} did not confirm"):
@@ -79,51 +67,15 @@ async def test_a_member_that_does_not_answer_is_named(tmp_path, app):
 
 
 @in_event_loop
-async def test_a_resent_request_does_not_run_a_failed_migration_again(tmp_path, caplog):
-    app = classic
+async def test_a_client_without_unique_numbers_is_refused_too(tmp_path):
     async with open_shop(tmp_path, machine=app(TABLE)) as shop:
-        client = await deploy(shop, app, **dict.fromkeys("ABC", UNIQUE))
-        await client.call(App.run.call("insert into t values (1)"))
-        for _ in range(3):
-            reply = await client._request(rpc.AskToActivate(0, 2, request_id=7), 10)
-            assert "UNIQUE" in reply.reason
-            successor = follower_of(shop)
-            await client.transfer_leadership(successor.identity.node_id)
-            await until(lambda successor=successor: successor.leads)
-        assert caplog.text.count("an activation was refused") == len(shop.nodes)
-
-
-@in_event_loop
-async def test_a_client_without_unique_numbers_is_refused_too(tmp_path, app):
-    async with open_shop(tmp_path, machine=app(TABLE)) as shop:
-        client = await deploy(shop, app, **dict.fromkeys("ABC", UNIQUE))
+        client = await deploy(shop, **dict.fromkeys("ABC", UNIQUE))
         await client.call(App.run.call("insert into t values (1)"))
         reply = await client._request(rpc.AskToActivate(0, 2), 10)
         assert "UNIQUE" in reply.reason
 
 
-@pytest.mark.parametrize(
-    ("witness", "message"), [("database", "was edited"), ("record", "replay differs")]
-)
-@in_event_loop
-async def test_a_completed_migration_cannot_be_rejected(tmp_path, witness, message):
-    app = classic
-    async with open_shop(tmp_path, "A", app(TABLE)) as shop:
-        await shop.nodes["A"].call(App.run.call(""))
-        await shop.stop("A")
-        await shop.start("A", app(TABLE, INDEX))
-        await shop.nodes["A"].client.activate_version(2)
-        await shop.stop("A")
-        if witness == "record":
-            shutil.rmtree(tmp_path / "A" / "database")
-        with pytest.raises(FaultError, match=message):
-            await shop.start("A", app(TABLE, f"-- rejects {checksum_of(INDEX).hex()}"))
-        await shop.start("A", app(TABLE, INDEX))
-        select = "select x from t indexed by i"
-        assert await shop.nodes["A"].read_local(App, lambda own: own.read(select)) == "[(1,)]"
-
-
-def test_a_corrected_script_is_activated_after_a_refused_one(app):
+def test_a_corrected_script_is_activated_after_a_refused_one():
     with LocalCluster(app(TABLE), seed=1) as cluster:
         cluster.call(App.run.call("insert into t values (1)"))
         cluster.crash(*"ABC")
@@ -138,10 +90,10 @@ def test_a_corrected_script_is_activated_after_a_refused_one(app):
 
 
 @in_event_loop
-async def test_a_script_above_value_bytes_is_refused_or_activated(tmp_path, app):
+async def test_a_script_above_value_bytes_is_refused_or_activated(tmp_path):
     large = f"{UNIQUE} -- {Random(1).randbytes(5000).hex()}"
     async with open_shop(tmp_path, machine=app(TABLE), value_bytes=3000) as shop:
-        client = await deploy(shop, app, **dict.fromkeys("ABC", large))
+        client = await deploy(shop, **dict.fromkeys("ABC", large))
         await client.call(App.run.call("insert into t values (1)"))
         with pytest.raises(RefusedError, match="UNIQUE"):
             await client.activate_version(2)
@@ -152,7 +104,20 @@ async def test_a_script_above_value_bytes_is_refused_or_activated(tmp_path, app)
 @in_event_loop
 async def test_a_record_carries_a_script_that_exceeds_an_entry(tmp_path):
     large = f"insert into t values ('{Random(1).randbytes(300_000).hex()}')"  # noqa: S608 - hex digits
-    async with open_shop(tmp_path, machine=running_once(TABLE), value_bytes=3000) as shop:
-        client = await deploy(shop, running_once, **dict.fromkeys("ABC", large))
+    async with open_shop(tmp_path, machine=app(TABLE), value_bytes=3000) as shop:
+        client = await deploy(shop, **dict.fromkeys("ABC", large))
         await client.activate_version(2)
         assert await client.ask(App.read.call("select max(length(x)) from t")) == "[(600000,)]"
+
+
+@in_event_loop
+async def test_no_migration_is_logged_while_a_member_keeps_the_class_classic(tmp_path):
+    async with open_shop(tmp_path, machine=classic(TABLE)) as shop:
+        await shop.nodes["A"].call(App.run.call(""))
+        await shop.stop("ABC")
+        await shop.start("AB", app(TABLE, INDEX))
+        await shop.start("C", classic(TABLE, INDEX))
+        await shop.nodes["A"].call(App.run.call(""))
+        await shop.until_all_are_listed()
+        with pytest.raises(RefusedError, match="not converted yet"):
+            await shop.nodes["A"].client.activate_version(2, timeout=60)

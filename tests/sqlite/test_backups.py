@@ -20,6 +20,7 @@ from paxos.sqlite._disk import rows as _rows
 from paxos.state_machine import command
 from paxos.store import create_log_store
 from runtime.event_loop import in_event_loop, until, with_threads
+from sqlite.earlier import ClassicSQLite
 from sqlite.shop import Orders, open_shop
 
 pytestmark = pytest.mark.long
@@ -163,9 +164,8 @@ async def test_an_outvoted_state_is_used_only_if_no_other_is_named(tmp_path):
 
 @in_event_loop
 async def test_a_classic_class_that_replays_differently_causes_a_warning(tmp_path, caplog):
-    class Classic(Orders):
+    class Classic(Orders, ClassicSQLite):
         machine_name = "Orders"
-        runs_on_every_node = True
 
     class Edited(Classic):
         machine_name = "Orders"

@@ -1,4 +1,4 @@
-"""Under a plain `serve_log`, a failed migration costs one call, even for a classic class."""
+"""Under a plain `serve_log`, a failed migration costs one call."""
 
 # ruff: noqa: S608 - the tests build their own SQL
 
@@ -18,11 +18,8 @@ from paxos.state_machine import (
 from paxos.state_machine._database.storage import Place
 from paxos.state_machine._disk import stored
 from runtime.event_loop import in_event_loop, until
-from sqlite.solo import App, classic
-from sqlite.test_activations import app
+from sqlite.solo import App, app
 from state_machine.replicas import run, submit
-
-__all__ = ["app"]  # a fixture
 
 TABLE = "create table t(x)"
 UNIQUE = "create unique index i on t(x)"
@@ -47,7 +44,7 @@ async def running(cluster, tmp_path, machine):
 
 
 @asynccontextmanager
-async def deployed(tmp_path, app, script=UNIQUE):
+async def deployed(tmp_path, script=UNIQUE):
     """Yield a cluster with one row, whose nodes have a second migration."""
     cluster = find_cluster(log_of(tmp_path, "ABC"))
     async with running(cluster, tmp_path, app(TABLE)) as (client, _):
@@ -64,8 +61,8 @@ async def assert_all_serve(servers, rows):
 
 @pytest.mark.long
 @in_event_loop
-async def test_duplicates_refuse_the_activation_and_the_old_code_still_starts(tmp_path, app):
-    async with deployed(tmp_path, app) as (cluster, client, servers):
+async def test_duplicates_refuse_the_activation_and_the_old_code_still_starts(tmp_path):
+    async with deployed(tmp_path) as (cluster, client, servers):
         await client.call(INSERT)
         with pytest.raises(RefusedError, match="UNIQUE"):
             await client.activate_version(2)
@@ -77,12 +74,12 @@ async def test_duplicates_refuse_the_activation_and_the_old_code_still_starts(tm
 @pytest.mark.long
 @pytest.mark.parametrize("delay", [-0.01, -0.001, 0, 0.001, 0.01])
 @in_event_loop
-async def test_of_a_duplicate_and_a_concurrent_activation_one_fails(tmp_path, app, delay):
+async def test_of_a_duplicate_and_a_concurrent_activation_one_fails(tmp_path, delay):
     async def after(seconds, start):
         await asyncio.sleep(max(seconds, 0))
         return await start()
 
-    async with deployed(tmp_path, app) as (_, client, servers):
+    async with deployed(tmp_path) as (_, client, servers):
         inserted, activated = await asyncio.gather(
             after(-delay, lambda: client.call(INSERT)),
             after(delay, lambda: client.activate_version(2)),
@@ -94,12 +91,12 @@ async def test_of_a_duplicate_and_a_concurrent_activation_one_fails(tmp_path, ap
 
 @pytest.mark.long
 @in_event_loop
-async def test_steady_writes_and_an_activation_all_succeed(tmp_path, app):
+async def test_steady_writes_and_an_activation_all_succeed(tmp_path):
     async def write(client, writer):
         for number in range(20):
             await client.call(App.run.call(f"insert into t values ('{writer} {number}')"))
 
-    async with deployed(tmp_path, app) as (_, client, servers):
+    async with deployed(tmp_path) as (_, client, servers):
         writers = [write(client, writer) for writer in range(5)]
         await asyncio.gather(*writers, client.activate_version(2))
         await assert_all_serve(servers, rows=101)
@@ -112,7 +109,7 @@ def test_a_migration_that_has_stopped_a_node_can_be_replaced(tmp_path, replaceme
 
     def replay(script):
         place = Place(str(tmp_path), "the owner")
-        replica = Replica(lambda: stored.made_at(place, classic(TABLE, script)))
+        replica = Replica(lambda: stored.made_at(place, app(TABLE, script)))
         try:
             run(replica, INSERT)
             run(replica, INSERT)

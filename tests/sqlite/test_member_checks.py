@@ -6,10 +6,9 @@ from paxos._engine.events import Outputs
 from paxos._engine.storage.database_checks import MAX_CHECKS, DatabaseChecks
 from paxos._wire.peers import CheckScripts
 from paxos._wire.protocol import MAX_REASON_LENGTH
-from paxos._wire.rpc import Answered, AskToActivate, Done, MigrationFailed, Overloaded
+from paxos._wire.rpc import AskToActivate, Overloaded
 from paxos.objects._machine.machine import Objects
-from paxos.state_machine import ActivateVersion
-from paxos.state_machine._calls.sessions import Migrate, Verdict, decode_request
+from paxos.state_machine._replica.replica import executor_of
 from paxos.state_machine._types.versions import version_of
 from sqlite.solo import Solo
 
@@ -30,26 +29,29 @@ class Caller(list):
 
 
 class Member:
-    def __init__(self, name, *scripts, peers="A", objects=NEWEST, entry_bytes=1000):
+    def __init__(self, name, *scripts, peers="A", is_converted=True):
         self.name = name
-        self.solo = Solo(*scripts, objects=objects)
+        self.solo = Solo(*scripts)
         self.connected = dict.fromkeys(peers, self.solo.machine.version)
         self.out = Outputs()
-        self.checks = DatabaseChecks(self.solo.replica, self.connected, self.out, entry_bytes)
+        self.checks = DatabaseChecks(self.solo.replica, self.connected, self.out)
         self.caller = Caller()
+        if is_converted:
+            self.convert()
+
+    def convert(self):
+        self.solo.append(executor_of(self.solo.replica).switch.new_boundary(is_unanimous=True))
 
     def begin(self, version=2, number=NUMBER):
         self.checks.begin(self.caller, AskToActivate(number, version, number), 0)
 
     def step(self, now=0):
-        """Apply what is proposed, and return those requests."""
-        proposals = list(self.checks.advance(now, TIMEOUT))
-        for client, submit in proposals:
-            client.reply(Answered(submit.number, self.solo.append(decode_request(submit.request))))
+        """Return the versions to which the leader may migrate."""
+        assert not list(self.checks.advance(now, TIMEOUT))
         while self.out.replies:
             client, reply = self.out.replies.pop(0)
             client.reply(reply)
-        return [decode_request(submit.request) for _, submit in proposals]
+        return [activation.version for activation in self.checks.activations.pending]
 
     def deliver(self, other):
         for part in [part for part in self.out.parts if part[0] == other.name]:
@@ -57,11 +59,11 @@ class Member:
             other.checks.receive(self.name, part[1])
 
     def ask(self, *others, now=0):
-        proposed = self.step(now)
+        self.step(now)
         for other in others:
             self.deliver(other)
             other.deliver(self)
-        return proposed + self.step(now)
+        return self.step(now)
 
     def questioned(self, now):
         self.out.parts.clear()
@@ -74,21 +76,19 @@ def members(*scripts, peers="BC", **options):
     return leader, *(Member(name, *scripts) for name in peers)
 
 
-def test_a_migration_is_proposed_once_and_only_after_every_member_has_confirmed_it():
+def test_a_migration_runs_once_and_only_after_every_member_has_confirmed_it():
     a, b, c = members(TABLE, INDEX)
     a.begin()
     assert a.ask(b) == []
-    assert [type(request) for request in a.ask(c)] == [Migrate]
-    assert a.step(now=100) == []
-    assert [reply.outcome.verdict for reply in a.caller] == [Verdict.ANSWERED]
+    assert a.ask(c) == [2]
+    assert a.step(now=100) == [2]
 
 
 @pytest.mark.parametrize("version", [2, 3, 4])
 def test_only_the_migrations_up_to_the_requested_version_run(version):
     a, b = members(TABLE, INDEX, "", "", peers="B")
     a.begin(version_of(NEWEST, version))
-    a.ask(b)
-    assert a.solo.version == version
+    assert a.ask(b) == [version]
 
 
 @pytest.mark.parametrize(
@@ -112,12 +112,12 @@ def test_a_member_with_other_scripts_ends_the_activation(scripts, objection):
 def test_a_member_may_have_further_scripts():
     a = Member("A", TABLE, INDEX, peers="B")
     a.begin()
-    a.ask(Member("B", TABLE, INDEX, "not SQL"))
-    assert a.solo.version == 2
+    assert a.ask(Member("B", TABLE, INDEX, "not SQL")) == [2]
 
 
 def test_a_member_objects_to_a_script_that_fails_on_its_own_tables():
-    a, b = members(TABLE, INDEX, peers="B")
+    a = Member("A", TABLE, INDEX, peers="B")
+    b = Member("B", TABLE, INDEX, is_converted=False)
     b.solo.run("drop table t")
     a.begin()
     assert a.ask(b) == []
@@ -143,8 +143,7 @@ def test_an_answer_confirms_only_its_own_question():
     a = Member("A", TABLE, INDEX, "", peers="B")
     a.begin(2)
     a.begin(3)
-    a.ask(Member("B", TABLE, INDEX, "select 1"))
-    assert a.solo.version == 2
+    assert a.ask(Member("B", TABLE, INDEX, "select 1")) == [2]
 
 
 def test_a_repeated_answer_does_not_count_for_another_member():
@@ -167,13 +166,20 @@ def test_a_silent_member_is_asked_at_doubling_intervals_and_then_named():
     assert reply.reason.startswith("C did not confirm")
 
 
-def test_an_activation_ends_if_its_rules_are_never_chosen():
-    (a,) = members(TABLE, INDEX, peers="", objects=7)
+def test_a_migration_waits_for_the_boundary():
+    a = Member("A", TABLE, INDEX, peers="", is_converted=False)
     a.begin()
-    for now in range(0, 150, TIMEOUT):
-        list(a.checks.advance(now, TIMEOUT))
-    a.step(now=150)
-    assert a.caller[0].reason.startswith("a quorum did not confirm")
+    assert a.step() == []
+    a.convert()
+    assert a.step() == [2]
+
+
+def test_an_activation_ends_if_no_boundary_comes():
+    a = Member("A", TABLE, INDEX, peers="", is_converted=False)
+    a.begin()
+    for now in range(0, 160, TIMEOUT):
+        a.step(now)
+    assert a.caller[0].reason.startswith("the class is not converted yet")
 
 
 def test_only_so_many_activations_wait():
@@ -182,77 +188,3 @@ def test_only_so_many_activations_wait():
         a.begin(number=number)
     a.step()
     assert a.caller == [Overloaded(MAX_CHECKS)]
-
-
-@pytest.mark.parametrize(("active", "activated"), [(6, [NEWEST]), (8, [NEWEST]), (NEWEST, [])])
-def test_the_newest_rules_are_activated_first(active, activated):
-    a, b, c = members(TABLE, INDEX, objects=active)
-    a.begin()
-    *rules, last = a.ask(b, c)
-    assert rules == [ActivateVersion(version_of(each, 1), 0) for each in activated]
-    assert isinstance(last, Migrate)
-
-
-def test_a_node_without_peers_also_activates_the_rules_first():
-    (a,) = members(TABLE, INDEX, peers="", objects=7)
-    a.begin()
-    assert [type(request) for request in a.ask()] == [ActivateVersion, Migrate]
-
-
-def test_the_rules_are_not_activated_after_a_member_has_restarted_without_objects():
-    a = Member("A", TABLE, INDEX, peers="B", objects=7)
-    a.begin()
-    a.connected["B"] = 2
-    assert a.step() == []
-
-
-def test_a_member_without_objects_is_asked_too_and_gets_the_scripts():
-    a, b = members(TABLE, INDEX, peers="B", objects=6)
-    a.connected["B"] = 2
-    a.begin()
-    assert a.step() == []
-    assert [type(request) for request in a.ask(b)] == [Migrate]
-
-
-def test_a_script_that_exceeds_an_entry_is_declined():
-    (a,) = members(TABLE, INDEX, peers="", entry_bytes=10)
-    a.begin()
-    assert a.step() == []
-    assert "raise value_bytes" in a.caller[0].reason
-
-
-def test_a_version_that_became_active_meanwhile_gets_no_entry():
-    (a,) = members(TABLE, INDEX, peers="")
-    a.begin()
-    a.solo.migrate()
-    assert a.step() == []
-    assert a.caller == [Done(NUMBER)]
-
-
-def test_a_resent_request_gets_the_cause_of_its_failure_without_another_run():
-    (a,) = members(TABLE, UNIQUE, peers="")
-    a.begin()
-    a.step()
-    a.begin()
-    assert a.step() == []
-    first, second = a.caller
-    assert first == second
-    assert "UNIQUE" in first.reason
-
-
-@pytest.mark.parametrize(("first", "second"), [(0, 0), (NUMBER, NUMBER + 1)])
-def test_a_new_request_runs_a_failed_migration_again(first, second):
-    (a,) = members(TABLE, UNIQUE, peers="")
-    a.begin(number=first)
-    a.step()
-    a.solo.run("delete from t")
-    a.begin(number=second)
-    a.step()
-    assert a.solo.version == 2
-
-
-def test_a_client_without_unique_numbers_cannot_take_a_failure_for_a_success():
-    (a,) = members(TABLE, UNIQUE, peers="")
-    a.begin(number=1)
-    a.step()
-    assert [type(reply) for reply in a.caller] == [MigrationFailed]

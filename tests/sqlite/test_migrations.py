@@ -7,15 +7,14 @@ import pytest
 from paxos.sqlite._disk import fork_delay as _fork_delay
 from paxos.sqlite._writing import trials as _trials
 from paxos.sqlite._writing.scripts import checksum_of
-from paxos.state_machine import ActivateVersion, CommandError, MachineError, Replica
+from paxos.state_machine import ActivateVersion, CommandError, MachineError
 from paxos.state_machine._calls.sessions import NO_REQUEST, Migrate, decode_request
 from paxos.state_machine._disk.migrations import (
     scripted_storage_of,
     try_migrations,
 )
 from paxos.state_machine._replica.executor import OutdatedError
-from sqlite.solo import App, Solo, app, classic
-from state_machine.replicas import run, submit
+from sqlite.solo import Solo, app
 
 OFF = "PRAGMA foreign_keys = OFF;"
 COPY = "create table next(id integer primary key, name not null); insert into next select * from p;"
@@ -309,11 +308,10 @@ STORED_REQUEST = bytes.fromhex(
 """Never edit these bytes."""
 
 
-def test_a_stored_request_runs_its_own_script(caplog):
+def test_a_stored_request_runs_its_own_script():
     solo = Solo("", "create table t as select 'edited'")
     solo.append(decode_request(STORED_REQUEST))
     assert solo.rows("select * from t") == [(1,)]
-    assert "migration 2 was edited" in caplog.text
 
 
 def test_older_code_stops_at_a_migration_that_succeeds():
@@ -326,30 +324,22 @@ def test_a_damaged_request_does_nothing():
 
 
 WARNINGS = {
-    "create table t(x default (hex(randomblob(8))))": "randomblob() is refused",
-    "create table t(x default (datetime('now', 'localtime')))": "'localtime' is refused",
-    "create trigger t after delete on p begin select RANDOM (); end": "random() is refused",
+    "create trigger t after delete on p begin select total_changes(); end": "total_changes()",
     "create table t(x default (date('now'))); create index i on t(date(x))": "CURRENT_TIMESTAMP",
 }
 
 
 @pytest.mark.parametrize(("script", "text"), WARNINGS.items())
-def test_a_default_or_trigger_that_would_be_refused_gives_a_warning(script, text, caplog):
+def test_a_default_or_trigger_that_would_be_refused_gives_a_warning(script, text):
     harmless = "create table snippet(random, a default current_date, b default 'random()');"
-    solo = Solo(family(), harmless + script, make=classic)
+    solo = Solo(family(), harmless + script)
     (warning,) = try_migrations(solo.machine).warnings
     assert text in warning
-    solo.migrate()
-    assert caplog.messages == [f"after a migration, {warning}"]
 
 
 def test_a_warning_is_not_repeated_for_a_later_migration():
-    assert (
-        try_migrations(
-            Solo(next(iter(WARNINGS)), "create table u(x)", make=classic).machine
-        ).warnings
-        == []
-    )
+    solo = Solo(f"{family()}; {next(iter(WARNINGS))}", "create table u(x)")
+    assert try_migrations(solo.machine).warnings == []
 
 
 @pytest.mark.parametrize(("table", "count"), [("T", 1), ("u", 0)])
@@ -453,14 +443,6 @@ def test_a_trial_assumes_the_newest_rules(objects, script):
     solo = Solo("", script, objects=objects)
     assert scripted_storage_of(solo.machine).why_unfit(2) == ""
     assert try_migrations(solo.machine).failure == ""
-
-
-def test_a_log_without_objects_is_warned_of_a_default_that_reads_the_clock(caplog):
-    replica = Replica(classic("", "create table t(x default current_date)"))
-    run(replica, App.run.call(""))
-    (warning,) = try_migrations(replica.machine).warnings
-    submit(replica, ActivateVersion(2, 0))
-    assert caplog.messages == [f"after a migration, {warning}"]
 
 
 def test_a_member_checks_a_script_again_once_its_tables_have_changed():

@@ -16,10 +16,10 @@ from weakref import ref
 import pytest
 
 from paxos import MisuseError
-from paxos.sqlite._calls import classic_guard as _classic_guard
+from paxos._history.sqlite import guard as _classic_guard
+from paxos._history.sqlite.functions import why_refuse_call
 from paxos.sqlite._calls import guard as _guard
 from paxos.sqlite._language.clock import at_time, reads_clock
-from paxos.sqlite._language.rules import why_refuse_call
 from paxos.state_machine import CommandError, MachineError
 from paxos.state_machine._disk import stored
 from paxos.state_machine._disk.migrations import scripted_storage_of
@@ -108,9 +108,9 @@ def test_subseconds_in_place_of_the_time_read_the_clock_of_the_log(word):
     now = datetime(2001, 2, 3, 4, 5, 6, 7000, UTC)
     assert reads_clock("time", [word])
     assert at_time("time", [word], now) == ("time", ["2001-02-03 04:05:06.007", word])
-    assert why_refuse_call("time", [word], is_replicated=True)
+    assert why_refuse_call("time", [word])
     assert not reads_clock("time", ["04:05", word])
-    assert not why_refuse_call("time", ["04:05", word], is_replicated=True)
+    assert not why_refuse_call("time", ["04:05", word])
 
 
 @pytest.mark.parametrize(
@@ -564,35 +564,6 @@ def test_the_steps_of_a_command_do_not_grow_with_the_tables():
     assert steps_beside(20) == steps_beside(0)
 
 
-@pytest.mark.parametrize("source", ["(select date(x) as day from t)", "days", "Generated"])
-def test_a_long_query_uses_the_builtin_date_functions_and_sees_all_commands(source, monkeypatch):
-    def count(db):
-        unfinished = db.execute("values (1), (2), (3)")
-        return db.execute(f"select min(count(*), count(day)) from {source}").fetchone(), len(
-            list(unfinished)
-        )
-
-    solo = Solo("""create table t(x); create view days as select date(x) as day from t;
-        create table generated(x, day as (date(x)))""")
-    solo.run(
-        f"{NUMBERS} insert into t select 2452162 + i from n; insert into generated select * from t"
-    )
-    calls = []
-    monkeypatch.setattr(
-        _classic_guard, "why_refuse_call", lambda name, *_, **__: calls.append(name)
-    )
-    assert solo.look(count) == "((2000,), 3)"
-    assert len(calls) < 1000
-
-
-def test_a_short_query_with_a_date_causes_no_commit():
-    solo = Solo(TABLE)
-    solo.run("update t set x = '2001-02-03 04:05'")
-    for _ in range(200):
-        assert solo.rows("select date(x) from t") == [("2001-02-03",)]
-    assert solo.guard.connection.in_transaction
-
-
 LONG_WITH_DATES = App.read.call(f"{NUMBERS} select count(date(i)) from n").payload
 
 
@@ -603,54 +574,15 @@ def test_a_long_query_that_may_not_commit_sees_the_uncommitted_rows(tmp_path):
     assert node.rows(f"{NUMBERS} select count(date(i)) from n, t") == [(2000,)]
 
 
-def test_a_long_query_keeps_the_settings_of_its_cursor():
-    def fetch(db):
-        db.row_factory = lambda _, row: row[0]
-        cursor = db.cursor()
-        cursor.arraysize = 2
-        return cursor.execute(f"{NUMBERS} select i from n where date(i) not null").fetchmany()
-
-    assert Solo(TABLE).look(fetch) == "[1, 2]"
-
-
-def test_the_timer_of_a_count_also_interrupts_a_later_statement_with_a_date(monkeypatch):
-    def expire(db):
-        db.execute("select count(*) from t").fetchall()
-        cursor = db.execute(f"{NUMBERS} select date(i) from n")
-        (interrupt,) = running
-        interrupt()
-        cursor.fetchall()
-
-    def start_timer(_seconds, function):
-        running.append(function)
-        return SimpleNamespace(stop=running.clear)
-
-    running = []
-    monkeypatch.setattr(_classic_guard, "NativeTimer", start_timer)
+def test_a_query_that_may_not_commit_keeps_its_time_limit(tmp_path):
+    node = Node(tmp_path)
+    node.add(1)
+    node.doubt(Doubt.UNCHECKED_ROWS)
+    node.storage._query_seconds = 0.01
+    endless = NUMBERS.replace("i < 2000", "1")
     with pytest.raises(CommandError, match="took more than"):
-        Solo(TABLE).look(expire)
-
-
-def test_a_query_with_a_date_is_checked_like_any_other():
-    solo = Solo(TABLE)
-    solo.machine.own.open_reader().close()
-    with pytest.raises(MisuseError, match="_paxos is refused"):
-        solo.rows("select date(1), owner from _paxos")
-
-
-def test_the_time_limit_of_a_query_does_not_interrupt_its_commit(tmp_path, monkeypatch):
-    def stall(sql):
-        if "_paxos_receipts" in sql:
-            clock.monotonic = lambda: 1000
-
-    clock = SimpleNamespace(monotonic=lambda: 0)
-    monkeypatch.setattr(_classic_guard, "time", clock)
-    monkeypatch.setattr(_classic_guard, "CLOCK_STEPS", 1)
-    solo = Solo(TABLE, directory=tmp_path)
-    solo.run("update t set x = 1")
-    solo.guard.connection.set_trace_callback(stall)
-    assert b"2000" in solo.replica.query(LONG_WITH_DATES).value()
-    assert solo.rows("select x from t") == [(1,)]
+        node.look(lambda db: db.execute(f"{endless} select max(i) from n"))
+    assert (node.committed(), node.rows("select x from t")) == ([], [(1,)])
 
 
 def test_the_commit_of_an_interrupted_query_can_be_repeated(tmp_path):
@@ -681,28 +613,6 @@ def test_queries_leave_no_references_to_their_cursors(sql):
     for _ in range(2000):
         solo.rows(sql)
     assert references() - before < 1000
-
-
-def test_a_query_keeps_its_time_limit_after_a_short_statement_with_a_date(monkeypatch):
-    def slow(db):
-        db.execute("select date(1)").fetchall()
-        solo.guard.connection.create_function("wait", 0, lambda: now.append(1000))
-        db.execute(f"{NUMBERS} select wait(), (select max(i) from n)")
-
-    now = [0]
-    monkeypatch.setattr(_classic_guard, "time", SimpleNamespace(monotonic=lambda: now[-1]))
-    solo = Solo(TABLE)
-    solo.run("delete from t")
-    with pytest.raises(CommandError, match="took more than"):
-        solo.look(slow)
-
-
-def test_a_query_with_a_date_keeps_its_time_limit():
-    machine = app(TABLE)
-    machine.query_seconds = 0.01
-    endless = NUMBERS.replace("i < 2000", "1")
-    with pytest.raises(CommandError, match="took more than"):
-        machine().query(App.read.call(f"{endless} select max(date(i)) from n").payload)
 
 
 @pytest.mark.long

@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 
 from paxos import MisuseError
+from paxos._history.call_receipts import COMMIT_BYTES
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
 from paxos.state_machine import (
@@ -18,13 +19,13 @@ from paxos.state_machine import (
     encode_request,
 )
 from paxos.state_machine._calls.sessions import NO_REQUEST
-from paxos.state_machine._database.storage import Place
+from paxos.state_machine._database.storage import COMMAND_OVERHEAD, Place
 from paxos.state_machine._disk import stored
-from paxos.state_machine._disk.migrations import request_for, runs_migrations
-from paxos.state_machine._disk.receipts import COMMAND_OVERHEAD, COMMIT_BYTES
+from paxos.state_machine._disk.migrations import runs_migrations
 from paxos.state_machine._replica.snapshots import SnapshotError
 from paxos.state_machine._trust import Doubt
 from paxos.state_machine._types.versions import version_of
+from sqlite.earlier import request_for
 from sqlite.node import INDEX, TABLE, Node, restored
 from sqlite.shop import Orders
 from sqlite.solo import App, Solo
@@ -89,14 +90,6 @@ def test_a_scan_of_an_unchecked_replay_leaves_the_connection_as_it_was(node):
         node.rows("delete from t")
     with pytest.raises(sqlite3.OperationalError, match="UTF-8"):
         node.rows("select cast(x'ff' as text)")
-
-
-@pytest.mark.parametrize("cause", ["a long query", "an early commit"])
-def test_only_an_early_commit_of_commands_counts_toward_a_sync(node, cause):
-    node.add(1)
-    COMMITS[cause](node)
-    COMMITS[cause](node)
-    assert node.receipts.early_commits == 1
 
 
 def test_an_early_commit_that_fails_leaves_the_error_to_the_next_command(node):

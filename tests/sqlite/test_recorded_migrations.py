@@ -24,6 +24,7 @@ from paxos.state_machine import ActivateVersion, MachineError, command, encode_r
 from paxos.state_machine._calls.sessions import Migrate
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from runtime.event_loop import in_event_loop, in_real_time, until
+from sqlite.earlier import ClassicSQLite
 from sqlite.shop import open_shop
 
 TABLE = "create table t(x); insert into t values (1)"
@@ -46,8 +47,8 @@ class Tables(SQLiteStateMachine):
 
 
 def tables(*migrations, is_classic=False):
-    attributes = {"machine_name": "Tables", "runs_on_every_node": is_classic}
-    return type("Tables", (Tables,), attributes | {"migrations": migrations})
+    bases = (Tables, ClassicSQLite) if is_classic else (Tables,)
+    return type("Tables", bases, {"machine_name": "Tables", "migrations": migrations})
 
 
 async def redeploy(shop, machine):
@@ -283,17 +284,6 @@ async def test_a_class_that_is_added_to_a_log_of_objects_gets_its_tables(tmp_pat
         await redeploy(shop, tables(TABLE, COLUMN))
         await activate(shop, 2)
         assert await rows(shop) == "[(1, 2)]"
-
-
-@in_event_loop
-async def test_a_classic_class_whose_migration_fails_is_not_added(tmp_path):
-    async with open_shop(tmp_path, machine=EmptyMachine) as shop:
-        await shop.nodes["A"].dict[str, int]("prices").set("tea", 3)
-        await redeploy(shop, tables(TABLE, f"insert into t values (1); {UNIQUE}", is_classic=True))
-        with pytest.raises(RefusedError, match="UNIQUE"):
-            await activate(shop, 2)
-        await activate(shop, 1)
-        assert await rows(shop) == "[(1,)]"
 
 
 @in_event_loop

@@ -18,9 +18,7 @@ import pytest
 
 from paxos import MisuseError
 from paxos.sqlite._calls import guard as _guard
-from paxos.sqlite._calls.classic_guard import ClassicGuard
 from paxos.sqlite._disk.connection_state import can_probe_keys
-from paxos.sqlite._disk.files import connect
 from paxos.sqlite._language.constraints import violation_in
 from paxos.sqlite._steps.changes import decode
 from paxos.sqlite._writing import recording as _recording
@@ -566,16 +564,6 @@ def test_a_function_that_runs_out_of_stack_leaves_no_unexplained_failure(pair):
         with suppress(MisuseError, RecursionError, sqlite3.Error):
             pair.do(partial(insert_with, frames))
     assert pair.leader.guard.failure is None
-
-
-def test_the_triggers_of_an_old_log_do_not_affect_a_failed_statement(pair):
-    leader = pair.leader
-    leader.guard.close()
-    leader.guard = ClassicGuard(connect(leader.path, "rw"), leader.path, leader.context)
-    leader.guard.control("pragma foreign_keys = on")
-    leader.guard.watch_counters()
-    pair.do(hidden("insert or ignore into parent(id) values (1), ('text')"))
-    assert leader.rows("select name from sqlite_temp_master where type = 'trigger'") == []
 
 
 STALE = """

@@ -5,12 +5,12 @@ import sqlite3
 from contextlib import closing, suppress
 from math import inf
 from threading import Event
-from unittest.mock import Mock
 
 import pytest
 from msgspec import msgpack
 
 from paxos import MisuseError
+from paxos._history.sqlite.database import ClassicDatabase
 from paxos.log.entries import Commands
 from paxos.sqlite import SQLiteStateMachine
 from paxos.sqlite._disk.rows import ROWS_BYTES
@@ -218,7 +218,8 @@ def test_every_module_that_may_differ_is_refused():
 
 
 def test_a_cursor_exposes_nothing_of_the_library(replica):
-    cursor = replica.machine.db.cursor()
+    values(replica)
+    cursor = ClassicDatabase(raw_connection(replica)).cursor()
     assert {name for name in dir(cursor) if not name.startswith("_")} <= set(dir(sqlite3.Cursor))
     with pytest.raises(MisuseError, match=r"use self\.db"):
         cursor.connection.execute("select 1")
@@ -289,8 +290,7 @@ def test_an_unfinished_statement_does_not_affect_a_later_command(replica):
     apply(replica, Scripts.peek.call("insert into t values (1), (2) returning x"))
     left_open = replica.machine.db.execute("select * from t")
     apply(replica, Scripts.run.call("drop table t"))
-    with pytest.raises(sqlite3.ProgrammingError, match="closed cursor"):
-        left_open.fetchone()
+    assert left_open.fetchone() == ("earlier",)
 
 
 def test_a_query_cannot_write_even_with_a_cached_statement(replica):
@@ -314,23 +314,6 @@ def test_a_slow_query_fails_and_leaves_uncommitted_commands_alone():
     with pytest.raises(CommandError, match=r"more than 0\.01 seconds"):
         ask(replica, FOREVER)
     assert values(replica) == ["earlier", 1]
-
-
-@pytest.mark.parametrize("count", ["select count(*) from t", "select COUNT ( ) from t"])
-def test_a_count_of_a_whole_table_is_interrupted_at_the_time_limit(replica, monkeypatch, count):
-    timer = Mock()
-    monkeypatch.setattr("paxos.sqlite._calls.classic_guard.NativeTimer", timer)
-
-    def expire():
-        for (_, callback), _ in timer.call_args_list:
-            callback()
-
-    apply(replica, Scripts.run.call("insert into t values (1)"))
-    raw_connection(replica).connection.create_function("expire", 0, expire)
-    with pytest.raises(CommandError, match="more than 60 seconds"):
-        ask(replica, f"select expire(), ({count})")
-    apply(replica, Scripts.run.call("insert into t values (2)"))
-    assert values(replica) == ["earlier", 1, 2]
 
 
 @pytest.mark.parametrize(
@@ -388,11 +371,6 @@ def test_the_time_limit_of_a_query_does_not_apply_to_a_later_command():
         ask(replica, "select 1")
     apply(replica, Scripts.run.call(MANY_ROWS))
     assert values(replica) == ["earlier"]
-
-
-def test_a_quick_count_stops_its_timer(replica):
-    assert ask(replica, "select count(*) from t") == "[(1,)]"
-    assert raw_connection(replica)._timer is None
 
 
 def test_a_full_disk_stops_the_node_even_if_the_command_catches_it(replica):

@@ -172,11 +172,6 @@ def test_a_search_that_fails_in_a_row_factory_stops_no_node(stale):
     stale.run("insert into notes values (5, 'jam')")
 
 
-def test_a_query_without_a_search_commits_nothing(stale):
-    ask(stale, "select * from notes")
-    assert stale.guard.connection.in_transaction
-
-
 def test_a_query_may_use_a_sort_that_is_refused_in_a_command(stale):
     assert ask(stale, "select count(*) from (select distinct rank from t('milk'))") == "[(1,)]"
 

@@ -15,6 +15,7 @@ from paxos.state_machine import command, query
 from paxos.state_machine._inspection.checksums import DATABASE, Key, checksums_of
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import log_loopback
+from sqlite.earlier import ClassicSQLite
 from sqlite.test_stored_formats import FIXTURES, unpack_node
 
 
@@ -46,9 +47,8 @@ class Notes(SQLiteStateMachine):
         return [text for (text,) in self.db.execute(select)]
 
 
-class ClassicNotes(Notes):
+class ClassicNotes(Notes, ClassicSQLite):
     machine_name = "Notes"
-    runs_on_every_node = True
 
 
 async def check_notes(cluster, checksum):

@@ -254,10 +254,6 @@ class OldVersions(_Current):
         """Keep no timer before version 7."""
         return self.active_version >= 7 and super().keep_failed_call(timer, call, reason)
 
-    def _record_leader_time(self, unix_time: int) -> None:
-        if self.active_version >= 7:
-            super()._record_leader_time(unix_time)
-
     # Before version 9, an item without retry options always returned to the front at once.
 
     def _count_failure(self, taken: Taken, name: str) -> int:

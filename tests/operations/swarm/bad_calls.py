@@ -13,18 +13,10 @@ from paxos.state_machine import CommandError
 YEAR = 365 * 86_400
 LARGEST_ID = 2**63 - 1
 
-REFUSED_SQL = (
-    ("update events set number = random()", "random()"),
-    ("update events set kind = randomblob(8)", "randomblob()"),
-    ("create virtual table search using fts5(text)", "CREATE VIRTUAL TABLE is refused"),
-)
-"""Each statement, with a part of the reason that its caller gets."""
-
 FAILING_MIGRATIONS = (
     ("failing_migration", "CHECK"),
     ("orphans", "would fail"),
 )
-CLASSIC_FAILING_MIGRATIONS = (*FAILING_MIGRATIONS, ("random_status", "random()"))
 
 
 @action("!once objects !v2_active")
@@ -79,8 +71,7 @@ async def migrate_over_duplicate(operator):
 @action("sqlite objects !v2", weight=3)
 async def run_failing_migration(operator):
     """Its last statement fails, which undoes the others. The corrected script then succeeds."""
-    failing = FAILING_MIGRATIONS if "once" in operator.release else CLASSIC_FAILING_MIGRATIONS
-    edit, cause = operator.rng.choice(failing)
+    edit, cause = operator.rng.choice(FAILING_MIGRATIONS)
     await operator.clients.order("basic")
     await operator.deploy(operator.release | {"v2", edit})
     assert not await _activate(operator, cause), f"missed refusal: {edit} is activated"
@@ -161,18 +152,3 @@ async def set_all_clocks_ahead(operator):
 async def forget_to_activate(operator):
     await operator.deploy(operator.release | {"v2"})
     await operator.until_logged("run `paxos activate 2`")
-
-
-@action("!once sqlite objects")
-async def use_refused_sql(operator):
-    statement, reason = operator.rng.choice(REFUSED_SQL)
-    error = await error_of(operator.clients.call(operator.clients.shop.run_sql.call(statement)))
-    assert reason in str(error), f"missed refusal: {statement} gives {error!r}"
-
-
-@action("!once sqlite idioms !v2")
-async def add_refused_default(operator):
-    await operator.deploy(operator.release | {"v2", "random_default"})
-    async with operator.admin() as client:
-        await operator.insist(lambda: client.activate_version(2))
-    await operator.until_logged("the table tokens can make commands fail")

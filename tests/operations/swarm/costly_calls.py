@@ -15,7 +15,6 @@ from operations.swarm.sqlite_syncs import temporary_files_only_in
 from operations.swarm.stalls import Stalls
 from paxos.runtime._driver.interrupts import QueryTimeout
 from paxos.runtime._monitors import slow_queries
-from paxos.sqlite._calls.classic_guard import ClassicGuard
 from paxos.sqlite._reading.readers import Readers
 from paxos.state_machine._classic import containers, item_index, undo
 from paxos.testing._virtual_network import current_host
@@ -89,21 +88,14 @@ async def _write_soon(operator):
 @action("sqlite", weight=0.5)
 async def ask_endless_sql(operator):
     """SQLite is interrupted, in real time, while the latest orders may be uncommitted."""
-    run_limited = ClassicGuard.run_limited
     read = Readers.read
-
-    def run_briefly(guard, role, method, _seconds):
-        return run_limited(guard, role, method, 0.002)
 
     def read_briefly(readers, query, _seconds):
         return read(readers, query, 0.002)
 
     clients = operator.clients
     await clients.order("basic")
-    with (
-        patch.object(ClassicGuard, "run_limited", run_briefly),
-        patch.object(Readers, "read", read_briefly),
-    ):
+    with patch.object(Readers, "read", read_briefly):
         error = await error_of(clients.ask(clients.shop.count_to.call(2_000_000)))
     assert "took more than" in str(error), f"missed refusal: endless SQL gives {error!r}"
 

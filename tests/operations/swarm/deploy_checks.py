@@ -65,11 +65,6 @@ async def check_refused_start(operator, release, reason):
     operator.start(node)
 
 
-@action("!once sqlite", weight=1.5)
-async def edit_migration(operator):
-    await check_refused_start(operator, operator.release | {"edited_migration"}, "was edited")
-
-
 @action("!early_effects !early_status !unique_marks")
 async def roll_back_after_activation(operator):
     if "v2_active" not in operator.situation:

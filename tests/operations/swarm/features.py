@@ -167,7 +167,8 @@ def action(needs="", weight=1, *, is_last=False):
 def switches_of(seed):
     """Return the features and actions of a seed. Adding a new one does not affect the others."""
     shares = FEATURES | dict.fromkeys(ACTIONS, SHARE_OF_ACTIONS)
-    return frozenset(name for name in shares if Random(f"{seed} {name}").random() < shares[name])
+    drawn = frozenset(name for name in shares if Random(f"{seed} {name}").random() < shares[name])
+    return drawn | {"once"} if "sqlite" in drawn else drawn  # no class with a database is classic
 
 
 def without_conflicts(switches):

@@ -32,13 +32,11 @@ from paxos.runtime._monitors.slow_queries import SlowQueries
 from paxos.runtime._net.outbound import Link
 from paxos.runtime._sockets import dial
 from paxos.runtime._try_deploy import trial
-from paxos.sqlite._calls import classic_guard as _classic_guard
-from paxos.sqlite._calls.classic_guard import ClassicGuard
 from paxos.sqlite._disk import files as _files
 from paxos.sqlite._disk import rows as _rows
-from paxos.sqlite._language import lint as _lint
 from paxos.sqlite._node import copies as _copies
 from paxos.sqlite._node import storage as _storage
+from paxos.sqlite._reading.reader import _Query
 from paxos.sqlite._steps.changes import is_migration
 from paxos.sqlite._steps.inputs import RecordedInputs
 from paxos.sqlite._writing import replay as _replay
@@ -348,11 +346,9 @@ def ignores_slow_queries():
     return _without(SlowQueries, "check")
 
 
-@mutant("ask_endless_sql sqlite one_node", "missed refusal")
+@mutant("ask_endless_sql once sqlite one_node", "missed refusal")
 def has_no_limit_for_sql():
-    return patch.object(
-        ClassicGuard, "run_limited", lambda guard, role, call, _: guard.run(role, call)
-    )
+    return patch.object(_Query, "_is_late", lambda *_: False)
 
 
 @mutant("update_on_read_only_root sqlite one_node", "unable to open")
@@ -382,16 +378,6 @@ def _harmless_call():
 @mutant("forget_to_activate one_node", "a node logs")
 def hides_inactive_version():
     return _without(ClassMonitor, "_check_version")
-
-
-@mutant("use_refused_sql sqlite objects one_node", "missed refusal")
-def allows_random():
-    return _without(_classic_guard, "why_refuse_call")
-
-
-@mutant("add_refused_default sqlite idioms one_node", "a node logs")
-def hides_refused_defaults():
-    return patch.object(_lint, "_checked_calls", lambda _: [])
 
 
 @mutant("salvage_damaged_log one_node", "is lost")

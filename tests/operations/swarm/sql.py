@@ -7,10 +7,8 @@ from contextlib import closing
 
 from operations.swarm.app import run_statements
 from operations.swarm.clients import ENDINGS, error_of
-from operations.swarm.features import action
 from operations.swarm.ledger import tables_in
 from paxos.state_machine import CommandError
-from paxos.state_machine._disk.migrations import scripted_storage_of
 
 SCHEMA = (
     "create table x_parts(id integer primary key autoincrement, name unique, twice as (2 * id))",
@@ -141,15 +139,3 @@ async def _check_refused(clients, script):
     call = clients.shop.run_batch.call([CHANGE, *script.split(";")], "returns")
     error = await error_of(clients.call(call))
     assert isinstance(error, CommandError), f"missed refusal: {script} gives {error!r}"
-
-
-@action("sqlite search !once")
-async def change_layout_of_index(operator):
-    """One node's full-text indexes get another layout, as with another release of SQLite."""
-    await operator.clients.order("basic")
-    node = operator.rng.choice(operator.members)
-    storage = scripted_storage_of(node.server.replica.machine)
-    for table in "ordinary", "external", "contentless":
-        optimize = f"insert into {table}({table}) values ('optimize')"  # noqa: S608 - fixed names
-        storage.guard.execute(optimize)
-    await operator.clients.order("basic")

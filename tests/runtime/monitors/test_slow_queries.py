@@ -27,11 +27,11 @@ from paxos.runtime._config.network import SENDER, WRITE_FROM_THREAD
 from paxos.runtime._driver.interrupts import _is_in_query, interrupt_query
 from paxos.runtime._monitors.slow_queries import LIMIT_IN_WINDOWS, SlowQueries
 from paxos.runtime._net.connection import Connection
-from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import MachineError, Replica, StateMachine, TypedStateMachine, query
 from paxos.timing import Timing
 from runtime.event_loop import TIMEOUT, in_event_loop, in_real_time
 from runtime.log_loopback import log_loopback
+from sqlite.earlier import ClassicSQLite
 from support.hosts import ADMIN, Hosts
 
 TIMING = Timing(interval=0.02, window=0.1)
@@ -56,8 +56,7 @@ class Typed(TypedStateMachine):
         return len(self.runs)
 
 
-class OnDisk(SQLiteStateMachine):
-    runs_on_every_node = True
+class OnDisk(ClassicSQLite):
     migrations = ("CREATE TABLE runs (id INTEGER PRIMARY KEY)",)
 
     @query

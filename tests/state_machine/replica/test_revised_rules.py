@@ -5,7 +5,6 @@ import pytest
 from paxos._history.rules import has_revised_rules
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
-from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import StateMachine, TypedStateMachine, command
 from paxos.state_machine._calls.journals import journal_of
 from paxos.state_machine._calls.sessions import (
@@ -19,6 +18,7 @@ from paxos.state_machine._declarations.effects import effects_of
 from paxos.state_machine._replica.replica import Replica
 from paxos.state_machine._types.versions import BOOTSTRAP, version_of
 from paxos.testing import LocalCluster
+from sqlite.earlier import ClassicSQLite
 
 
 def has_version_8(machine):
@@ -33,9 +33,7 @@ class InMemory(TypedStateMachine):
         return has_revised_rules(self)
 
 
-class OnDisk(SQLiteStateMachine):
-    runs_on_every_node = True
-
+class OnDisk(ClassicSQLite):
     @command
     def is_revised(self) -> bool:
         return has_revised_rules(self)

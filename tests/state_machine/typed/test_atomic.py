@@ -9,8 +9,8 @@ from typing import TypedDict
 
 import pytest
 
-from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import CommandError, Outbox, Timers, TypedStateMachine, command
+from sqlite.earlier import ClassicSQLite
 from state_machine.replicas import logged, replica_of, run
 
 
@@ -71,7 +71,7 @@ class InMemory(Commands):
         raise NoFundsError
 
 
-class OnDisk(Commands, SQLiteStateMachine):
+class OnDisk(Commands, ClassicSQLite):
     migrations = ("create table rows(count); insert into rows values (1), (2), (3)",)
 
 

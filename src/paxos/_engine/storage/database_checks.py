@@ -1,4 +1,4 @@
-"""The members' check of a migration, before the leader runs or proposes it. No I/O.
+"""The members' check of a migration, before the leader runs it. No I/O.
 
 Every node must get the same result from a chosen migration. So each member first confirms that it
 has the same scripts, and that its own SQLite accepts them.
@@ -12,9 +12,7 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from paxos._engine.events import Client, Outputs
-from paxos._engine.leadership.preface import newest_objects
 from paxos._engine.storage.activations import Activations, activation_request
-from paxos._history.rules import objects_version_of
 from paxos._wire.peers import (
     CheckScripts,
     DatabaseMessage,
@@ -25,26 +23,18 @@ from paxos._wire.rpc import (
     Answered,
     AskToActivate,
     Declined,
-    Done,
     LogReply,
     Migrating,
-    MigrationFailed,
     Overloaded,
     Submit,
 )
 from paxos.state_machine._calls.composite import own_machine
-from paxos.state_machine._calls.sessions import ActivateVersion, Verdict, encode_request
 from paxos.state_machine._database.scripted import ScriptedStorage
-from paxos.state_machine._disk.migrations import (
-    REFUSED,
-    request_for,
-    scripted_storage_of,
-    why_failed,
-)
+from paxos.state_machine._disk.migrations import scripted_storage_of
 from paxos.state_machine._disk.stored import disk_machine_in
 from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._replica.replica import Replica
-from paxos.state_machine._types.versions import knows, parts_of, version_of
+from paxos.state_machine._types.versions import parts_of
 
 MAX_CHECKS: Final = 16
 """How many activations may wait for the members."""
@@ -52,8 +42,10 @@ MAX_CHECKS: Final = 16
 MAX_ATTEMPTS: Final = 4
 """How often a member is asked. The wait starts at an election timeout, and then doubles."""
 
-_NO_FAILURES: Final = (Verdict.ACTIVATED, Verdict.ANSWERED, Verdict.TOO_FAR_AHEAD)
-"""The last one makes the client retry."""
+_NOT_CONVERTED: Final = (
+    "the class is not converted yet, so it cannot migrate: start all members with this code, and "
+    "try again"
+)
 
 
 @dataclass
@@ -65,21 +57,6 @@ class _Check:
     ask_at: float
     ends_at: float
     attempts: int = 0
-
-
-class _Requester(NamedTuple):
-    """Stands in for a client, to tell it the cause that the replicated outcome omits."""
-
-    client: Client
-    replica: Replica[Any]
-    request_id: int = 0
-
-    def reply(self, reply: LogReply) -> None:
-        if isinstance(reply, Answered) and reply.outcome.verdict not in _NO_FAILURES:
-            reason = why_failed(self.replica.machine, self.request_id) or REFUSED
-            reply = MigrationFailed(reply.number, reason[:MAX_REASON_LENGTH])
-        if self.client is not None:
-            self.client.reply(reply)
 
 
 class _Adder(NamedTuple):
@@ -95,13 +72,7 @@ class _Adder(NamedTuple):
 class DatabaseChecks:
     """Both sides of the check."""
 
-    def __init__(
-        self,
-        replica: Replica[Any],
-        connected: Mapping[str, int],
-        out: Outputs,
-        entry_bytes: int,
-    ) -> None:
+    def __init__(self, replica: Replica[Any], connected: Mapping[str, int], out: Outputs) -> None:
         """`connected` maps each connected peer to the highest version that it supports."""
         self.exists = scripted_storage_of(replica.machine) is not None
         """Whether the machine has a database. If not, there is nothing to do."""
@@ -112,7 +83,6 @@ class DatabaseChecks:
         self._replica = replica
         self._connected = connected
         self._out = out
-        self._entry_bytes = entry_bytes
         self._checks: list[_Check] = []
 
     @property
@@ -134,16 +104,10 @@ class DatabaseChecks:
             peers = sorted(self._connected)
             self._checks.append(_Check(client, call, question, peers, now, now + call.time_limit))
 
-    def _all_have_objects(self) -> bool:
-        """Whether no node runs the bare class."""
-        versions = (self._replica.machine.version, *self._connected.values())
-        return all(knows(version, version_of(1, 1)) for version in versions)
-
-    def _lacks_rules(self) -> bool:
-        """Whether the log can activate a newer version of the objects, which has rules for SQL."""
-        newest, _ = parts_of(newest_objects(self._replica))
-        followed = objects_version_of(self._replica.machine, self._replica.origin)
-        return followed < newest and self._all_have_objects()
+    @property
+    def _awaits_boundary(self) -> bool:
+        machine = self._replica.machine
+        return disk_machine_in(machine) is not None and recorded_of(machine) is None
 
     def receive(self, sender: str, message: DatabaseMessage) -> None:
         """Handle a peer's message."""
@@ -158,25 +122,22 @@ class DatabaseChecks:
     def advance(self, now: float, timeout: float) -> Iterator[tuple[Client, Submit]]:
         """Send what is due, and yield the requests to propose. Heartbeats cause enough calls."""
         for check in self._checks.copy():
-            if not check.awaited and not self._lacks_rules():
+            if not check.awaited and not self._awaits_boundary:
                 yield from self._finish(check, now)
             elif now >= check.ask_at:
                 check.ask_at = now + timeout * 2**check.attempts
-                yield from self._ask(check)
+                self._ask(check)
 
-    def _ask(self, check: _Check) -> Iterator[tuple[Client, Submit]]:
+    def _ask(self, check: _Check) -> None:
         if check.attempts == MAX_ATTEMPTS:
             self._checks.remove(check)
-            silent = ", ".join(check.awaited) or "a quorum"
+            silent = ", ".join(check.awaited)
             reason = f"{silent} did not confirm the migrations: check `paxos status`, and try again"
-            self._decline(check.client, check.call.number, reason)
+            self._decline(check.client, check.call.number, reason if silent else _NOT_CONVERTED)
             return
         check.attempts += 1
         for node_id in check.awaited:
             self._send(node_id, check.question)
-        if self._lacks_rules():
-            request = encode_request(ActivateVersion(newest_objects(self._replica), 0))
-            yield _Requester(None, self._replica), Submit(0, request)
 
     def _on_answer(self, sender: str, answer: ScriptsChecked) -> None:
         for check in self._checks.copy():
@@ -195,33 +156,9 @@ class DatabaseChecks:
         if disk_machine_in(machine) is None:
             request = activation_request(self._replica, call.version, call.number)
             yield _Adder(check.client), Submit(call.number, request)
-        elif recorded_of(machine) is None:
-            yield from self._propose_scripts(check)
         else:
             time_left = max(0.0, check.ends_at - now)
             self.activations.add(check.client, replace(call, time_limit=time_left), now)
-
-    def _propose_scripts(self, check: _Check) -> Iterator[tuple[Client, Submit]]:
-        """Let every node run the migrations of a classic class."""
-        machine = self._replica.machine
-        number = check.call.number
-        request_id = check.call.request_id
-        versions = range(own_machine(machine).active_version + 1, len(check.question.checksums) + 1)
-        request = encode_request(request_for(self._storage, versions, request_id))
-        # A slow migration makes its client resend the request, which must not block all again.
-        if request_id and (failure := why_failed(machine, request_id)):
-            reply = MigrationFailed(number, failure[:MAX_REASON_LENGTH])
-            self._out.replies.append((check.client, reply))
-        elif not versions:
-            self._out.replies.append((check.client, Done(number)))
-        elif len(request) > self._entry_bytes:
-            reason = (
-                f"the compressed scripts have {len(request)} bytes, but an entry has room for "
-                f"{self._entry_bytes}: activate one version at a time, or raise value_bytes"
-            )
-            self._decline(check.client, number, reason)
-        else:
-            yield _Requester(check.client, self._replica, request_id), Submit(number, request)
 
     def _objection(self, question: CheckScripts) -> str:
         version = len(question.checksums)

@@ -27,9 +27,6 @@ COPY_LIFETIME: Final = 5.0
 COPY_RETRY_DELAY: Final = 10.0
 """Seconds after a whole snapshot has failed, perhaps on a full disk, until the next attempt."""
 
-MAX_EARLY_COMMITS: Final = 1024
-"""Each commit adds whole pages to the journal, which only the sync of a snapshot recycles."""
-
 
 class SyncStorage(DiskTask, gc=True):
     """Make the commits of a machine's storage durable. It may run on a thread of its own."""
@@ -116,8 +113,8 @@ class StorageUpkeep:
         """Keep the open transaction small, so that no commit takes long."""
         receipts = self.receipts
         receipts.storage.raise_if_damaged()
-        self._needs_sync = receipts.has_migrated or receipts.early_commits >= MAX_EARLY_COMMITS
-        if receipts.is_commit_due:
+        self._needs_sync = receipts.has_migrated
+        if not receipts.has_records and receipts.is_commit_due:
             receipts.commit()
 
     def sync(self) -> Generator[SyncStorage, Any]:
@@ -127,15 +124,12 @@ class StorageUpkeep:
             yield SyncRows(receipts.storage, receipts.rows)
             return
         self._commit_for_sync()
-        yield SyncStorage(receipts.storage)
-        # A storage cannot recycle its journal while commands keep extending it. So pause them for
-        # a second sync, which has little left to write.
-        self._commit_for_sync()
+        is_durable = yield SyncStorage(receipts.storage)
+        if is_durable:
+            return
         self._requests.hold()
         try:
-            is_durable = yield SyncStorage(receipts.storage)
-            if not is_durable:
-                yield from self._replace_files()
+            yield from self._replace_files()
         except TaskRefusedError:
             self._requests.release()
             raise
@@ -183,7 +177,6 @@ class StorageUpkeep:
     def record_start(self) -> None:
         """Record that a snapshot has started. If it fails, the next one follows the schedule."""
         self._replace_at = NEVER
-        self.receipts.early_commits = 0
         self.receipts.has_migrated = False
 
     def record_snapshot(self, commands: int, *, is_whole: bool) -> None:

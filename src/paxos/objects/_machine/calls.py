@@ -29,10 +29,7 @@ class CallStore(ObjectState):
         """Record the leader's clock, in milliseconds, unless the time would decrease."""
         if self.unix_time < unix_time <= LATEST_TIME:
             self.unix_time = unix_time
-        self._record_leader_time(unix_time)
-
-    def _record_leader_time(self, unix_time: int) -> None:
-        if 0 < unix_time <= LATEST_TIME:
+        if self.active_version >= RESETS_TIME and 0 < unix_time <= LATEST_TIME:
             self.leader_time = unix_time
 
     @command(since=RESETS_TIME)

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 
 from paxos.sqlite._language.clock import at_time, reads_clock, why_ambiguous
-from paxos.sqlite._language.rules import REFUSED_FUNCTIONS, reads_host, why_refuse_call
+from paxos.sqlite._language.rules import REFUSED_FUNCTIONS, reads_host, why_refuse_function
 from paxos.sqlite._steps.inputs import Inputs
 from paxos.sqlite._steps.parameters import adapts_plain_types, shielded
 
@@ -55,7 +55,7 @@ def why_refuse_builtin(
 ) -> str:
     """Return why a command or migration must not call one of the `CHECKED_FUNCTIONS`, or ""."""
     if name in REFUSED_FUNCTIONS:
-        return why_refuse_call(name, arguments, is_replicated=False)
+        return why_refuse_function(name)
     if not may_be_indexing(name):
         return ""
     if reads_host(name, arguments):

@@ -36,19 +36,20 @@ class Context:
         return self._journal.has_version_8
 
     @property
-    def may_be_revised(self) -> bool:
-        """False under a plain `serve_log`, whose log can never activate the revised rules."""
-        return self.is_revised or self._effects.clock is not None
-
-    @property
     def is_plain_instance(self) -> bool:
         """Whether the machine runs outside of a replica, as in a unit test."""
-        return self.is_revised and self._effects.clock is None
+        has_log = self._effects.clock is not None or self._journal.incidents is not None
+        return self.is_revised and not has_log
 
     @property
     def has_records(self) -> bool:
         """Whether the log carries statements, and no longer calls."""
         return self._receipts.has_records
+
+    @property
+    def is_within_old_call(self) -> bool:
+        """Whether a call in the log of an earlier release has begun, and has no result yet."""
+        return self._receipts.is_within_call
 
     @property
     def last_version(self) -> int:
@@ -85,5 +86,4 @@ class Context:
     def commit(self) -> None:
         """Commit the commands so far, unless the node may still refuse its replay."""
         if self._receipts.trust.may.commit:
-            self._receipts.commit_early()  # which counts it toward the next checkpoint
             self._receipts.commit()

@@ -6,8 +6,6 @@ from contextlib import AbstractContextManager
 from typing import Any, Final, Self
 
 from paxos.sqlite._calls.call import DatabaseCall, RowFactory
-from paxos.sqlite._calls.classic import ClassicCalls
-from paxos.sqlite._calls.classic_guard import ClassicGuard
 from paxos.sqlite._calls.context import Context
 from paxos.sqlite._calls.functions import Form, Routine
 from paxos.sqlite._disk.owned_connection import READER, Parameters
@@ -25,9 +23,9 @@ class Database:
 
     __slots__ = ("__weakref__", "_call")
 
-    def __init__(self, user: DatabaseCall | ClassicGuard, /) -> None:
+    def __init__(self, call: DatabaseCall, /) -> None:
         """Use `SQLiteStateMachine.db` instead of calling this directly."""
-        self._call = ClassicCalls(user) if isinstance(user, ClassicGuard) else user
+        self._call = call
 
     @property
     def _owner(self) -> Context:
@@ -47,12 +45,7 @@ class Database:
     @property
     def _schema(self) -> Schema:
         """The present definitions. This is a new object whenever they may have changed."""
-        call = self._call
-        return (
-            call.use(call.guard.load_schema)
-            if isinstance(call, DatabaseCall)
-            else call.guard.schema
-        )
+        return self._call.use(self._call.guard.load_schema)
 
     def cursor(self) -> sqlite3.Cursor:
         """Return a new cursor."""
@@ -69,8 +62,6 @@ class Database:
 
     def __enter__(self) -> Self:
         """Begin a block whose SQL is undone if it raises. Unlike in `sqlite3`, nothing commits."""
-        if isinstance(self._call, ClassicCalls):
-            self._call.require_revised_rules(TypeError, "`with self.db:`")
         if not self._is_read_only:
             self.execute(f"savepoint {_BLOCK}")
         return self

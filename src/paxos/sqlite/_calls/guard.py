@@ -121,6 +121,8 @@ class PausedCall:
 class Guard(OwnedConnection):
     """Enforces the rules on one connection."""
 
+    _new_schema: Callable[[sqlite3.Connection], Schema] = Schema
+
     def __init__(
         self,
         connection: sqlite3.Connection,
@@ -203,7 +205,7 @@ class Guard(OwnedConnection):
 
     def _read_schema(self, connection: sqlite3.Connection) -> Schema:
         ((self._schema_version,),) = connection.execute("pragma schema_version").fetchall()
-        return Schema(connection)
+        return self._new_schema(connection)
 
     @property
     def rowids(self) -> Rowids:
@@ -460,7 +462,7 @@ class Guard(OwnedConnection):
         finally:
             self._is_indexing = False
             self.forget_schema()
-        if reason := self.schema.why_refuse_searches(may_sort=self.active is not None):
+        if reason := self.schema.why_refuse_searches():
             self.refuse(reason)
 
     @property

@@ -92,11 +92,6 @@ def is_disk_error(error: BaseException) -> bool:
     return code_of(error) in _DISK_ERRORS
 
 
-def is_busy(error: BaseException) -> bool:
-    """Whether another connection holds the lock."""
-    return code_of(error) == sqlite3.SQLITE_BUSY
-
-
 def is_denial(error: BaseException) -> bool:
     """Whether the authorizer denied a function, as it also does if a signal interrupts it."""
     is_generic = code_of(error) == sqlite3.SQLITE_ERROR

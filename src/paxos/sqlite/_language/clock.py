@@ -51,15 +51,6 @@ def with_explicit_time(sql: str, functions: Container[str]) -> str:
     return sql
 
 
-def why_no_clock_yet(name: str) -> str:
-    """Return why a call that `reads_clock` is refused in the first migration."""
-    call = f"{name}() with 'now'" if name in DATE_FUNCTIONS else name.upper()
-    return (
-        f"{call} is refused in the first migration, which runs before the log has a time: move "
-        "this statement into a second migration"
-    )
-
-
 def why_ambiguous(name: str) -> str:
     """Return why 'now' is refused for a function that an index may be calling."""
     return (

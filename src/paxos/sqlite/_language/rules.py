@@ -121,20 +121,14 @@ DATE_FUNCTIONS: Final = {
 }
 """The date functions, and the position of their time. Without one, they use the clock."""
 
-_HOST_WORDS: Final = {b"now", b"localtime", b"utc"}
 SUBSECONDS: Final = {b"subsec", b"subsecond"}
 """As a modifier, these are harmless. In place of the time, they mean "now"."""
-
-_USE_THE_LOG: Final = (
-    "pass the time as an argument. The log's time is not available in the first migration, or "
-    "under `serve_log` without `with_objects`"
-)
 
 CHECKED_FUNCTIONS: Final = {
     **dict.fromkeys((*CLOCKS, *RANDOM, *BUILD, *REFUSED_FUNCTIONS), False),
     **dict.fromkeys(DATE_FUNCTIONS, True),
 }
-"""The functions for `why_refuse_call`, and whether an index or a generated column may use them."""
+"""The guard overrides these. Each value says whether an index or a generated column may use it."""
 
 
 def why_refuse_action(
@@ -150,7 +144,7 @@ def why_refuse_action(
     if action == sqlite3.SQLITE_PRAGMA and str(first).lower() not in _SCHEMA_PRAGMAS:
         return f"PRAGMA {first} is refused: only those that describe the tables are allowed"
     if action == sqlite3.SQLITE_FUNCTION and second in REFUSED_FUNCTIONS:
-        return why_refuse_call(str(second), (), is_replicated=False)  # even if no row calls it
+        return why_refuse_function(second)  # even if no row calls it
     if action in _CREATIONS and schema == "temp":
         return f"{first} is refused, because a restart would lose it: create it without TEMP"
     # The first use of a function such as `json_each` looks like a change of the schema.
@@ -203,25 +197,14 @@ def why_refuse_virtual(
     return ""
 
 
-def why_refuse_call(name: str, arguments: Sequence[object], *, is_replicated: bool) -> str:
-    """Return why a call of one of the `CHECKED_FUNCTIONS` is refused, or ""."""
-    if name in REFUSED_FUNCTIONS or (is_replicated and name in BUILD):
-        return f"{name}() is refused, because it differs between nodes"
-    if not is_replicated:
-        return ""
-    if name in RANDOM:
-        return f"{name}() is refused, because it differs between nodes: pass a random argument"
-    if name in CLOCKS:
-        return f"{name.upper()} is refused, because it differs between nodes: {_USE_THE_LOG}"
-    words = [word_in(argument) for argument in arguments[DATE_FUNCTIONS[name] :]]
-    if not words or words[0] in SUBSECONDS:
-        words = [b"now"]
-    for word in words:
-        if word in _HOST_WORDS:
-            call = f"{name}() with '{word.decode()}'"
-            remedy = _USE_THE_LOG if word == b"now" else "store UTC, and convert it in a query"
-            return f"{call} is refused, because it differs between nodes: {remedy}"
-    return ""
+def why_refuse_function(name: str) -> str:
+    """Return why any call of a function is refused, or ""."""
+    return differs_between_nodes(f"{name}()") if name in REFUSED_FUNCTIONS else ""
+
+
+def differs_between_nodes(call: str) -> str:
+    """Return the usual reason for refusing a call."""
+    return f"{call} is refused, because it differs between nodes"
 
 
 def reads_host(name: str, arguments: Sequence[object]) -> bool:

@@ -1,6 +1,5 @@
 """What the guard needs to know about the tables. It is read once after each change."""
 
-import re
 import sqlite3
 from functools import cached_property, lru_cache, partial
 from itertools import pairwise
@@ -9,11 +8,8 @@ from typing import Final
 from paxos.errors import MisuseError
 from paxos.sqlite._language.rules import DATE_FUNCTIONS, OWN_TABLES
 from paxos.sqlite._language.search import (
-    names_of_rank,
     search_table_in,
-    sorted_outside_of_index,
     why_refuse_commands,
-    why_refuse_sort,
 )
 from paxos.sqlite._language.search_depth import why_refuse_stored_search
 from paxos.sqlite._language.sql import (
@@ -29,8 +25,6 @@ from paxos.sqlite._language.sql import (
 )
 
 _SELECT: Final = "select type, name, tbl_name, sql from sqlite_master where sql not null"
-
-_DATE_CALL: Final = re.compile(rf"\b(?:{'|'.join(DATE_FUNCTIONS)})\s*\(", re.IGNORECASE)
 
 
 class Schema:
@@ -101,44 +95,18 @@ class Schema:
                 names += sorted(found.difference(names))
         return set(names)
 
-    def why_refuse_searches(self, *, may_sort: bool) -> str:
-        """Return why an FTS5 table, or a trigger that writes one, is refused, or ""."""
+    def why_refuse_searches(self) -> str:
+        """Return why an FTS5 table, or a view or trigger that uses one, is refused, or ""."""
         reasons = [table.why_refuse_options() for table in self.searches.values()]
         if self.searches:
             why_refuse = partial(why_refuse_commands, tables=self.searches, is_migration=False)
             reasons += map(why_refuse, self.triggers.values())
             for name, sql in [*self._views.items(), *self.triggers.items()]:
-                reasons.append("" if may_sort else self._why_refuse_sort(name, sql))
-                reasons.append(why_refuse_stored_search(name, sql, self.search_names))
+                reasons.append(self._why_refuse_stored(name, sql))
         return next(filter(None, reasons), "")
 
-    def _why_refuse_sort(self, name: str, sql: str) -> str:
-        """The guard has not rewritten a definition that is older than its FTS5 table."""
-        names = all_names_in(sql)
-        if "rank" not in names or names.isdisjoint(self.searches):
-            return ""
-        ranks = names_of_rank(sql)
-        if sorted_outside_of_index(sql, ranks) != sql:
-            return f"{name} is refused, because it may sort by rank: create it after the FTS5 table"
-        return why_refuse_sort(sql, ranks)
-
-    def may_search(self, statement: str) -> bool:
-        """Whether a statement may read an FTS5 table, also through a view."""
-        if not self.searches:
-            return False
-        return not self._names_reached_by(statement).isdisjoint(self.searches)
-
-    def may_read_rank(self, statement: str) -> bool:
-        """Whether a statement may read the rank of an FTS5 table, also through a view."""
-        return self.may_search(statement) and "rank" in self._names_reached_by(statement)
-
-    def names_of_rank(self, statement: str) -> frozenset[str]:
-        """Return the names under which a statement may read that rank."""
-        return names_of_rank(statement) | self._ranks_in_views
-
-    @cached_property
-    def _ranks_in_views(self) -> frozenset[str]:
-        return frozenset[str]().union(*map(names_of_rank, self._views.values()))
+    def _why_refuse_stored(self, name: str, sql: str) -> str:
+        return why_refuse_stored_search(name, sql, self.search_names)
 
     def _names_reached_by(self, statement: str) -> frozenset[str]:
         names = all_names_in(statement)
@@ -169,24 +137,6 @@ class Schema:
             for function in _indexed_calls_in(kind, sql):
                 tables.setdefault(function, set()).add(table)
         return tables
-
-    def has_dates(self, query: str) -> bool:
-        """Whether a query may call a date function, also through a view or a generated column."""
-        return _matches(self._mention_of_dates, query)
-
-    @cached_property
-    def _mention_of_dates(self) -> str:
-        views = {name: sql for kind, name, _, sql in self.definitions if kind == "view"}
-        names = [name for name, sql in self.tables.items() if _indexed_calls_in("table", sql)]
-        if names or any(map(_DATE_CALL.search, views.values())):
-            names += views
-        patterns = [_DATE_CALL.pattern, *map(re.escape, names)]
-        return "|".join(patterns)
-
-
-@lru_cache(maxsize=128)
-def _matches(pattern: str, query: str) -> bool:
-    return re.search(pattern, query, re.IGNORECASE) is not None
 
 
 @lru_cache(maxsize=4096)

@@ -17,6 +17,10 @@ from paxos.state_machine._declarations.running import RUNNING
 from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 lazy from paxos.sqlite._node.late_objects import with_late_objects
 
+_UPGRADE: Final = (
+    "Its data still opens. To upgrade one node at a time, first deploy only that edit with 0.12.0"
+)
+
 _NO_READER: Final = "a command or query cannot open a reader: use self.db"
 
 
@@ -38,7 +42,8 @@ class SQLiteStateMachine(DiskStateMachine):
     """How long a query may run SQL, if that is to be less than the node's `max_query_seconds`."""
 
     def __init_subclass__(cls) -> None:
-        """Check the migrations, and derive the version from them."""
+        """Check the class, and derive its version from the migrations."""
+        cls._refuse_classic()
         super().__init_subclass__()
         scripts = cast("object", cls.migrations)
         is_list = isinstance(scripts, list | tuple)
@@ -55,9 +60,23 @@ class SQLiteStateMachine(DiskStateMachine):
     @classmethod
     def _new_storage(cls, place: Place | None) -> Storage:
         check_orms()
-        return SQLiteStorage(
-            place, cls.migrations, cls.query_seconds, may_run_once=cls._declaration.may_run_once
-        )
+        return SQLiteStorage(place, cls.migrations, cls.query_seconds)
+
+    @classmethod
+    def _refuse_classic(cls) -> None:
+        """Raise `MisuseError` if the class asks to run on every node."""
+        name = cls.__qualname__
+        if cls.runs_on_every_node:
+            raise MisuseError(
+                f"{name} sets `runs_on_every_node = True`, but an SQLiteStateMachine runs on the "
+                f"leader only: set it to False. {_UPGRADE}"
+            )
+        for method in ("apply", "query", "snapshot", "restore"):
+            if getattr(cls, method) is not getattr(SQLiteStateMachine, method):
+                raise MisuseError(
+                    f"{name} overrides `{method}`, but an SQLiteStateMachine runs on the leader "
+                    f"only, and encodes its own calls and state: remove or rename it. {_UPGRADE}"
+                )
 
     def __with_objects__(self) -> StateMachine:
         return with_late_objects(self)

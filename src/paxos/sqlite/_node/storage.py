@@ -9,19 +9,17 @@ from functools import partial
 from math import inf
 from pathlib import Path
 from secrets import randbits
-from threading import Lock
-from typing import Final
+from typing import Final, cast
 
 from paxos._forks import delaying_forks
-from paxos.errors import MisuseError
 from paxos.runtime._process.resources import lacks_descriptors
-from paxos.sqlite._calls.classic_guard import ClassicGuard
 from paxos.sqlite._calls.context import Context
 from paxos.sqlite._calls.database import Database
+from paxos.sqlite._calls.guard import Guard
 from paxos.sqlite._dbapi.current import current
 from paxos.sqlite._disk import index_origin as _index_origin
 from paxos.sqlite._disk import rows as _rows
-from paxos.sqlite._disk.failures import is_busy, is_damage, local_error
+from paxos.sqlite._disk.failures import is_damage, local_error
 from paxos.sqlite._disk.file_check import FileCheck
 from paxos.sqlite._disk.files import (
     CREATE_COUNTERS,
@@ -36,18 +34,15 @@ from paxos.sqlite._disk.own_tables import (
     OWN_SCHEMA,
     RECORDS_FORMAT,
     Header,
-    add_checksums,
     create_own_tables,
     is_intact_and_ahead,
     read_checksums,
     read_header,
 )
-from paxos.sqlite._disk.owned_connection import COMMAND, Role
 from paxos.sqlite._disk.rescue import OpenFiles
 from paxos.sqlite._disk.sample import sample_of
-from paxos.sqlite._disk.settings import LIMIT_WAL, settings_for
+from paxos.sqlite._disk.settings import settings_for
 from paxos.sqlite._disk.temporary import keep_temporary_files_in
-from paxos.sqlite._language.constraints import violation_in
 from paxos.sqlite._language.lint import warnings_about
 from paxos.sqlite._language.schema import Schema
 from paxos.sqlite._node.copies import build_copy, dump_uncommitted
@@ -57,11 +52,9 @@ from paxos.sqlite._writing.migrations import Migrations
 from paxos.sqlite._writing.preview import Preview
 from paxos.sqlite._writing.recording import Recording
 from paxos.sqlite._writing.scripts import (
-    ClassicScripts,
     ScriptError,
     batch_size,
-    checksum_of,
-    shadows_created_in,
+    failed_for_good,
 )
 from paxos.sqlite._writing.trials import try_on_copy, try_without_rows
 from paxos.sqlite._writing.writer import Writer
@@ -70,6 +63,8 @@ from paxos.state_machine._database.scripted import MigrationTrial, ScriptedStora
 from paxos.state_machine._database.storage import REMEDY, Place, Progress, Space
 from paxos.state_machine._errors import CommandError, MachineError, words
 from paxos.store._task_results import TaskRefusedError
+lazy from paxos._history.sqlite.calls import ClassicCalls
+lazy from paxos._history.sqlite.guard import ClassicGuard
 
 log = logging.getLogger("paxos.runtime")
 
@@ -90,22 +85,14 @@ _DELETED: Final = "a file of the database was deleted, and is not replaced yet"
 class SQLiteStorage(ScriptedStorage):
     """A database that is durable if its place is on the local file system, or else temporary."""
 
-    database: Database
-    """The connection for the user's code, once the storage is open."""
-
     context: Context
-    guard: ClassicGuard
+    guard: Guard
     readers: Readers
 
     def __init__(
-        self,
-        place: Place | None,
-        migrations: Sequence[str],
-        query_seconds: float,
-        *,
-        may_run_once: bool = False,
+        self, place: Place | None, migrations: Sequence[str], query_seconds: float
     ) -> None:
-        self._may_get_records = may_run_once and place is not None
+        self._may_get_records = place is not None
         """Whether this belongs to a node whose log may carry the first migration."""
 
         if place is None or place.disk is not None:  # SQLite cannot use a `Disk`
@@ -117,20 +104,20 @@ class SQLiteStorage(ScriptedStorage):
         self._place = place
         self._migrations = Migrations(migrations)
         self._query_seconds = query_seconds
-        self._may_run_once = may_run_once
         self._files = Files(Path(place.directory) if self.is_durable else None)
         self._path = Path(place.directory)
         self._loaded: Path | None = None
         self._open_files: OpenFiles | None = None
         self._rescued: Path | None = None
-        self._write_lock = Lock()
-        """Makes a transaction wait for `_restart_wal`, however slow the disk is."""
-
         self._has_tables = False
         """Whether a migration is committed."""
 
         self._preview: Preview | None = None
         self._has_records = False
+        self._has_old_calls = False
+        """Whether the log has had calls or scripts to run in this process, and no boundary yet."""
+
+        self._classic: ClassicCalls | None = None
         self._has_run_command = False
         self._has_migrated = False
         """Whether the connection may have the settings and temporary tables of a migration."""
@@ -195,22 +182,20 @@ class SQLiteStorage(ScriptedStorage):
         except UnicodeDecodeError as error:  # SQLite's error quotes the damaged text
             raise MachineError(f"the schema of {self._path} is damaged. {REMEDY}") from error
 
-    def _use(self, guard: ClassicGuard) -> None:
+    def _use(self, guard: Guard) -> None:
         self.guard = guard
         self._close = weakref.finalize(self, self.guard.close)
         self._is_open = True
-        self.database = Database(self.guard)
+        self._classic = ClassicCalls(cast("ClassicGuard", guard)) if self._has_old_calls else None
         self._configure(self.guard)
 
-    def _new_guard(self) -> ClassicGuard:
-        return ClassicGuard(connect(self._path, "rwc", LOCK_TIMEOUT), self._path, self.context)
+    def _new_guard(self) -> Guard:
+        kind = ClassicGuard if self._has_old_calls else Guard
+        return kind(connect(self._path, "rwc", LOCK_TIMEOUT), self._path, self.context)
 
-    def _new_scratch(self) -> ClassicGuard:
+    def _new_scratch(self) -> Guard:
         """Return a guard of an empty database in one of SQLite's temporary files."""
-        connection = sqlite3.Connection("", isolation_level=None)
-        return ClassicGuard(
-            connection, self._path, self.context, assumes_version_8=self.context.may_be_revised
-        )
+        return Guard(sqlite3.Connection("", isolation_level=None), self._path, self.context)
 
     def reconnect(self) -> None:
         """Replace the connection, and so drop its transaction and its settings."""
@@ -231,8 +216,8 @@ class SQLiteStorage(ScriptedStorage):
         finally:
             close_earlier()  # last, because closing the only connection would cause a checkpoint
 
-    def _configure(self, guard: ClassicGuard) -> None:
-        for setting in settings_for(is_durable=self.is_durable, has_records=self._has_records):
+    def _configure(self, guard: Guard) -> None:
+        for setting in settings_for(is_durable=self.is_durable):
             guard.execute(setting)
 
     def _check_contents(self) -> Progress:
@@ -260,7 +245,7 @@ class SQLiteStorage(ScriptedStorage):
         for table in self.guard.schema.searches.values():
             self.guard.execute("select * from pragma_table_xinfo(?)", [table.name])
 
-    def _create_own_tables(self, guard: ClassicGuard) -> None:
+    def _create_own_tables(self, guard: Guard) -> None:
         header = Header(commands=0, has_records=self.context.has_records)
         create_own_tables(guard.execute, self._place.owner, header)
 
@@ -290,8 +275,9 @@ class SQLiteStorage(ScriptedStorage):
             self.guard.execute("update _paxos set format = ?", (RECORDS_FORMAT,))
         self.commit(progress, b"")
         self._has_records = True
-        self._configure(self.guard)
-        self.guard.stop_revoked_calls()  # a classic migration may have replaced that handler
+        if self._has_old_calls:
+            self._has_old_calls = False
+            self.reconnect()
         self.readers.open_spare()
         return Writer(self, progress)
 
@@ -334,68 +320,21 @@ class SQLiteStorage(ScriptedStorage):
     # Migrations.
 
     def migrate(self, version: int) -> None:
-        with ForkDelay() as delay, delay.pausing_in(self.guard.connection):
-            self._migrate(version)
-
-    def _migrate(self, version: int) -> None:
         script = self.script(version)
-        before = self.guard.schema
+        classic = None if self._acts_as_leader else self._classic_calls()
+        self._has_migrated = True
         try:
-            if self._acts_as_leader:
-                self._has_migrated = True
-                is_new = not self._has_run_command
-                self.migrate_with(self._new_recording(), version, version, is_new=is_new)
-                return
-            if version == 1 or self.context.is_revised:
-                # A new cluster has no rows to lose, and a later script may restore a parent.
-                is_new = not (self.context.is_plain_instance and self._has_run_command)
-                is_last = version >= self._migrations.last
-                batch = self._begin_classic_batch(version, [script])
-                batch.run(may_lose_rows=is_new, may_leave_orphans=is_new and not is_last)
-            else:
-                self.change(partial(self.database.executescript, script))
-        except (ScriptError, sqlite3.Error, MisuseError) as error:
-            cause = error.cause if isinstance(error, ScriptError) else error
-            remedy = 'Correct its script on all nodes, or replace it with "", and restart them'
-            if shadows := shadows_created_in(script):
-                names = ", ".join(shadows)
-                remedy = f"Remove the CREATE TABLE of {names}, which FTS5 creates itself. {remedy}"
-            raise MachineError(
-                f"migration {version} failed, and was rolled back: {words(cause)}. {remedy}"
-            ) from cause
-        self._record_migrations(version, [script], before)
+            with ForkDelay() as delay, delay.pausing_in(self.guard.connection):
+                if classic is None:
+                    is_new = not self._has_run_command
+                    self.migrate_with(self._new_recording(), version, version, is_new=is_new)
+                else:
+                    classic.migrate(version, script, self.begin)
+        except ScriptError as error:
+            raise failed_for_good(version, script, error.cause) from error.cause
 
     def batch_size(self, scripts: Sequence[str]) -> int:
         return batch_size(scripts)
-
-    def run_scripts(self, first: int, scripts: Sequence[str]) -> str:
-        with ForkDelay() as delay, delay.pausing_in(self.guard.connection):
-            return self._run_scripts(first, scripts)
-
-    def _run_scripts(self, first: int, scripts: Sequence[str]) -> str:
-        for version, script in enumerate(scripts, start=first):
-            log.info("running migration %d, with checksum %s", version, checksum_of(script).hex())
-        before = self.guard.schema
-        try:
-            self._begin_classic_batch(first, scripts).run()
-        except ScriptError as error:
-            if self.is_durable:  # as opposed to a replay by `try-deploy` or `backup`
-                log.warning("an activation was refused, because %s", error)
-            return str(error)
-        self._record_migrations(first, scripts, before)
-        self._migrations.warn_if_edited(first, scripts)
-        return ""
-
-    def _begin_classic_batch(self, first: int, scripts: Sequence[str]) -> ClassicScripts:
-        self.guard.close_cursors()
-        self._has_migrated = True
-        batch = ClassicScripts(self.guard, first, scripts)
-        self.begin()
-        return batch
-
-    def _record_migrations(self, first: int, scripts: Sequence[str], before: Schema) -> None:
-        add_checksums(self.guard.execute, first, map(checksum_of, scripts))
-        self._warn(before, runs_once=False)
 
     def migrate_with(self, recording: Recording, first: int, last: int, *, is_new: bool) -> None:
         """Run and record this code's migrations. Raises `ScriptError`."""
@@ -409,12 +348,7 @@ class SQLiteStorage(ScriptedStorage):
                 last,
             )
         recording.migrate(first, scripts, is_new=is_new)
-        self._warn(before, runs_once=True)
-
-    def _warn(self, before: Schema, *, runs_once: bool) -> None:
-        has_clock = runs_once or self.context.may_be_revised
-        after = self.guard.schema
-        for warning in warnings_about(before, after, has_clock=has_clock, runs_once=runs_once):
+        for warning in warnings_about(before, self.guard.schema):
             log.warning("after a migration, %s", warning)
 
     def _pending(self, connection: sqlite3.Connection, version: int) -> tuple[int, list[str]]:
@@ -429,7 +363,8 @@ class SQLiteStorage(ScriptedStorage):
         try:
             with closing(self._new_scratch()) as scratch:
                 if not self._is_open:
-                    return self._why_unfit_when_new(scratch, version)
+                    scripts = self._migrations.scripts(1, version)
+                    return try_without_rows(scratch, OWN_SCHEMA, 1, scripts)
                 if not self._has_records:
                     return self.guard.inspect(partial(self._why_unfit, scratch, version))
                 # Another thread has the connection, and may keep it for long.
@@ -439,18 +374,7 @@ class SQLiteStorage(ScriptedStorage):
         except MachineError as error:
             return str(error)
 
-    def _why_unfit_when_new(self, scratch: ClassicGuard, version: int) -> str:
-        scripts = self._migrations.scripts(1, version)
-        if self._may_run_once:
-            return try_without_rows(scratch, OWN_SCHEMA, 1, scripts)
-        # Each node is about to run them by itself, and would stop if they failed.
-        self._configure(scratch)
-        self._create_own_tables(scratch)
-        return try_on_copy(scratch, 1, scripts, runs_once=False).failure
-
-    def _why_unfit(
-        self, scratch: ClassicGuard, version: int, connection: sqlite3.Connection
-    ) -> str:
+    def _why_unfit(self, scratch: Guard, version: int, connection: sqlite3.Connection) -> str:
         first, scripts = self._pending(connection, version)
         schema = Schema(connection)
         implicit = {"sqlite_sequence", *schema.shadows}
@@ -473,7 +397,7 @@ class SQLiteStorage(ScriptedStorage):
                 return MigrationTrial()
             reader.backup(guard.connection)
             self._configure(guard)
-            return try_on_copy(guard, first, scripts, runs_once=self._may_run_once)
+            return try_on_copy(guard, first, scripts)
 
     def script(self, version: int) -> str:
         return self._migrations.script(version)
@@ -487,24 +411,23 @@ class SQLiteStorage(ScriptedStorage):
 
     def begin(self) -> None:
         """Begin a transaction, unless one is open."""
-        if self._file_check.damage is not None:
+        if self._file_check.damage is not None or self.readers.damage is not None:
             self.raise_if_damaged()
-        if self.guard.cursors:  # they were opened outside of a command or query
-            self.guard.close_cursors()
+        if self._classic is not None:  # they were opened outside of a command or query
+            self._classic.guard.close_cursors()
         if self.guard.failure is not None or not self.guard.connection.in_transaction:
-            with self._write_lock:
-                self.guard.execute("begin immediate")
+            self.guard.execute("begin immediate")
 
     @property
     def _acts_as_leader(self) -> bool:
-        """Whether this is a plain instance of a class whose commands run once."""
-        return self._may_run_once and self.context.is_plain_instance
+        return self.context.is_plain_instance and not self._has_old_calls
 
     def _new_recording(self) -> Recording:
         return Recording(self.guard, self.context.now(), randbits(63))
 
     def change[R](self, command: Callable[[], R]) -> R:
         with delaying_forks():  # as a decorator, it would cost each command more
+            self.readers.finish_direct()
             if self._acts_as_leader:
                 return self._change_as_leader(command)
             return self._change_classic(command)
@@ -525,7 +448,6 @@ class SQLiteStorage(ScriptedStorage):
 
     def _change_as_leader[R](self, command: Callable[[], R]) -> R:
         """Give the command a transaction of its own, because a failure may roll that back."""
-        self.context.commit()
         self.begin()
         self.guard.control("savepoint _paxos_command")
         self.is_in_use = True
@@ -546,25 +468,9 @@ class SQLiteStorage(ScriptedStorage):
             self.is_in_use = False
             if is_kept:
                 self.guard.control("release _paxos_command")
+                self.context.commit()
             elif self.guard.failure is None:
                 self.reconnect()
-
-    def _change_classic[R](self, command: Callable[[], R]) -> R:
-        guard = self.guard
-        self.begin()
-        guard.begin_command()
-        self.is_in_use = True
-        self._has_run_command = True
-        try:
-            return guard.run(COMMAND, command)
-        except CommandError:  # its changes are kept
-            raise
-        except BaseException:
-            guard.control("rollback to _paxos_command")
-            raise
-        finally:
-            self.is_in_use = False
-            guard.control("release _paxos_command")
 
     def savepoint(self) -> AbstractContextManager[None]:
         return self.running_database()._savepoint()  # pyright: ignore[reportPrivateUsage] - hidden from users
@@ -574,31 +480,22 @@ class SQLiteStorage(ScriptedStorage):
         database = current()
         if database is not None and database._owner is self.context:  # pyright: ignore[reportPrivateUsage] - as above
             return database
-        if self._has_records or self.has_preview:
-            return self._present_readers().direct()
-        return self.database
-
-    def has_changed(self) -> bool:
-        return self.guard.changes > 0
-
-    def why_refused(self, error: BaseException) -> str:
-        if self.context.has_version_8 and (violation := violation_in(error)):
-            return violation
-        is_refusal = self._is_open and error is self.guard.refusal
-        return self.guard.reason if is_refusal and self.context.is_revised else ""
+        classic = self._classic
+        if classic is not None and (self.is_in_use or self._must_read_on_writer()):
+            return classic.database
+        return self._present_readers().direct()
 
     def index_release(self) -> int:
         return _index_origin.RELEASE if self._is_open and self.guard.has_search else 0
 
     @contextmanager
     def isolated(self) -> Generator[None]:
-        row_factory = self.guard.row_factory if self._is_open else None
-        try:
-            with delaying_forks():
+        with delaying_forks():
+            try:
                 yield
-        finally:
-            if self._is_open:
-                self.guard.row_factory = row_factory
+            finally:
+                if self._is_open:
+                    self.readers.finish_direct()
 
     @delaying_forks()
     def read[R](self, query: Callable[[], R]) -> R:
@@ -606,11 +503,9 @@ class SQLiteStorage(ScriptedStorage):
             raise self.guard.failure
         self.is_in_use = True
         try:
-            if self._acts_as_leader:
-                self.context.commit()
-            if self._acts_as_leader or self.has_preview:
-                return self.read_committed(query)
-            return self.guard.run_limited(Role.READER, query, self._query_seconds)
+            if (classic := self._classic) is not None and self._must_read_on_writer():
+                return classic.guard.read(query, self._query_seconds)
+            return self.read_committed(query)
         finally:
             self.is_in_use = False
 
@@ -630,9 +525,6 @@ class SQLiteStorage(ScriptedStorage):
         if self._has_migrated:
             self._has_migrated = False
             self.reconnect()
-            # In a transaction that has created triggers, each undo would reload the schema.
-            if self.context.is_plain_instance and not self._may_run_once:
-                self.guard.watch_counters()
 
     @delaying_forks()
     def receipts_after(self, commands: int) -> bytes:
@@ -656,26 +548,10 @@ class SQLiteStorage(ScriptedStorage):
                 connection.execute("pragma synchronous = normal")
                 connection.execute("pragma checkpoint_fullfsync = on")
                 connection.execute("pragma wal_checkpoint(passive)").fetchall()
-                if not self._has_records:
-                    self._restart_wal(connection)
             # A reader can hold the checkpoint back, which then syncs nothing.
             sync_file(Path(f"{self._path}-wal"))
             self._files.sync(self._path)
             self._files.remove_unfinished()
-
-    def _restart_wal(self, connection: sqlite3.Connection) -> None:
-        """Make the first commit after a checkpoint, unless a transaction is open.
-
-        That commit syncs the WAL and truncates it, which would block the event loop.
-        """
-        connection.execute(LIMIT_WAL)
-        connection.execute("pragma busy_timeout = 0")
-        try:
-            with self._write_lock:
-                connection.execute("pragma user_version = 0")  # a write that changes nothing
-        except sqlite3.Error as error:
-            if not is_busy(error):
-                raise
 
     def raise_if_damaged(self) -> None:
         damage = self._file_check.damage or (self.readers.damage if self._is_open else None)
@@ -706,7 +582,6 @@ class SQLiteStorage(ScriptedStorage):
     def use_rescued(self) -> None:
         if self._rescued is None or self._open_files is None:
             return
-        row_factory = self.guard.row_factory
         with self._local_errors(), closing(self._open_files):
             self._files.install(self._rescued, self._path)
             self._rescued = None
@@ -715,7 +590,6 @@ class SQLiteStorage(ScriptedStorage):
             self.readers.retire()
             self.readers = Readers(self._path, self.context)
             self._open_files = OpenFiles(self._path)
-        self.guard.row_factory = row_factory
 
     @delaying_forks()
     def space(self) -> Space:
@@ -728,6 +602,48 @@ class SQLiteStorage(ScriptedStorage):
         except MachineError:  # the next command stops the node
             return Space()
         return Space(used=(pages - free_pages) * page_bytes, allocated=pages * page_bytes)
+
+    # The calls and scripts in the log of an earlier release.
+
+    @delaying_forks()
+    def _classic_calls(self) -> ClassicCalls:
+        if not self._has_old_calls:
+            if self.guard.connection.in_transaction:  # it has only changes of the library
+                self.guard.control("commit")
+            self._has_old_calls = True
+            self.reconnect()
+        return cast("ClassicCalls", self._classic)
+
+    def _must_read_on_writer(self) -> bool:
+        """Commit for a reader, if that is allowed. Return whether only the writer has the rows."""
+        if self.context.is_within_old_call or self.missing_files():
+            return True
+        self.context.commit()
+        return self.guard.connection.in_transaction
+
+    def _change_classic[R](self, command: Callable[[], R]) -> R:
+        classic = self._classic_calls()
+        self.begin()
+        self.is_in_use = True
+        try:
+            return classic.change(command)
+        finally:
+            self.is_in_use = False
+
+    def run_scripts(self, first: int, scripts: Sequence[str]) -> str:
+        classic = self._classic_calls()
+        self._has_migrated = True
+        with ForkDelay() as delay, delay.pausing_in(self.guard.connection):
+            failure = classic.run_scripts(first, scripts, self.begin)
+        if failure and self.is_durable:  # as opposed to a replay by `try-deploy` or `backup`
+            log.warning("an activation was refused, because %s", failure)
+        return failure
+
+    def has_changed(self) -> bool:
+        return self._classic is not None and self._classic.guard.changes > 0
+
+    def why_refused(self, error: BaseException) -> str:
+        return "" if self._classic is None else self._classic.why_refused(error)
 
     # Copies.
 

@@ -37,23 +37,13 @@ class Migrations:
             if checksum == checksum_of(self.script(version)):
                 continue
             if not has_records:
-                raise MachineError(_edited(version))
+                raise MachineError(
+                    f"migration {version} was edited after it ran, so new nodes would get a "
+                    "different schema: restore its exact text, and append a new migration instead"
+                )
             if self._scripts:  # the log has the script that has run
                 log.warning(
                     "migration %d was edited after it ran, which does not change this cluster's "
                     "tables: restore its exact text, and append a new migration instead",
                     version,
                 )
-
-    def warn_if_edited(self, first: int, scripts: Sequence[str]) -> None:
-        """Compare the scripts that a classic entry has just run, from version `first`."""
-        for version, script in enumerate(scripts, start=first):
-            if version <= len(self._scripts) and script != self.script(version):
-                log.warning("after a migration, this node cannot restart: %s", _edited(version))
-
-
-def _edited(version: int) -> str:
-    return (
-        f"migration {version} was edited after it ran, so new nodes would get a different schema: "
-        "restore its exact text, and append a new migration instead"
-    )

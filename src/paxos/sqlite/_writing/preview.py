@@ -3,8 +3,8 @@
 from contextlib import closing
 from pathlib import Path
 
-from paxos.sqlite._calls.classic_guard import ClassicGuard
 from paxos.sqlite._calls.context import Context
+from paxos.sqlite._calls.guard import Guard
 from paxos.sqlite._disk.files import Files, connect
 from paxos.sqlite._disk.own_tables import OWN_SCHEMA
 from paxos.sqlite._reading.readers import Readers
@@ -37,8 +37,8 @@ class Preview:
         self.readers = Readers(path, context)
 
 
-def _open(path: Path, context: Context) -> ClassicGuard:
-    guard = ClassicGuard(connect(path, "rwc"), path, context)
+def _open(path: Path, context: Context) -> Guard:
+    guard = Guard(connect(path, "rwc"), path, context)
     guard.execute("pragma synchronous = off")
     guard.execute("pragma trusted_schema = on")
     return guard

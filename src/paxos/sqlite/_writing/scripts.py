@@ -13,10 +13,8 @@ from typing import Final
 
 from paxos.errors import MisuseError
 from paxos.sqlite._calls.children import ChildRows, check_parents
-from paxos.sqlite._calls.classic_guard import ClassicGuard
 from paxos.sqlite._calls.database import Database
 from paxos.sqlite._calls.guard import Guard
-from paxos.sqlite._disk.owned_connection import Role
 from paxos.sqlite._language.schema import check_search_settings
 from paxos.sqlite._language.search import parse_search_table
 from paxos.sqlite._language.sql import (
@@ -27,7 +25,7 @@ from paxos.sqlite._language.sql import (
     statements_in,
     words_in,
 )
-from paxos.state_machine._errors import is_from_signal, words
+from paxos.state_machine._errors import MachineError, words
 
 MAX_CAUSE_LENGTH: Final = 700
 """How many characters of an error are quoted to a client, so that the reply fits its limit."""
@@ -90,7 +88,7 @@ def turns_keys_off(script: str) -> bool:
     return False
 
 
-def shadows_created_in(script: str) -> list[str]:
+def _shadows_created_in(script: str) -> list[str]:
     """Return the shadow tables that a script creates by hand, as the output of `.schema` does."""
     tables: list[str] = []
     shadows = set[str]()
@@ -169,40 +167,6 @@ class Scripts:
         _clean_up(guard, self._database, self._run_own)
 
 
-class ClassicScripts(Scripts):
-    """Migrations that every node runs by itself, as in the logs of 0.11.0."""
-
-    def __init__(self, guard: ClassicGuard, first: int, scripts: Sequence[str]) -> None:
-        super().__init__(guard, first, scripts, Database(guard), guard.execute)
-        self._classic_guard = guard
-
-    def run(self, *, may_lose_rows: bool = False, may_leave_orphans: bool = False) -> None:
-        """Run the scripts, or undo them and raise `ScriptError`."""
-        guard = self._classic_guard
-        guard.execute("savepoint _paxos_migration")
-        guard.execute("pragma defer_foreign_keys = on")
-        version = 0
-        try:
-            for version, script in self._scripts.items():
-                children = ChildRows(guard) if self.has_keys and not may_lose_rows else None
-                guard.has_clock = version > 1  # the first one runs outside the log
-                guard.reset_history()
-                guard.run(Role.MIGRATION, partial(self._run_script, script, children))
-            if not may_leave_orphans:
-                changed = None if may_lose_rows else self._changed
-                guard.inspect(partial(check_parents, changed=changed))
-        except (sqlite3.Error, MisuseError, ValueError) as error:
-            if is_from_signal(error):
-                guard.fail(error)
-            guard.execute("rollback to _paxos_migration")
-            guard.forget_schema()
-            raise ScriptError(version, error) from error
-        finally:
-            # This resets SQLite's count of violations, which a rebuild leaves too high.
-            guard.execute("pragma defer_foreign_keys = off")
-            guard.execute("release _paxos_migration")
-
-
 def _relinked_by(statement: str) -> list[str]:
     """Return the tables that get other parents or children, although no row is written."""
     match names_in(statement):
@@ -235,7 +199,7 @@ def _run_statements(
         children.check()
 
 
-def compile_script(guard: ClassicGuard, database: Database, script: str) -> None:
+def compile_script(guard: Guard, database: Database, script: str) -> None:
     """Run only the statements that change the schema, and let SQLite compile the others."""
     for statement in statements_in(script):
         verb = names_in(statement)[:1]
@@ -261,3 +225,14 @@ def _is_skipped(statement: str) -> bool:
             return name in _SKIPPED_PRAGMAS
         case names:
             return bool(names) and names[0] in _SKIPPED
+
+
+def failed_for_good(version: int, script: str, cause: BaseException) -> MachineError:
+    """Return the error of a migration that no activation has asked for, so none can be refused."""
+    remedy = 'Correct its script on all nodes, or replace it with "", and restart them'
+    if shadows := _shadows_created_in(script):
+        names = ", ".join(shadows)
+        remedy = f"Remove the CREATE TABLE of {names}, which FTS5 creates itself. {remedy}"
+    return MachineError(
+        f"migration {version} failed, and was rolled back: {words(cause)}. {remedy}"
+    )

@@ -8,22 +8,20 @@ from time import monotonic
 from typing import Final
 
 from paxos.errors import MisuseError
-from paxos.sqlite._calls.classic_guard import ClassicGuard
 from paxos.sqlite._calls.database import Database
+from paxos.sqlite._calls.guard import Guard
 from paxos.sqlite._disk.owned_connection import MIGRATION
 from paxos.sqlite._language.lint import warnings_about
 from paxos.sqlite._steps.changes import decode
 from paxos.sqlite._writing.recording import Recording
-from paxos.sqlite._writing.scripts import ClassicScripts, ScriptError, batch_size, compile_script
+from paxos.sqlite._writing.scripts import ScriptError, batch_size, compile_script
 from paxos.state_machine._database.scripted import MigrationTrial
 
 SCHEMA_STEPS: Final = 200_000
 """A trial without rows ends at a statement with this many steps, which must be generating rows."""
 
 
-def try_on_copy(
-    guard: ClassicGuard, first: int, scripts: Sequence[str], *, runs_once: bool
-) -> MigrationTrial:
+def try_on_copy(guard: Guard, first: int, scripts: Sequence[str]) -> MigrationTrial:
     """Run and commit scripts as an activation does."""
     before = guard.schema
     started = monotonic()
@@ -31,28 +29,17 @@ def try_on_copy(
     while pending := scripts[done:]:
         batch = pending[: batch_size(pending)]
         try:
-            if runs_once:
-                _new_recording(guard).migrate(first + done, batch, is_new=first == 1)
-            else:
-                _run_classic(guard, first + done, batch, is_new=first == 1)
+            _new_recording(guard).migrate(first + done, batch, is_new=first == 1)
         except ScriptError as error:
             return MigrationTrial(str(error), monotonic() - started)
         guard.execute("commit")
         done += len(batch)
     seconds = monotonic() - started
-    has_clock = runs_once or guard.context.may_be_revised
-    warnings = warnings_about(before, guard.schema, has_clock=has_clock, runs_once=runs_once)
-    return MigrationTrial("", seconds, warnings)
-
-
-def _run_classic(guard: ClassicGuard, first: int, scripts: Sequence[str], *, is_new: bool) -> None:
-    batch = ClassicScripts(guard, first, scripts)
-    guard.execute("begin")
-    batch.run(may_lose_rows=is_new)
+    return MigrationTrial("", seconds, warnings_about(before, guard.schema))
 
 
 def try_without_rows(
-    guard: ClassicGuard, definitions: Sequence[str], first: int, scripts: Sequence[str]
+    guard: Guard, definitions: Sequence[str], first: int, scripts: Sequence[str]
 ) -> str:
     """Give an empty database these definitions, and return why the scripts fail on it, or ""."""
     guard.execute("pragma foreign_keys = off")
@@ -71,7 +58,7 @@ def try_without_rows(
     return ""
 
 
-def runs_alike_everywhere(guard: ClassicGuard, script: str) -> bool:
+def runs_alike_everywhere(guard: Guard, script: str) -> bool:
     """Run a first migration without a commit. Return whether it is quick, and needs no inputs."""
     recording = _new_recording(guard)
     guard.connection.set_progress_handler(partial(_give_up, recording), SCHEMA_STEPS)
@@ -83,7 +70,7 @@ def runs_alike_everywhere(guard: ClassicGuard, script: str) -> bool:
     return not any(it.now or it.seed or it.results for it in changes.statements)
 
 
-def _new_recording(guard: ClassicGuard) -> Recording:
+def _new_recording(guard: Guard) -> Recording:
     recording = Recording(guard, datetime.now(UTC), seed=0)
     recording.role = MIGRATION
     return recording

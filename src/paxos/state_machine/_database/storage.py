@@ -16,6 +16,9 @@ STORAGE_DIR: Final = "database"
 JOURNAL_BYTES: Final = 64 << 20
 """The disk space that a storage may keep for its journal after a sync, such as SQLite's WAL."""
 
+COMMAND_OVERHEAD: Final = 512
+"""About how many bytes even the smallest command writes."""
+
 LOCAL_HEAD: Final = b"\x92\xa5local"
 """Starts each chunk of an export that may differ between equal states. In msgpack, the whole chunk
 is `["local", rest]`.

@@ -1,7 +1,6 @@
-"""The rules for calls whose Python runs on every node, as in the logs of 0.11.0.
+"""The rules for the SQL of an old call.
 
-Chosen entries depend on these rules, so never change their effects. Such a command cannot undo
-the transaction, so whatever would do that is refused or rewritten. A query shares its connection.
+Such a command cannot undo the transaction, so whatever would do that is refused or rewritten.
 """
 
 import sqlite3
@@ -9,17 +8,18 @@ import time
 from collections.abc import Callable, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
-from functools import partial
-from itertools import chain, repeat
 from pathlib import Path
-from typing import Any, Final, override
+from typing import Any, Final, cast, override
 from weakref import ref
 
+from paxos._history.sqlite import ranks
+from paxos._history.sqlite.counters import REPORT_LARGE_ID, Counters
+from paxos._history.sqlite.functions import why_no_clock_yet, why_refuse_call
 from paxos.errors import MisuseError
 from paxos.sqlite._calls.call import RowFactory
 from paxos.sqlite._calls.context import Context
 from paxos.sqlite._calls.guard import MAX_STATEMENTS, RESET_HISTORY, Guard
-from paxos.sqlite._calls.rowids import EXHAUSTED, REPORT_LARGE_ID
+from paxos.sqlite._calls.rowids import EXHAUSTED
 from paxos.sqlite._disk.failures import (
     CALLBACK_DEPTH,
     code_of,
@@ -31,38 +31,25 @@ from paxos.sqlite._disk.failures import (
     timeout_error,
     use_stack,
 )
-from paxos.sqlite._disk.files import connect
-from paxos.sqlite._disk.owned_connection import COMMAND, MIGRATION, READER, REPLAY, Role
-from paxos.sqlite._disk.timer import NativeTimer
+from paxos.sqlite._disk.owned_connection import COMMAND, MIGRATION, READER, Role
 from paxos.sqlite._language import search as _search
-from paxos.sqlite._language.clock import at_time, reads_clock, why_ambiguous, why_no_clock_yet
-from paxos.sqlite._language.rules import why_refuse_call
-from paxos.sqlite._language.search_depth import CHECK_SEARCH
-from paxos.sqlite._language.sql import SCHEMA_VERBS, confined, may_count_table
-from paxos.state_machine._errors import MachineError
-
-BRIEF_STEPS: Final = 1000
-"""How many steps a query may take with the overridden date functions, to save a commit."""
+from paxos.sqlite._language.clock import at_time, reads_clock, why_ambiguous
+from paxos.sqlite._language.rules import why_refuse_function
+from paxos.sqlite._language.sql import SCHEMA_VERBS, confined
 
 CLOCK_STEPS: Final = 2000
 """How many steps of SQLite's virtual machine a query takes between checks of its deadline."""
 
 
 class ClassicGuard(Guard):
-    """Follows the classic rules, except during a `DatabaseCall` or a replay of its statements."""
+    """The guard of the connection that writes, until the boundary."""
+
+    _new_schema = ranks.ClassicSchema
 
     _had_transaction: bool
-    """As of the latest `call`. Calls can nest, and a search in a row factory commits."""
+    """As of the latest `call`. Calls can nest."""
 
-    def __init__(
-        self,
-        connection: sqlite3.Connection,
-        path: Path,
-        context: Context,
-        *,
-        assumes_version_8: bool = False,
-    ) -> None:
-        """A trial may assume version 8, which the leader activates before a migration."""
+    def __init__(self, connection: sqlite3.Connection, path: Path, context: Context) -> None:
         super().__init__(connection, path, context)
         self.row_factory: RowFactory = None
         self.is_revised = True
@@ -72,33 +59,25 @@ class ClassicGuard(Guard):
         self.cursors: set[ref[sqlite3.Cursor]] = set()
         """The cursors that are still in use. A `WeakSet` is several times slower."""
 
-        self._assumes_version_8 = assumes_version_8
         self._deadline: float | None = None
         self._seconds = 0.0
-        self._timer: NativeTimer | None = None
-        self._has_timer_fired = False
         self._has_triggers = False
-        self._may_have_triggers = False
         self._has_searched = False
-        """Whether the running command or query has used an FTS5 table."""
+        """Whether the running call may have read the rank of an FTS5 table."""
 
         self._other_changes = 0
         self._changes_at_savepoints: list[int] = []
         self._has_seen_large_id = False
-        self._reader: sqlite3.Connection | None = None
-        """A connection for queries, whose date functions are SQLite's own, and far faster."""
-
         connection.create_function(REPORT_LARGE_ID, 0, self._see_large_id)
 
+    @property
     @override
-    def prepare(self) -> None:
-        if self.cursors:
-            self.close_cursors()
-        super().prepare()
-        self.has_clock = True
-        if self._may_have_triggers:  # a rollback can bring them back
-            self.use(lambda _: self.rowids.drop_triggers())
-            self._has_triggers = False
+    def schema(self) -> ranks.ClassicSchema:
+        return cast("ranks.ClassicSchema", super().schema)
+
+    @property
+    def _counters(self) -> Counters:
+        return Counters(self.connection, self.schema)
 
     def begin_command(self) -> None:
         """Open the savepoint `_paxos_command`, and hide the history of earlier commands."""
@@ -139,10 +118,9 @@ class ClassicGuard(Guard):
                 self.forget_schema()  # the command may yet be undone
 
     def watch_counters(self) -> None:
-        """Make sure that the tables with AUTOINCREMENT have their triggers: see `rowids`."""
+        """Make sure that the tables with AUTOINCREMENT have their triggers: see `counters`."""
         if not self._has_triggers:
-            self._may_have_triggers = True
-            self.inspect(lambda _: self.rowids.update_triggers())
+            self.inspect(lambda _: self._counters.update_triggers())
             self._has_triggers = True
 
     @override
@@ -150,42 +128,16 @@ class ClassicGuard(Guard):
         self._has_triggers = False
         super().forget_schema()
 
-    def run_limited[R](self, role: Role, method: Callable[[], R], seconds: float) -> R:
-        """Like `run`, but fail if the method uses the database for longer than this."""
+    def read[R](self, query: Callable[[], R], seconds: float) -> R:
+        """Run a query in the open transaction. It fails after this many seconds."""
         self._seconds = seconds
         self._deadline = time.monotonic() + seconds
-        self._watch_steps()
+        self.connection.set_progress_handler(self._check_deadline, CLOCK_STEPS)
         try:
-            return self.run(role, method)
+            return self.run(READER, query)
         finally:
             self._deadline = None
-            self._watch_steps()
-            self._stop_timer()
-
-    def _watch_steps(self) -> None:
-        if self._deadline is None:
             self.stop_revoked_calls()
-        else:
-            self.connection.set_progress_handler(self._check_deadline, CLOCK_STEPS)
-
-    def _start_timer(self) -> None:
-        """Interrupt the query at its deadline, even in a step that reads a whole table."""
-        if self._deadline is None or self._timer is not None:
-            return
-        self._timer = NativeTimer(self._deadline - time.monotonic(), self._interrupt)
-
-    def _interrupt(self) -> None:
-        self._has_timer_fired = True
-        self.connection.interrupt()
-        if self._reader is not None:
-            self._reader.interrupt()
-
-    def _stop_timer(self) -> None:
-        timer = self._timer
-        self._timer = None
-        if timer is not None:
-            timer.stop()  # it must never interrupt a command
-            self._has_timer_fired = False
 
     def close_cursors(self, keep: AbstractSet[ref[sqlite3.Cursor]] = frozenset()) -> None:
         """End the unfinished statements, which would block a commit or a `DROP TABLE`."""
@@ -206,9 +158,6 @@ class ClassicGuard(Guard):
         if self.schema.may_read_rank(sql):
             text = self._sorted_outside_of_index(sql, text)
         text = self._finish_text(text, verb, has_clock=self.is_revised)
-        # SQLite can count a whole table in one step, without calling the progress handler.
-        if self.role is READER and may_count_table(sql):
-            self._start_timer()
         self._has_seen_large_id = False
         self.run_text(execute, text, values, verb)
         if self.role is READER or not verb:
@@ -221,12 +170,10 @@ class ClassicGuard(Guard):
     def _sorted_outside_of_index(self, sql: str, text: str) -> str:
         """Rewrite the `text` that the user's `sql` has become so far."""
         self._has_searched = True
-        ranks = self.schema.names_of_rank(sql)
-        reason = _search.why_refuse_sort(sql, ranks)
-        if reason and self.connection.in_transaction:
+        names = self.schema.names_of_rank(sql)
+        if reason := ranks.why_refuse_sort(sql, names):
             self.refuse(reason)
-        # A query is safe without this, but SQLite finds the best rows faster than FTS5 does.
-        return _search.sorted_outside_of_index(text, ranks)
+        return ranks.sorted_outside_of_index(text, names)
 
     def _follow_savepoint(self, verb: str) -> None:
         if verb == "savepoint":
@@ -251,26 +198,17 @@ class ClassicGuard(Guard):
 
     @override
     def call[R](self, method: Callable[..., R], *arguments: object) -> R:
-        if self.active is None:
-            if self.role is READER and self._check_deadline():
-                self.raise_hidden()
-            self._had_transaction = self.failure is None and self.connection.in_transaction
-        return Guard.call(self, method, *arguments)
+        if self.role is READER and self._check_deadline():
+            self.raise_hidden()
+        self._had_transaction = self.failure is None and self.connection.in_transaction
+        return super().call(method, *arguments)
 
     @override
     def _judge(self, error: sqlite3.Error | MemoryError) -> None:
         """Raise what an error stands for. Return if the user's code may handle it."""
-        if self.active is None:
-            self._judge_classic(error)
-        else:
-            super()._judge(error)
-
-    def _judge_classic(self, error: sqlite3.Error | MemoryError) -> None:
         if self._had_transaction and not self.connection.in_transaction:
             self.fail(error)
         code = code_of(error)
-        if self._has_timer_fired and code == sqlite3.SQLITE_INTERRUPT:
-            self._time_out()
         if self.refusal is not None:
             raise self.refusal from None
         if code == sqlite3.SQLITE_CORRUPT:
@@ -292,85 +230,19 @@ class ClassicGuard(Guard):
 
     def _judge_corruption(self, error: BaseException) -> None:
         """Raise unless this is damage. A stale index, which all nodes have, can cause it too."""
-        if self._has_searched and self.role is READER and not self.connection.in_transaction:
-            self.context.check_file()
-            self.refuse(_search.INCONSISTENT)
         if is_stale_index(error):
             self.refuse(_search.INCONSISTENT)
         # SQLite now refuses to commit the transaction, which has the earlier commands too.
         if self._has_searched and self.role is COMMAND:
-            self.failure = local_error(self._path, error, _search.SORTED_BY_INDEX)
+            self.failure = local_error(self._path, error, ranks.SORTED_BY_INDEX)
             raise self.failure
 
     def _has_run_out_of_ids(self) -> bool:
         """Whether that explains `SQLITE_FULL`. If the disk may be full too, it does not."""
         with suppress(sqlite3.Error):
-            if self._has_seen_large_id or self.rowids.may_be_exhausted(self._targets.tables):
+            if self._has_seen_large_id or self._counters.may_be_exhausted(self._targets.tables):
                 return self._has_ample_space()
         return False
-
-    # Queries that leave the transaction.
-
-    def begin_search(self) -> None:
-        """Commit if the node may, because an error of FTS5 can spoil an open transaction."""
-        self._has_searched = True
-        if self.connection.in_transaction:
-            self._commit_in_query()
-
-    def run_briefly(self, query: Callable[[], object]) -> bool:
-        """Run a query for about `BRIEF_STEPS`, and return whether it has succeeded by then."""
-        # SQLite keeps counting from the statement's last run, so the first call may come at once.
-        interrupts = chain([False], repeat(True))
-        self.connection.set_progress_handler(partial(next, interrupts), BRIEF_STEPS)
-        try:
-            query()
-        except sqlite3.OperationalError:
-            return False
-        finally:
-            self._watch_steps()
-        return True
-
-    def fastest_connection(self) -> sqlite3.Connection:
-        """Return a connection that sees all commands, if possible with SQLite's own functions."""
-        self._commit_in_query()
-        if self.failure is not None or self.connection.in_transaction:
-            return self.connection
-        if self._reader is None and not self.context.has_missing_files():
-            with suppress(sqlite3.Error):  # such as a lack of file descriptors
-                reader = connect(self._path, "ro")
-                reader.execute("pragma cache_size = -8192")
-                reader.set_authorizer(self._authorize)
-                reader.create_function(CHECK_SEARCH, 1, self._check_search, deterministic=True)
-                reader.set_progress_handler(self._check_deadline, CLOCK_STEPS)
-                self._reader = reader
-        return self._reader or self.connection
-
-    def _commit_in_query(self) -> None:
-        """Commit outside of the time limit, because an interrupt would undo earlier commands."""
-        had_timer = self._timer is not None
-        self._stop_timer()
-        if self._check_deadline():  # the timer's interrupt may still be pending
-            self.raise_hidden()
-        deadline = self._deadline
-        cursors = self.cursors
-        started = time.monotonic()
-        try:
-            self._deadline = None
-            self.cursors = set()  # or the commit would close those of the running query
-            with suppress(MachineError):  # a replay may forbid it
-                self.context.commit()
-        finally:
-            self.cursors = cursors
-            if deadline is not None:
-                self._deadline = deadline + time.monotonic() - started
-        if had_timer:
-            self._start_timer()
-
-    @override
-    def _close(self) -> None:
-        if self._reader is not None:
-            self._reader.close()
-        super()._close()
 
     # Callbacks.
 
@@ -378,11 +250,8 @@ class ClassicGuard(Guard):
         """Set `refusal` and return True if the time limit has passed."""
         if self._deadline is None or time.monotonic() < self._deadline:
             return False
-        self._time_out()
-        return True
-
-    def _time_out(self) -> None:
         self.refusal = timeout_error(self._seconds)
+        return True
 
     @override
     def _reconsider(
@@ -396,18 +265,14 @@ class ClassicGuard(Guard):
     @override
     def _knows_search(self) -> bool:
         """Whether all nodes support FTS5. The first migration needs no gate: all must run it."""
-        if self.active is not None:
-            return True
         is_first_migration = self.role is MIGRATION and not self.has_clock
-        return self.context.has_version_8 or self._assumes_version_8 or is_first_migration
+        return self.context.has_version_8 or is_first_migration
 
     def _see_large_id(self) -> None:
         self._has_seen_large_id = True
 
     @override
     def _call_builtin(self, name: str, arguments: Sequence[object]) -> Any:
-        if self.active is not None or self.role is REPLAY:
-            return super()._call_builtin(name, arguments)
         self._refuse_search_function(name)
         is_replicated = self.role in {COMMAND, MIGRATION}
         if is_replicated and self.has_clock and self.is_revised and reads_clock(name, arguments):
@@ -416,7 +281,7 @@ class ClassicGuard(Guard):
             name, arguments = at_time(name, arguments, self.context.now())
         elif self.role is MIGRATION and not self.has_clock and reads_clock(name, arguments):
             self.refuse(why_no_clock_yet(name))
-        reason = why_refuse_call(name, arguments, is_replicated=is_replicated)
+        reason = why_refuse_call(name, arguments) if is_replicated else why_refuse_function(name)
         if reason:
             self.refuse(reason)
         return self._builtins.call_adapted(name, arguments)

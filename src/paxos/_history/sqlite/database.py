@@ -1,23 +1,21 @@
-"""The connection as a command sees it if every node runs its Python, as in the logs of 0.11.0.
-
-Chosen entries depend on all of this, so never change its effects.
-"""
+"""The connection and the cursors that an old call sees."""
 
 import sqlite3
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from itertools import islice
-from typing import Any, NoReturn, Self
+from typing import Any, NoReturn, Self, cast, override
 from weakref import ref
 
-from paxos.sqlite._calls.call import RowFactory
-from paxos.sqlite._calls.classic_guard import ClassicGuard
+from paxos._history.sqlite.guard import ClassicGuard
+from paxos.sqlite._calls.call import DatabaseCall, RowFactory
+from paxos.sqlite._calls.database import Database
 from paxos.sqlite._calls.functions import Routine
 from paxos.sqlite._calls.rowids import MAX_ROWID, MAX_ROWID_REFUSED
 from paxos.sqlite._disk.owned_connection import READER, Role
 from paxos.sqlite._language.rules import ATOMIC_SAVEPOINT
-from paxos.sqlite._language.sql import special_verb, statements_in, uncached_if_blank
+from paxos.sqlite._language.sql import special_verb, statements_in
 from paxos.sqlite._steps.adapters import with_fixed_forms
 
 
@@ -45,11 +43,6 @@ class _Cursor(sqlite3.Cursor):
         verb = self._begin(sql)
         if guard.is_revised:
             parameters = with_fixed_forms(parameters)
-        if guard.role is READER and guard.schema.may_search(sql):
-            guard.begin_search()
-        if guard.role is READER and guard.schema.has_dates(sql):
-            self._query_dates(sql, parameters)
-            return self
         guard.run_statement(super().execute, sql, parameters, verb)
         # Check now, because one more insert with AUTOINCREMENT would look like a full disk.
         if self.lastrowid == MAX_ROWID and guard.role is not READER:
@@ -136,30 +129,8 @@ class _Cursor(sqlite3.Cursor):
         finally:
             self.row_factory = row_factory
 
-    def _query_dates(self, sql: str, parameters: Any) -> None:
-        """Run a query with SQLite's own date functions, unless it is not worth a commit."""
-        guard = self._guard
-        start = partial(guard.run_statement, super().execute, sql, parameters, "")
 
-        def run_to_end() -> None:
-            start()
-            self._read_ahead([])
-
-        if guard.connection.in_transaction and guard.run_briefly(run_to_end):
-            return
-        super().execute(uncached_if_blank(""))  # ends its statement
-        self._rest = None
-        row_factory = self.row_factory
-        arraysize = self.arraysize
-        connection = guard.fastest_connection()
-        connection.cursor()  # see `Database.cursor`
-        super().__init__(connection)
-        self.row_factory = row_factory
-        self.arraysize = arraysize
-        start()
-
-
-class ClassicCalls:
+class _Calls:
     """Stands in for a `DatabaseCall`, in all the calls that `ClassicGuard.run` runs."""
 
     def __init__(self, guard: ClassicGuard) -> None:
@@ -213,3 +184,18 @@ class ClassicCalls:
             raise
         finally:
             self.cursor().execute(f"release {ATOMIC_SAVEPOINT}")
+
+
+class ClassicDatabase(Database):
+    """One object for all the calls that a guard runs."""
+
+    __slots__ = ("_calls",)
+
+    def __init__(self, guard: ClassicGuard) -> None:
+        self._calls = _Calls(guard)
+        super().__init__(cast("DatabaseCall", self._calls))
+
+    @override
+    def __enter__(self) -> Self:
+        self._calls.require_revised_rules(TypeError, "`with self.db:`")
+        return super().__enter__()
