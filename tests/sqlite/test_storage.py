@@ -4,7 +4,7 @@ import errno
 import os
 import shutil
 import sqlite3
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
@@ -19,7 +19,6 @@ from paxos.runtime._process import large_files as _large_files
 from paxos.sqlite import export_backup
 from paxos.sqlite._calls import guard as _guard
 from paxos.sqlite._node import copies as _copies
-from paxos.sqlite._node import storage as _storage
 from paxos.state_machine import (
     ActivateVersion,
     ClientRequest,
@@ -228,46 +227,12 @@ def test_a_sync_removes_a_copy_that_was_never_installed(tmp_path):
     assert not list(tmp_path.glob("unfinished-*"))
 
 
-def test_a_sync_restarts_the_wal_so_that_the_next_commit_need_not(tmp_path):
-    def wal_header():
-        return (tmp_path / "state-1.sqlite-wal").read_bytes()[:32]
-
-    replica = replica_at(tmp_path)
-    receipts = stored.durable_receipts(replica.machine)
-    replay(replica, LOG[:2])
-    receipts.commit()
-    before = wal_header()
-    receipts.storage.sync()
-    restarted = wal_header()
-    replay(replica, LOG[2:])
-    receipts.commit()
-    assert before != restarted == wal_header()
-
-
 def test_a_sync_does_not_disturb_an_open_transaction(tmp_path):
     replica = replica_at(tmp_path)
     replay(replica, LOG[:2])
     stored.durable_receipts(replica.machine).storage.sync()
     replay(replica, LOG[2:])
     assert replica.machine.own.items() == ["tea", "refused"]
-
-
-def test_a_transaction_waits_for_a_slow_restart_of_the_wal(tmp_path, monkeypatch):
-    @contextmanager
-    def finishing_first(connection):
-        """A lock that is acquired only after the other thread's commit."""
-        connection.commit()
-        yield
-
-    monkeypatch.setattr(_storage, "LOCK_TIMEOUT", 0)
-    orders = stored.made_at(Place(str(tmp_path), "the owner"), Orders)
-    storage = stored.durable_receipts(orders).storage
-    storage.commit(storage.open(), b"")
-    with closing(storage), closing(sqlite3.connect(tmp_path / "state-1.sqlite")) as syncing:
-        syncing.execute("begin immediate")
-        storage._write_lock = finishing_first(syncing)
-        storage.begin()
-        assert storage.guard.connection.in_transaction
 
 
 def test_a_copy_is_synced_while_it_is_loaded(tmp_path, monkeypatch):

@@ -326,8 +326,7 @@ class LogService[M: StateMachine]:
         return Admission(clients, self._refusal, batch_size=size, max_pending=self._max_waiting)
 
     def _new_database_checks(self) -> DatabaseChecks:
-        entry_bytes = self.node.log.slots.limits.batch_weight
-        return DatabaseChecks(self.replica, self._connected, self._out, entry_bytes)
+        return DatabaseChecks(self.replica, self._connected, self._out)
 
     def _new_upgrade(self) -> Upgrade:
         return Upgrade(self._machine, self.replica)

@@ -14,7 +14,10 @@ Current code calls this package only at the places below. The import contract `h
                                                                   version is activated
     heap_repair         the state that such entries have built    after a replay, and for a backup
     sqlite_statistics   copies of a database with ANALYZE tables  when a copy is loaded or compared
-    rejected_migrations scripts that an edit has turned down      when an entry has scripts
+    sqlite              the rules for the SQL of an old call      by `SQLiteStorage`, when the log
+                                                                  has a call or a script to run
+    call_receipts       the results that a database has stored    by `Receipts`, as a base class
+    logged_migrations   scripts that every node has run           when an entry has scripts
     objects             earlier versions of the shared objects    by `Objects`, as a base class,
                                                                   and for the flag of a new lease
     change_limits       their limits for the change history       when a change is recorded

@@ -21,7 +21,7 @@ SHORTAGES: Final = frozenset(
 
 _PACKAGE: Final = __file__.removesuffix("errors.py")
 _ROOT, _, _SEPARATOR = _PACKAGE.rpartition("state_machine")
-_OURS: Final = (_PACKAGE, f"{_ROOT}sqlite{_SEPARATOR}")
+_OURS: Final = (_PACKAGE, f"{_ROOT}sqlite{_SEPARATOR}", f"{_ROOT}_history")
 """The directories of the library's code that runs inside a command."""
 
 MAX_REASON_LENGTH = 1000

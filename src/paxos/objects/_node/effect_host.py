@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from datetime import datetime
 
+from paxos._history.call_receipts import checksum_of_effect
 from paxos._history.objects import check_effects_were_allowed
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
@@ -20,7 +21,6 @@ from paxos.state_machine._declarations.effects import (
     effects_of,
     in_fixed_order,
 )
-from paxos.state_machine._disk.receipts import checksum_of_effect
 from paxos.state_machine._errors import CommandError, MachineError, words
 from paxos.state_machine._once.host import JobQueue
 

@@ -178,6 +178,14 @@ class Reader:
         query.use(self._guard.begin_call, query)
         return Database(query)
 
+    def finish_direct(self) -> None:
+        """End the statements of `direct`, whose cursors keep their remaining rows in memory."""
+        if (query := self._query) is not None:
+            query.row_factory = None
+            for reference in list(query.cursors):
+                if (cursor := reference()) is not None:
+                    query.use(cursor.read_ahead)
+
     def close(self) -> None:
         """From any thread, end the running query, and close the connection once it is free."""
         self._is_closed = True

@@ -110,6 +110,11 @@ class Readers:
             self._direct = Reader(self._path, self._context)
         return self._direct.direct()
 
+    def finish_direct(self) -> None:
+        """Let `direct` start afresh: it sees new commits, even if it has open cursors."""
+        if self._direct is not None:
+            self._direct.finish_direct()
+
     def revoke_busy(self) -> None:
         """Interrupt the running queries, and close their connections."""
         for reader in self._all.difference(self._idle):

@@ -13,6 +13,7 @@ from traceback import clear_frames
 from typing import Final, NoReturn, Protocol
 
 from paxos._history.heap_checks import AMBIGUOUS, AmbiguousCommandError, is_ambiguous
+from paxos._history.logged_migrations import apply_migrations
 from paxos._history.rules import caches_large_results, has_revised_rules
 from paxos._history.running_rules import hosts_machines, runs_commands
 from paxos.codec._decision import MAX_VALUE_BYTES
@@ -52,7 +53,7 @@ from paxos.state_machine._classes.absent import how_to_support
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._declarations.effects import check_needs_no_objects
 from paxos.state_machine._disk import stored
-from paxos.state_machine._disk.migrations import apply_migrations, why_refused, without_migrations
+from paxos.state_machine._disk.migrations import why_refused, without_migrations
 from paxos.state_machine._errors import (
     CommandError,
     MachineError,
