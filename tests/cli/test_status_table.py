@@ -11,9 +11,11 @@ from paxos import blocking
 from paxos._wire.reports import Load
 from paxos.cli import main
 from paxos.cli._shell.output import Output
+from paxos.cli._status.command import _line
 from paxos.cli._status.replies import Details
 from paxos.cli._status.table import limit_width, print_table
 from paxos.runtime import find_cluster, log_status
+from paxos.runtime._data_dir.node_ids import CODE_ID
 from runtime.log_samples import METRICS
 from runtime.loopback import free_addresses
 
@@ -88,3 +90,26 @@ def test_a_node_without_a_mode_suggests_a_log_before_init(tmp_path, capsys):
         assert main(["node", "--node", "A", "--cluster", str(path)]) == 1
     said = capsys.readouterr().err
     assert said.index('mode = "log"') < said.index("paxos init")
+
+
+def test_the_slots_of_a_restored_cluster_are_not_shown_as_a_count(file):
+    with blocking.connect(file) as cluster:
+        status = cluster.run_on_loop(log_status(find_cluster(file), "A", timeout=60))
+    status = replace(status, chosen_below=58966649929730, applied_below=58966649929728)
+    assert "chosen below slot ...929730, applied below ...929728," in _line(status)
+
+
+def test_two_releases_of_a_class_look_different(file, monkeypatch):
+    with blocking.connect(file) as cluster:
+        status = cluster.run_on_loop(log_status(find_cluster(file), "A", timeout=60))
+    details = {
+        node: Details(metrics=replace(METRICS, class_name="Shop", ids={CODE_ID: checksum}))
+        for node, checksum in {"A": 1.0, "B": 1.0, "C": 255.0}.items()
+    }
+    terminal = Terminal()
+    monkeypatch.setattr(sys, "stdout", terminal)
+    print_table(dict.fromkeys("ABC", status), details, Output())
+    assert terminal.lines()[-2:] == [
+        "class on A, B: Shop (00000001)",
+        "class on C: Shop (000000ff)",
+    ]

@@ -274,6 +274,11 @@ def deploy_a_class(shop, page):
     shop.run(page.command("try-deploy").replace("new.py:Till", "shop.py:NewTill"), "A")
 
 
+@follows("your-class/backfill-many-records.md", on="prepared")
+def backfill(shop, page):
+    shop.run_examples(page)
+
+
 # Operations.
 
 

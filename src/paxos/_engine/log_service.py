@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from paxos._engine.boundary.crossing import Crossing, Saving
 from paxos._engine.calls.admission import INITIAL_WINDOW, Admission
+from paxos._engine.calls.class_queries import Redirection
 from paxos._engine.calls.long_poll import Query
 from paxos._engine.calls.query_job import RunQueries
 from paxos._engine.calls.read_rounds import ReadRounds
@@ -341,6 +342,9 @@ class LogService[M: StateMachine]:
     def _new_pipeline(self, max_command_seconds: float) -> Pipeline | None:
         if not self._requests.may_run_once:
             return None
+        self._requests.class_queries.redirection = Redirection(
+            self._better_reader, self._may_redirect
+        )
         return Pipeline(
             self._machine,
             self._requests,
@@ -752,6 +756,10 @@ class LogService[M: StateMachine]:
     def _has_work(self) -> bool:
         log = self.node.log
         return log.proposer.next_slot > log.chosen_below or self._requests.command_cost > 0
+
+    def _better_reader(self) -> str:
+        """Return the leader, if its code may read a value that this node's code could not."""
+        return self.leader if not self.leads and self._fitness.has_failed_a_read() else ""
 
     def _redirect_overdue_queries(self) -> None:
         """Send queries to the leader if this node is too far behind. It may never catch up."""

@@ -7,7 +7,7 @@ delays only the other queries of the class on its node.
 from collections.abc import Callable
 from functools import partial
 from operator import attrgetter
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from paxos._engine.calls.fair_queue import MAX_QUEUE_DELAY, FairQueue
 from paxos._engine.calls.long_poll import LongPolls, Query, ReplyTo
@@ -19,7 +19,16 @@ from paxos._engine.events import Abandon, Client, Note, Outputs
 from paxos._engine.pacing.defaults import DEFAULT_QUERY_SECONDS
 from paxos._engine.pacing.delay_window import REQUEST_COST
 from paxos._engine.reports.calls import CallStats
-from paxos._wire.rpc import Answered, AppliedBelow, AskAppliedBelow, Declined, Overloaded, Poll
+from paxos._wire.rpc import (
+    Answered,
+    AppliedBelow,
+    AskAppliedBelow,
+    Declined,
+    NotLeader,
+    Overloaded,
+    Poll,
+)
+from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import Outcome
@@ -83,6 +92,15 @@ class _Unsupervised:
         pass
 
 
+class Redirection(NamedTuple):
+    """Where a query goes if this node's code cannot read what it needs, as during a deploy."""
+
+    leader: Callable[[], str] = lambda: ""
+    """Returns an empty string unless another node leads, and this code has failed a read."""
+
+    is_allowed: Callable[[Client], bool] = lambda _: False
+
+
 class ClassQueries:
     """Takes each query after its read point was applied. There is at most one job at a time."""
 
@@ -96,6 +114,7 @@ class ClassQueries:
     ) -> None:
         """`retry` takes back a query that is not for a job, or not yet."""
         self.supervisor: Supervisor = _Unsupervised()
+        self.redirection = Redirection()
         self.has_work = False
         """Whether `advance` must be called."""
 
@@ -406,12 +425,17 @@ class ClassQueries:
 
     def _fail(self, query: Query, error: MachineError) -> None:
         """Only the client learns of it. A node that stopped would send it on to the next one."""
-        self._out.notes.append(Note(f"caught an exception in a query: {error}", error))
-        reason = str(error)[:1000]
+        declined: ReplyTo = partial(Declined, reason=str(error)[:1000])
+        reply_to = declined
+        if isinstance(error.__cause__, MisuseError) and (leader := self.redirection.leader()):
+            reply_to = partial(NotLeader, node_id=leader, address="")  # its code may fit the state
+        else:
+            self._out.notes.append(Note(f"caught an exception in a query: {error}", error))
         if query.call is not None:
-            self._polls.deliver(query.payload, None, partial(Declined, reason=reason))
+            self._polls.deliver(query.payload, None, reply_to)
         if query.client is not _RERUNS:
-            self._out.replies.append((query.client, Declined(query.number, reason)))
+            reply_to = reply_to if self.redirection.is_allowed(query.client) else declined
+            self._out.replies.append((query.client, reply_to(query.number)))
 
     # Watches.
 

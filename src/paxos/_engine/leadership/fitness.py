@@ -16,6 +16,7 @@ from paxos._engine.leadership.leader_transfer import LeaderTransfer
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.state_machine._evaluation.gaps import doubtful_attributes
+from paxos.state_machine._evaluation.layout import Layout
 from paxos.state_machine._evaluation.readability import search
 from paxos.state_machine._once.recorded import Recorded, recorded_of
 from paxos.state_machine._replica.replica import Replica
@@ -66,6 +67,14 @@ class Fitness:
         self.review(now)
         return not self.problem
 
+    def has_failed_a_read(self) -> bool:
+        """Whether a call has met a value, or a schema, that this code cannot read."""
+        recorded = recorded_of(self._replica.machine)
+        try:
+            return recorded is not None and _layout_of(recorded).failed_reads > 0
+        except MisuseError:
+            return True
+
     def hurry(self, now: float) -> None:
         """Search again without a rest, because this node has become the leader."""
         if recorded_of(self._replica.machine) is not None:
@@ -83,7 +92,7 @@ class Fitness:
 
     def _begin(self, recorded: Recorded, now: float, *, must_be_current: bool) -> None:
         try:
-            layout = recorded.blueprint.layout(recorded.tree.root)
+            layout = _layout_of(recorded)
         except MisuseError as error:  # as the leader, this node would stop
             self._rests_until = now + CONFLICT_REST
             self._report(f"does not fit the stored schema: {error}")
@@ -96,7 +105,7 @@ class Fitness:
         self._occasion = occasion
         self._version = last
         self._began_at = now
-        self._search = _search_in(recorded)
+        self._search = _search_in(recorded, layout)
 
     def _continue(self, steps: Generator[None, None, str], now: float) -> None:
         try:
@@ -116,8 +125,11 @@ class Fitness:
         self.problem = problem
 
 
-def _search_in(recorded: Recorded) -> Generator[None, None, str]:
-    layout = recorded.blueprint.layout(recorded.tree.root)
+def _layout_of(recorded: Recorded) -> Layout:
+    return recorded.blueprint.layout(recorded.tree.root)
+
+
+def _search_in(recorded: Recorded, layout: Layout) -> Generator[None, None, str]:
     own = recorded.blueprint.layout({})
     names = layout.attributes if layout.failed_reads else doubtful_attributes(layout, own)
     shared = recorded.tree.share()

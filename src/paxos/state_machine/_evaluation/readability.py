@@ -118,6 +118,8 @@ class _Search:
             lacked = list(dict.fromkeys([*lacked, "None"]))
         if lacked:
             kept = [kind for kind in kinds if not can_read(lacked, kind)]
+            if any(can_read(lacked, kind) for kind in stored.kinds if kind.endswith("choice")):
+                kept = [kind for kind in kept if kind in _NAMED_KINDS]
             return _widen(line, own, " | ".join([*kept, *lacked]))
         for name, value in stored.members.items():
             if value != repr(msgpack.decode(leaf)):
