@@ -379,7 +379,7 @@ async def test_a_ready_node_passes_the_default_check_of_haproxy(one: LogLoopback
 async def test_without_the_library_the_error_says_what_to_install(
     one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(sys.modules, "paxos.runtime._metrics.prometheus", None)
+    monkeypatch.setitem(sys.modules, "prometheus_client", None)
     with pytest.raises(MisuseError, match=r"install plain-paxos\[http\], or remove the section"):
         async with one.serve("A"):
             pass
