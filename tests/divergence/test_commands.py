@@ -1,4 +1,4 @@
-"""The procedures of "Classic machines", as written, on real processes."""
+"""The procedures of "Classic machines" and "Repair a node", as written, on real processes."""
 
 import asyncio
 import json
@@ -18,9 +18,10 @@ pytestmark = pytest.mark.long
 BLOCKS = blocks_of(ROOT / "docs/reference/classic-machines.md")
 (TRY,) = BLOCKS["Try a deploy"]
 ACCEPT, ACKNOWLEDGE = BLOCKS["A replay differs"]
-(REPAIR,) = BLOCKS["Repair a node"]
-(RECOVER,) = BLOCKS["Kept copies"]
 (SNAPSHOTS,) = BLOCKS["Retire a command"]
+REPAIRS = blocks_of(ROOT / "docs/operate/repair-a-node.md")
+(REPAIR,) = REPAIRS["Copy the state of another member"]
+(RECOVER,) = REPAIRS["Kept copies"]
 
 BANK = """
 import os

@@ -131,7 +131,7 @@ class Crossing:
     def advance(self, now: float, *, leads: bool) -> None:
         """Save the converted state, and do the leader's part."""
         replica = self._requests.replica
-        # A classic snapshot may have been in the way.
+        # A snapshot of the old state may have been in the way.
         may_save = now >= self._save_at or self._store.snapshot is not self._saved_before
         if may_save and is_unsaved(replica.machine, self._store):
             self._save(now)

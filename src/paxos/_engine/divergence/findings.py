@@ -22,7 +22,8 @@ EARLIER_STATE: Final = "earlier-state"
 PREVIOUS_COPY: Final = "previous-copy"
 """The subdirectory to which an earlier state and database move when another copy is needed."""
 
-MANUAL: Final = "docs/reference/classic-machines.md"
+MANUAL: Final = "docs/operate/repair-a-node.md"
+REPLAY_MANUAL: Final = "docs/reference/classic-machines.md#a-replay-differs"
 """A message has the cause and the next step, in at most 60 words. This page has the rest."""
 
 
@@ -91,7 +92,7 @@ class Divergence(Struct, frozen=True, omit_defaults=True):
         *others, last = map(_grouped, groups)
         return (
             f"the replicas on {', '.join(others)} and {last} have diverged: {self.difference}. "
-            f"{remedy}. See {MANUAL}#repair-a-node"
+            f"{remedy}. See {MANUAL}"
         )
 
 
@@ -138,7 +139,7 @@ def describe_replay(node_id: str, difference: Difference) -> str:
     """Describe a replay that differs, and that the operator has allowed."""
     return (
         f"the replay on {node_id} has diverged from the first run: {difference}. Go back to the "
-        f"old code, or keep the change with `paxos acknowledge`. See {MANUAL}#a-replay-differs"
+        f"old code, or keep the change with `paxos acknowledge`. See {REPLAY_MANUAL}"
     )
 
 
@@ -146,7 +147,7 @@ def describe_outage(node_id: str, reason: str) -> str:
     """Describe a node that only a repair brings back into service."""
     return (
         f"{node_id} does not serve: {reason}. Stop it, and run `paxos repair DATA_DIR --from "
-        f"MEMBER`. See {MANUAL}#repair-a-node"
+        f"MEMBER`. See {MANUAL}"
     )
 
 

@@ -104,7 +104,7 @@ class Monitor:
                     f"{node_id} has diverged from the members: {difference}. Stop it, move its "
                     "data directory aside, and start it with an empty data directory, joins = "
                     "true and the same code as theirs. If a command is not deterministic, first "
-                    f"stop calling it, and back up each member. See {MANUAL}#resolve-a-difference"
+                    f"stop calling it, and back up each member. See {MANUAL}"
                 )
         return ""
 

@@ -32,7 +32,7 @@ MAX_MARKERS: Final = 6
 FIRST_POLL_DELAY: Final = 0.05
 MAX_POLL_DELAY: Final = 0.5
 
-LINK: Final = f"See {MANUAL}#the-safe-procedure"
+LINK: Final = f"See {MANUAL}#compare-the-members"
 
 Members: TypeAlias = Mapping[str, Findings]
 

@@ -1,13 +1,13 @@
-"""What holds the state of a class once its log carries effects, and no longer calls."""
+"""What holds the state of a typed machine, and runs its encoded calls."""
 
 from collections.abc import Iterator
 from typing import Final, Protocol
 
 BACKING: Final = "(backing)"
-"""The key of a `Backing` in the `vars` of a machine."""
+"""The key of its `Backing` in the `vars` of a machine, once its log carries records."""
 
 HEAD: Final = b"\0paxos records\0"
-"""How the first chunk of its snapshot begins. No chunk of a classic typed machine does."""
+"""How the first chunk of its snapshot begins. No chunk of an attribute does."""
 
 
 class Backing(Protocol):

@@ -21,7 +21,7 @@ class Traits:
     """The time limit of a `@migration`, or 0 for any other method."""
 
     parameters: Parameters = field(init=False)
-    """Encodes calls by name. `resolve` sets it, unless only classic classes have the method."""
+    """Encodes calls by name. `resolve` sets it, for a class that runs once."""
 
     positions: Positions | None = None
-    """Encodes calls by position. `resolve` sets it once a class is inspected as a classic one."""
+    """Encodes calls by position. `resolve` sets it for calls that every node runs."""

@@ -9,7 +9,7 @@ from paxos.state_machine._once.recorded import recorded_of
 
 
 def read_machine[M: StateMachine, R](machine: M, function: Callable[[M], R]) -> R:
-    """Call a function with the machine. Unless that is classic, the state cannot change."""
+    """Call a function with the machine. If its commands run once, the state cannot change."""
     recorded = recorded_of(machine)
     if recorded is None:
         with isolated(machine):
