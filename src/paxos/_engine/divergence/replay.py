@@ -9,7 +9,7 @@ from typing import Any, Final
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from paxos._engine.divergence.findings import MANUAL, MAX_NAMES, Difference, unique
+from paxos._engine.divergence.findings import MAX_NAMES, REPLAY_MANUAL, Difference, unique
 from paxos._engine.divergence.record import Code, Page, Result, RunRecord, Sample, result_of
 from paxos._engine.divergence.unsaved import UnsavedRecord
 from paxos.errors import FaultError
@@ -64,7 +64,7 @@ class ChangedReplayError(FaultError):
         super().__init__(
             f"the replay differs from the first run: {difference}. The data directory is intact. "
             "Start the old code, or run `paxos repair`, or set accept_changed_replay = true "
-            f"under [divergence]. See {MANUAL}#a-replay-differs"
+            f"under [divergence]. See {REPLAY_MANUAL}"
         )
 
 
