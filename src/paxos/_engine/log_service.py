@@ -502,7 +502,8 @@ class LogService[M: StateMachine]:
         return min(
             election_due,
             batches_due,
-            NEVER if self._pipeline is None else min(self._pipeline.due, self._fitness.due),
+            NEVER if self._pipeline is None else self._pipeline.due,
+            self._fitness.due,
             self._admission.expires_at,
             self._crossing.due,
             self._leader_transfer.due,

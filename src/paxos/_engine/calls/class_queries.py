@@ -31,7 +31,7 @@ from paxos._wire.rpc import (
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.composite import own_machine
-from paxos.state_machine._calls.sessions import Outcome
+from paxos.state_machine._calls.sessions import Outcome, Verdict
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._evaluation.evaluator import Evaluator
 from paxos.state_machine._once.recorded import Recorded, recorded_of
@@ -72,7 +72,10 @@ _RERUNS: Final = object()
 
 _RERUN: Final = Poll(0, b"", b"")
 
+_ANSWERED: Final = Verdict.ANSWERED
+
 _call_of: Final = attrgetter("call")
+_payload_of: Final = attrgetter("payload")
 
 
 class Supervisor(Protocol):
@@ -404,15 +407,13 @@ class ClassQueries:
         self.yields = bool(self._queue.cost)
 
     def _count(self, job: RunQueries, results: list[Outcome | MachineError]) -> None:
-        for index, result in enumerate(results):
-            payload = job.queries[index].payload
-            if not payload:  # it has only waited for the database
-                continue
-            method = self._stats.add(payload, job.starts, index)
+        payloads = list(map(_payload_of, job.queries[: len(results)]))
+        self._stats.add_runs(payloads, job.starts)
+        for payload, result in zip(payloads, results, strict=True):
             if isinstance(result, MachineError):
-                method.add_error(result)
-            else:
-                method.add_verdict(result.verdict)
+                self._stats.of(payload).add_error(result)
+            elif result.verdict is not _ANSWERED:
+                self._stats.of(payload).add_verdict(result.verdict)
 
     def _put_back(self, queries: list[Query], first: int, now: float) -> None:
         for index in range(first, len(queries)):

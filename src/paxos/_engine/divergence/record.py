@@ -49,7 +49,7 @@ class Code(Struct, frozen=True, omit_defaults=True):
     effects: tuple[str, ...] | None = None
     """The names of its `Timers` and `Outbox` attributes, if they are known."""
 
-    parameters: dict[str, list[str]] = field(default_factory=dict[str, list[str]])
+    parameters: dict[str, list[str]] = {}
     """The names of each command's parameters, which the calls of a classic class lack."""
 
     schema: bytes = b""

@@ -1,7 +1,10 @@
 """Counts the runs of each command and query of the user's class, for `/metrics`."""
 
+import re
 from collections.abc import Iterable
-from typing import Final
+from itertools import groupby
+from operator import itemgetter, sub
+from typing import Any, Final
 
 from paxos._engine.pacing.budget import Clock
 from paxos._engine.reports.stats import Durations
@@ -15,8 +18,8 @@ from paxos.state_machine._types.models import encode_any
 OTHER: Final = "(other)"
 """Stands for all names that the class lacks, so that no caller can add a series."""
 
-_SHORT_LENGTH: Final = 0x1F
-"""The bits of a short string's first byte that hold its length."""
+_first: Final = itemgetter(0)
+_second: Final = itemgetter(1)
 
 
 class MethodStats:
@@ -39,34 +42,42 @@ class MethodStats:
             self.errors += 1
 
     def add_verdict(self, verdict: Verdict) -> None:
-        """Count a run that has ended with this, unless it has succeeded."""
+        """Count a run that has failed with this."""
         if verdict is Verdict.REJECTED:
             self.rejections += 1
-        elif verdict is not Verdict.ANSWERED:
+        else:
             self.errors += 1
 
 
 class CallStats:
-    """The runs of all commands, or of all queries."""
+    """The runs of all commands, or of all queries. An empty call is the library's own work."""
 
     def __init__(self, names: Iterable[str], clock: Clock) -> None:
         self.by_name = {name: MethodStats() for name in names}
         self.clock = clock
         self._by_head = {NAMED + encode_any(name): it for name, it in self.by_name.items()}
+        self._head_in: Any = re.compile(b"|".join([*map(re.escape, self._by_head), b""])).match
 
-    def add(self, call: bytes, starts: list[float], index: int) -> MethodStats:
-        """Count a run of a job, and return the counters of its method.
+    def of(self, call: bytes) -> MethodStats:
+        """Return the counters for a call."""
+        if not call:
+            return MethodStats()
+        return self.by_name.get(typed_name_of(call)) or self.by_name[OTHER]
+
+    def add_runs(self, calls: list[bytes], starts: list[float]) -> None:
+        """Count the runs of a job. The loops over its calls are in C, because they are many.
 
         `starts` has the start of each run, and then the end of the last, unless it is abandoned.
         """
-        try:
-            method = self._by_head[call[: 2 + (call[1] & _SHORT_LENGTH)]]
-            method.durations.add(starts[index + 1] - starts[index])
-        except LookupError:  # such as a long or unknown name, or a call by position
-            method = self.by_name.get(typed_name_of(call)) or self.by_name[OTHER]
-            start, end, *_ = [*starts[index:], self.clock()]
-            method.durations.add(end - start)
-        return method
+        times = starts + [self.clock()] * (len(calls) + 1 - len(starts))
+        heads = map(_first, map(self._head_in, calls))
+        runs = zip(heads, map(sub, times[1:], times), calls, strict=False)
+        for head, group in groupby(runs, _first):
+            if head:
+                self._by_head[head].durations.add_all(list(map(_second, group)))
+            else:  # an unknown name, or a call by position
+                for _, seconds, call in group:
+                    self.of(call).durations.add(seconds)
 
 
 def stats_for(blueprint: Blueprint | None, clock: Clock) -> tuple[CallStats, CallStats]:

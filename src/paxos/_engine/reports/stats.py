@@ -49,6 +49,15 @@ class Durations:
         self.counts[bisect_left(BOUNDS, seconds)] += 1
         self.total += seconds
 
+    def add_all(self, durations: list[float]) -> None:
+        """Record many durations, most of which are usually in the first bucket."""
+        if max(durations) <= BOUNDS[0]:
+            self.counts[0] += len(durations)
+            self.total += sum(durations)
+        else:
+            for seconds in durations:
+                self.add(seconds)
+
     @property
     def count(self) -> int:
         """The number of recorded durations."""
