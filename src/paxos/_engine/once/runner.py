@@ -1,6 +1,7 @@
 """Runs the leader's tasks, one job at a time, and follows their records through the log."""
 
 from collections import deque
+from operator import attrgetter
 from typing import Final, Protocol
 
 from paxos._engine.events import Abandon, Note, Outputs
@@ -20,6 +21,8 @@ from paxos.state_machine._once.records import Migration, NewCluster, RecordStep,
 
 OVERTIME: Final = 0.1
 """Seconds between two looks at an overdue job that is between two commands."""
+
+_command_of: Final = attrgetter("command")
 
 
 class Callers(Protocol):
@@ -159,12 +162,10 @@ class Runner:
             self._run_next(job.tasks[len(runs) :])
         tasks: list[Task] = []
         steps: list[RecordStep] = []
-        for index, (task, run) in enumerate(zip(job.tasks, runs, strict=False)):
-            if task.command:
-                method = self._stats.add(task.command, job.starts, index)
-                if run.error is not None:
-                    method.add_error(run.error)
+        self._stats.add_runs(list(map(_command_of, job.tasks[: len(runs)])), job.starts)
+        for task, run in zip(job.tasks, runs, strict=False):
             if run.error is not None:
+                self._stats.of(task.command).add_error(run.error)
                 self._report(task, run.error, now)
             if run.step is None:
                 self._callers.refuse(task, run.error)
