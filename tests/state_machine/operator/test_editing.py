@@ -1,6 +1,7 @@
 """`paxos state` shows each type as JSON, and a correction does what the same assignment would."""
 
 import json
+import tracemalloc
 from collections import Counter, deque
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
@@ -353,6 +354,43 @@ def test_a_correction_in_a_large_container_changes_only_its_record(releases):
     correct(old, "items 1 price", "5")
     ((_, path, _),) = old.changes
     assert top_of(old.tree.root).outline.follow(path)[0] == "items[1]"
+
+
+def test_a_large_record_is_deleted_only_with_all(leader):
+    files = dict.fromkeys(map(str, range(5000)), 1)
+    correct(leader, "top folders 0", json.dumps({"files": files, "folders": []}))
+    with pytest.raises(CommandError, match="add --all"):
+        correct(leader, "top folders 0")
+    correct(leader, "top folders 0", is_all=True)
+    assert show(leader, "top folders") == []
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda leader: show(leader, ""),
+        lambda leader: show(leader, "items 1"),
+        lambda leader: next(pages_of(leader.tree.root, ["items"])),
+        lambda leader: correct(leader, "items 1 price", "5"),
+    ],
+    ids=["listing", "one record", "a page", "a correction"],
+)
+def test_the_memory_does_not_grow_with_the_container(use):
+    def peak_with(count):
+        leader = Leader(shop_of(Small))
+        leader.call(leader.blueprint.cls.put.call([1], 1))
+        leader.tree.root[msgpack.encode("items")] = dict.fromkeys(
+            map(msgpack.encode, range(count)), msgpack.encode(Small(1))
+        )
+        use(leader)
+        tracemalloc.start()
+        try:
+            use(leader)
+            return tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+
+    assert peak_with(50_000) < peak_with(2000) + 10_000
 
 
 @pytest.mark.parametrize("length", [PAGE_LENGTH - 2, 3 * PAGE_LENGTH])

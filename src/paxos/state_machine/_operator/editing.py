@@ -81,11 +81,17 @@ def _is_leaf(found: Found) -> bool:
 
 def _require_all(target: Found, edit: Edit, verb: str) -> None:
     """A key that is missing from the command line must not mean all of them."""
-    count = None if target.node is None else count_items(target.outline, target.node)
-    if count and not edit.is_all:
+    if target.node is None or edit.is_all:
+        return
+    if count := count_items(target.outline, target.node):
         raise CommandError(
             f"this would {verb} all of {target.text}, whose length is {count}: name one of its "
             "items, or add --all"
+        )
+    if not _is_leaf(target) and not is_smaller(target.node, MAX_SHOWN_BYTES):
+        raise CommandError(
+            f"this would {verb} all of {target.text}, which is too large to print: name one of its "
+            "fields, or add --all"
         )
 
 
