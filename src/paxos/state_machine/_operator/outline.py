@@ -155,7 +155,7 @@ class Outline:
 
     def encodings(self, value: Any) -> Iterator[bytes]:
         """Yield each way to store parsed JSON. Raises `ValueError` if a part of it does not fit."""
-        if not isinstance(value, dict | list):
+        if value.__class__ not in {dict, list}:
             return scalars.encodings(value, self._scalar_kinds, is_key=self.is_key)
         forms = self.forms or self.at(_ANYWHERE).forms  # the class checks an unknown kind
         return (form.stored_of(value) for form in forms if form.takes(value))
@@ -486,7 +486,7 @@ class _Row(_Record):
         return super().shown({self.name_of(index): item for index, item in enumerate(value)})
 
     def stored_of(self, value: Any) -> bytes:
-        if isinstance(value, list):
+        if value.__class__ is not dict:
             return Form.stored_of(self, value)
         given = self._in_order(value)
         names = self._names[: len(given)]
