@@ -5,7 +5,7 @@ import sqlite3
 import pytest
 
 from paxos.sqlite._language.constraints import record_violation, violation_in
-from paxos.state_machine import CommandError
+from paxos.state_machine import CommandError, Replica
 from sqlite.solo import Solo, app
 
 SCHEMA = """
@@ -116,11 +116,23 @@ def test_a_command_that_catches_the_error_sees_the_text_of_sqlite():
 LATER = ("create table t(a)", "create table u(a); alter table t add b")
 
 
+def test_a_plain_instance_starts_with_all_migrations():
+    instance = app(*LATER)()
+    assert instance.active_version == 2
+    instance.run("insert into t(b) values (1)")
+
+
+def test_a_replica_takes_the_version_of_a_given_instance_from_its_log():
+    instance = app(*LATER)()
+    assert Replica(lambda: instance).machine.active_version == 1
+
+
 @pytest.mark.parametrize(
     "sql", ["select * from u", "select b from t", "insert into t(b) values (1)"]
 )
 def test_a_plain_instance_says_how_to_run_all_migrations(sql):
     instance = app(*LATER)()
+    instance.active_version = 1
     with pytest.raises(
         sqlite3.OperationalError, match=r"instance.active_version = instance.version"
     ):

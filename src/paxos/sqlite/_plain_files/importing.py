@@ -246,6 +246,8 @@ def _copy_table(connection: sqlite3.Connection, table: str) -> None:
     name = quoted(table)
     execute(f"delete from main.{name}")
     execute(f"insert or abort into main.{name}({names}) select {names} from source.{name}")
+    # Copying no rows has still added a counter.
+    execute("delete from main.sqlite_sequence where name = ? and seq = 0", [table])
     if execute("select 1 from source.sqlite_master where name = 'sqlite_sequence'").fetchall():
         select = "select seq from source.sqlite_sequence where name = ? collate nocase"
         for (counter,) in execute(select, [table]).fetchall():
