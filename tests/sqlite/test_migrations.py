@@ -153,7 +153,6 @@ def test_an_entry_without_scripts_keeps_the_effect_of_a_cascading_rebuild(has_ru
 
 def test_a_new_plain_instance_keeps_the_effect_of_a_cascading_rebuild():
     plain = app(CASCADE, REBUILD)()
-    plain.active_version = 2
     assert plain.read("select * from c") == "[]"
 
 
@@ -168,6 +167,7 @@ def test_a_migration_can_turn_the_foreign_keys_off_after_an_uncommitted_command(
 
 def test_a_plain_instance_that_has_run_commands_refuses_to_lose_children():
     plain = app(CASCADE, REBUILD)()
+    plain.active_version = 1
     plain.run("insert into c values (3, 1)")
     plain.active_version = 2
     with pytest.raises(MachineError, match=OFF):

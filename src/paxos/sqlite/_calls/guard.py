@@ -596,8 +596,8 @@ class Guard(OwnedConnection):
         is_migration = self.role is MIGRATION
         if _search.is_part_of_search(action, first, second, schema):
             return "" if self._may_search or self.role is READER else reason
-        if self.role is READER:
-            return reason
+        if self.role is READER:  # an ORM may write where its user expects a read
+            return f"{reason}, and this writes to {first}" if action in _WRITES else reason
         if action == sqlite3.SQLITE_CREATE_VTABLE and self._knows_search:
             return why_refuse_virtual(first, second, schema, is_migration=is_migration)
         is_allowed = is_newly_allowed(action, first, second, is_migration=is_migration)

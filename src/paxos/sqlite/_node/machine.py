@@ -35,7 +35,7 @@ class SQLiteStateMachine(DiskStateMachine):
     """One SQL script for each version, which runs when the cluster activates that version.
 
     Their number is the `version` of the class. Never edit one that has run: append another.
-    A plain instance runs only the first, until you set its `active_version`.
+    A plain instance runs all, unless you lower its `active_version` before its first call.
     """
 
     query_seconds: ClassVar[float] = inf

@@ -41,7 +41,7 @@ class Migrations:
                     f"migration {version} was edited after it ran, so new nodes would get a "
                     "different schema: restore its exact text, and append a new migration instead"
                 )
-            if self._scripts:  # the log has the script that has run
+            if self.script(version):  # the log has the one that has run, so it may be retired
                 log.warning(
                     "migration %d was edited after it ran, which does not change this cluster's "
                     "tables: restore its exact text, and append a new migration instead",

@@ -4,6 +4,7 @@ SQLite can switch foreign keys only between transactions. So a script that turns
 runs entirely without them. In any other, they are deferred, and their actions run.
 """
 
+import re
 import sqlite3
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -47,6 +48,9 @@ _SKIPPED_PRAGMAS: Final = {
     "user_version",
 }
 """The library decides on these settings."""
+
+_OMITTED_STEP: Final = re.compile(r"--[ A-Z]* CANNOT BE WRITTEN AS SQL")
+"""What Django prints in place of a `RunPython`."""
 
 _SELECT_TEMPORARY: Final = """
     select type, name from sqlite_temp_master
@@ -145,6 +149,7 @@ class Scripts:
         version = 0
         try:
             for version, script in self._scripts.items():  # noqa: B007 - for the error
+                _require_complete(script)
                 has_children = self.has_keys and not may_lose_rows
                 self._run_script(script, ChildRows(guard, run_own) if has_children else None)
                 guard.check_written()
@@ -165,6 +170,14 @@ class Scripts:
         for statement in statements:
             self._changed.update(_relinked_by(statement))
         _clean_up(guard, self._database, self._run_own)
+
+
+def _require_complete(script: str) -> None:
+    if _OMITTED_STEP.search(script):
+        raise MisuseError(
+            "`sqlmigrate` has left out a Python step. Run Django's `migrate` in a @migration "
+            'instead, or delete the comment "CANNOT BE WRITTEN AS SQL" if nothing needs that step'
+        )
 
 
 def _relinked_by(statement: str) -> list[str]:

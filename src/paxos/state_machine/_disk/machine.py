@@ -88,6 +88,8 @@ class DiskStateMachine(TypedStateMachine):
         changes = _StoredChanges(cls._attributes)
         # `follow_log` decides later, unless a user's wrapper hides this machine from it.
         changes.journal.has_revised_rules = not is_in_replica()
+        if changes.journal.has_revised_rules:
+            machine.active_version = cls.version  # as in a new cluster
         state[Changes.KEY] = changes
         changes.new_storage = cls._new_storage
         changes.receipts = Receipts(cls._new_storage(None), effects_of(machine).recorded)

@@ -139,6 +139,7 @@ class Executor[M: StateMachine]:
     ) -> None:
         """`clock` only detects slow commands and queries."""
         self.machine = make()
+        stored.forget_version(self.machine)
         check_needs_no_objects(type(self.machine))
         self.switch = Switch(self.machine)
         self.on_record: RecordListener | None = None
