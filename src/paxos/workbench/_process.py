@@ -1,5 +1,7 @@
 """The base class of a student's algorithm, and its contract with the grader."""
 
+from __future__ import annotations  # keeps `__annotations__` in the class dict, for tools
+
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any, Final, Protocol

@@ -1,5 +1,7 @@
 """The client side of a cluster with objects: it sends object and state machine calls."""
 
+from __future__ import annotations  # keeps `__annotations__` in the class dict, for tools
+
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Iterable
