@@ -12,7 +12,7 @@ from typing import Any, Final
 from paxos.sqlite._calls.call import CallCursor, DatabaseCall
 from paxos.sqlite._calls.context import Context
 from paxos.sqlite._calls.database import Database
-from paxos.sqlite._calls.guard import Guard
+from paxos.sqlite._calls.guard import REVOKE_STEPS, Guard
 from paxos.sqlite._dbapi.current import run_as_current
 from paxos.sqlite._dbapi.scope import Scope
 from paxos.sqlite._disk.failures import local_error, timeout_error
@@ -126,7 +126,7 @@ class Reader:
         self._guard = Guard(connection, path, context, is_read_only=True)
         self._query: _Query | None = None
         self._is_closed = False
-        connection.set_progress_handler(self._guard.must_stop, CLOCK_STEPS)
+        self._guard.stop_revoked_calls()
         try:
             self._guard.execute("pragma cache_size = -8192")
             self._guard.execute("pragma trusted_schema = on")
@@ -150,6 +150,9 @@ class Reader:
                 if self._is_closed:
                     query.revoke()
                     query.raise_ended()
+                # Each check takes the GIL, for which a query waits while commands run.
+                steps = CLOCK_STEPS if seconds < inf else REVOKE_STEPS
+                guard.connection.set_progress_handler(guard.must_stop, steps)
                 is_new = not guard.connection.in_transaction
                 guard.has_ever_changed_schema = is_new  # it is constant within a transaction
                 if is_new:
