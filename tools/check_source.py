@@ -42,6 +42,8 @@ DOCSTRING_OR_COMMENT = re.compile(r'"""(?s:.*?)"""|#.*')
 
 PUBLIC_API = Path(__file__).parents[1] / "tests/docs/public-api.json"
 EXPOSED = Path(__file__).with_name("exposed.toml")
+NAMED_BY_DJANGO = {"paxos.sqlite.django", "paxos.sqlite.django.base"}
+"""An `ENGINE` is the name of a package, from which Django imports `base`."""
 
 SILENCER = re.compile(
     r"#\s*(?:type:\s*ignore|pyright:\s*ignore|noqa|pragma:\s*no\s+\w+)"
@@ -172,7 +174,7 @@ def exposed_internals(paths: Iterable[Path]) -> Iterator[str]:
         module = module_name(path)
         package, _, name = module.rpartition(".")
         is_listed = module in documented or name in exposed["modules"].get(package, ())
-        if "._" not in module and not is_listed:
+        if "._" not in module and not is_listed and module not in NAMED_BY_DJANGO:
             yield f"{path}:1: the module looks public: start its name with an underscore"
         hidden_members = path.read_text(encoding="utf-8").count(":meta private:")
         if hidden_members > exposed["hidden-members"].get(module, 0):

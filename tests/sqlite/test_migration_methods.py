@@ -5,7 +5,9 @@ import random
 import sqlite3
 from contextlib import closing
 
+import peewee
 import pytest
+from playhouse.migrate import SqliteMigrator, migrate
 
 from paxos.errors import MisuseError
 from paxos.sqlite import SQLiteStateMachine, connect, migration
@@ -183,6 +185,26 @@ def test_it_cannot_be_async():
         class Wrong(SQLiteStateMachine):
             @migration
             async def migrate(self) -> None: ...
+
+
+def test_peewee_can_rebuild_a_parent():
+    database = peewee.SqliteDatabase("unused", factory=connect)
+
+    class WithPeewee(Store):
+        @migration
+        def require_runs(self) -> None:
+            with database.atomic():
+                migrate(SqliteMigrator(database).add_not_null("parent", "runs"))
+
+    store = WithPeewee()
+    store.run(
+        "drop table parent; create table parent(id integer primary key, runs integer);"
+        "insert into parent values (1, 0)"
+    )
+    store.require_runs()
+    assert store.state() == (0, 1)
+    with pytest.raises(sqlite3.IntegrityError, match="NOT NULL"):
+        store.run("update parent set runs = null")
 
 
 def test_a_timer_cannot_run_it():

@@ -5,6 +5,7 @@ import signal
 import sqlite3
 import subprocess
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -136,7 +137,8 @@ def test_a_cluster_with_pasted_scripts_changes_over_and_so_does_its_earlier_back
 
     change_over()
     hosts.lose("A")
-    hosts.run("paxos restore ../admin/pasted.backup --node A shop-A", "A")
+    hosts.configure(replace(hosts.settings, name="shop2"))
+    hosts.run("paxos restore ../admin/pasted.backup --node A shop2-A", "A")
     change_over()
 
 

@@ -155,8 +155,7 @@ class Pipeline:
 
     def review(self) -> None:
         """Look for work after an entry, which may have made a timer due, or voided a record."""
-        upkeep = self._upkeep
-        if upkeep is not None and (upkeep.has_work or self._is_migrating):
+        if self._upkeep is not None and (self._upkeep.has_work or self._is_migrating):
             self.has_work = True
         elif not self.has_work and self._requests.is_leading:
             chain = self._runner.chain

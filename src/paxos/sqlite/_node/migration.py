@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from functools import wraps
 from inspect import iscoroutinefunction
 from math import inf
-from typing import Any, Concatenate, overload
+from typing import Any, Concatenate, cast, overload
 
 from paxos.errors import MisuseError
 from paxos.sqlite._dbapi.current import running_scope
@@ -45,7 +45,8 @@ def migration(
         traits = Traits(adds_data=adds_data, migration_seconds=max_seconds)
         return MachineMethod(_only_as_migration(function), "command", since, traits)
 
-    if not isinstance(max_seconds, int | float) or not 0 < max_seconds < inf:  # pyright: ignore[reportUnnecessaryIsInstance] - a user's input
+    limit = cast("object", max_seconds)
+    if not isinstance(limit, int | float) or not 0 < limit < inf:
         raise MisuseError(f"max_seconds is {max_seconds!r}: pass a positive, finite number")
     return mark if function is None else mark(function)
 

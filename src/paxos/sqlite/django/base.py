@@ -111,13 +111,13 @@ def _in_test_databases(scope: Scope) -> Generator[None]:
             else:
                 stack.enter_context(transaction.atomic(wrapper.alias))
             if scope.is_query:
-                stack.enter_context(_read_only(wrapper))
+                stack.enter_context(_read_only(wrapper.connection))
         yield
 
 
 @contextmanager
-def _read_only(wrapper: DatabaseWrapper) -> Generator[None]:
-    execute = wrapper.connection.execute
+def _read_only(connection: Any) -> Generator[None]:
+    execute = connection.execute
     ((was_on,),) = execute("pragma query_only")
     execute("pragma query_only = 1")
     try:
