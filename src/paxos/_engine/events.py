@@ -16,6 +16,8 @@ from paxos.log.messages import Decisions, LogMessage
 from paxos.machine import Tick
 from paxos.messages import Envelope
 from paxos.state_machine._classes.application import StateMachine
+from paxos.state_machine._errors import MachineError, line_of
+from paxos.state_machine._privacy import for_log
 from paxos.store._disk_tasks import DiskTask
 from paxos.store._snapshot_info import SnapshotInfo
 from paxos.store._task_results import Chunks
@@ -219,9 +221,11 @@ CatchUpMessage: TypeAlias = Part | Decisions[bytes]
 class UserCodeError(Exception):
     """The error of a note about an exception in the user's code."""
 
-    def __init__(self, text: str, original: BaseException) -> None:
+    def __init__(self, text: str, frames: BaseException | None, client: Client = None) -> None:
+        """`frames` has the traceback to log. `client` has made the call, if it is known."""
         super().__init__(text)
-        self.original = original
+        self.frames = frames
+        self.client = client
 
 
 class Note(NamedTuple):
@@ -233,7 +237,15 @@ class Note(NamedTuple):
     @property
     def traceback_of(self) -> BaseException | None:
         """The exception whose traceback follows the text, if there is one."""
-        return self.error.original if isinstance(self.error, UserCodeError) else None
+        return self.error.frames if isinstance(self.error, UserCodeError) else None
+
+
+def failed_query_note(name: str, error: MachineError, client: Client) -> Note:
+    """Return the note about a failed query. Only its client gets the message."""
+    text = for_log(f"caught an exception in a query: {name}: {error}", error)
+    if line := line_of(error.__cause__ or error):
+        text += f" ({line})"
+    return Note(text, UserCodeError(text, None, client))
 
 
 @dataclass(slots=True)

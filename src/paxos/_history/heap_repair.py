@@ -20,6 +20,7 @@ from paxos.runtime._driver.loading import (
 )
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._errors import MachineError
+from paxos.state_machine._privacy import for_log
 from paxos.state_machine._replica.replica import Make, Replica
 from paxos.state_machine._replica.snapshots import (
     CHUNK_BYTES,
@@ -41,7 +42,8 @@ def repair_or_warn[M: StateMachine](
         try:
             _repair(replica, store, make)
         except (MachineError, SnapshotError, FullError) as error:
-            log.warning("%s cannot recover its earlier state: %s", store.owner.node_id, error)
+            reason = for_log(str(error), error)
+            log.warning("%s cannot recover its earlier state: %s", store.owner.node_id, reason)
     warn_of_ambiguous_commands(replica, store.owner.node_id)
 
 
@@ -49,7 +51,7 @@ def warn_of_ambiguous_commands[M: StateMachine](replica: Replica[M], node_id: st
     """Log the replayed commands that an earlier release may have applied with another effect."""
     for error in _ambiguous_commands(replica):
         replica.mistakes.remove(error)
-        log.error("%s may have lost acknowledged commands: %s", node_id, error)
+        log.error("%s may have lost acknowledged commands: %s", node_id, for_log(str(error), error))
 
 
 def require_unchecked_past[M: StateMachine](replica: Replica[M]) -> None:

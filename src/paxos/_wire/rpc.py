@@ -15,7 +15,7 @@ from paxos._wire.reports import NodeInfo, NodeMetrics, TrustStatus
 from paxos.codec._decision import Value, Wire
 from paxos.log.entries import MAX_ADDRESS_LENGTH, MAX_MEMBERS
 from paxos.messages import MAX_NAME_LENGTH, Name, Number
-from paxos.state_machine._calls.sessions import DetailedOutcome, Outcome
+from paxos.state_machine._calls.sessions import DetailedOutcome, Outcome, ShortText
 
 # A node sends an outcome with or without the details of an error. A client decodes both as one.
 if TYPE_CHECKING:
@@ -184,6 +184,22 @@ class AskForTrust(Inquiry, tag="trust", frozen=True):
     position: Number
 
 
+class Introduce(Inquiry, tag="introduce", frozen=True):
+    """Request: name this process as the caller in the history. It needs `NodeInfo.level` 2."""
+
+    host: ShortText
+    pid: Number
+
+
+class AskForHistory(Wire, tag="history", frozen=True):
+    """Request: send the page of the history at this slot. It needs `NodeInfo.level` 2."""
+
+    number: Number
+    slot: Number
+    offset: Number
+    """How many bytes of that page the client has."""
+
+
 class AskForSnapshot(Wire, tag="snapshot", frozen=True):
     """Request: send a part of a snapshot that covers the slots below `below`, from `offset` on."""
 
@@ -336,6 +352,15 @@ class SnapshotPart(Wire, tag="snapshot part", frozen=True):
     data: bytes
 
 
+class HistoryPart(Wire, tag="history part", frozen=True):
+    """Reply: a part of an encoded `HistoryPage`. A changed checksum means that it has changed."""
+
+    number: int
+    size: int
+    checksum: int
+    data: bytes
+
+
 class LogStatus(Wire, tag="log state", frozen=True):
     """The status of a log node."""
 
@@ -381,6 +406,8 @@ LogCall: TypeAlias = (
     | AskForFindings
     | AskForTrust
     | AskForSnapshot
+    | Introduce
+    | AskForHistory
 )
 LogReply: TypeAlias = (
     Answered
@@ -404,4 +431,5 @@ LogReply: TypeAlias = (
     | FindingsReport
     | TrustReport
     | SnapshotPart
+    | HistoryPart
 )

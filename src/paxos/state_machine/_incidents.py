@@ -1,8 +1,8 @@
 """Mistakes in a user's class that no caller learns of, so that the operator has to."""
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Sequence
-from itertools import groupby, islice
+from itertools import islice
 from typing import Final, NamedTuple
 
 from paxos.state_machine._errors import MachineError
@@ -10,8 +10,8 @@ from paxos.state_machine._errors import MachineError
 MAX_UNLOGGED: Final = 2000
 """Nothing is logged during the replay at startup, which may repeat any number of incidents."""
 
-MAX_RECORD_LENGTH: Final = 4000
-"""A record that names timers is full at this many characters. Log collectors cut long ones."""
+MAX_CAUSES: Final = 20
+"""How many commands and slots one record names. Log collectors cut long ones."""
 
 
 class IncidentError(MachineError):
@@ -26,12 +26,10 @@ class Incident(NamedTuple):
 
 
 class FailedTimer(NamedTuple):
-    """A timer that has failed because of a bug. Its arguments may be secrets, and are left out."""
+    """A timer that has failed because of a bug. Its key and its error may be secrets."""
 
-    name: str
     command: str
     slot: int
-    reason: str
 
 
 class FailedTimers:
@@ -40,23 +38,21 @@ class FailedTimers:
     def __init__(self, *, are_kept: bool) -> None:
         self.are_kept = are_kept
         self.timers: list[FailedTimer] = []
-        self._length = 0
+        self._causes = set[FailedTimer]()
 
     @property
     def is_full(self) -> bool:
         """Whether further timers need another record."""
-        return self._length >= MAX_RECORD_LENGTH
+        return len(self._causes) >= MAX_CAUSES
 
     def add(self, timer: FailedTimer) -> None:
         """Add a timer."""
-        if not self.timers or _cause_of(timer) != _cause_of(self.timers[-1]):
-            self._length += len(_describe_alike([timer]))
-        self._length += len(timer.name) + len(", ")
+        self._causes.add(timer)
         self.timers.append(timer)
 
     @property
     def text(self) -> str:
-        """A line for the log, which names each timer."""
+        """A line for the log."""
         return describe_failed(self.timers, are_kept=self.are_kept)
 
 
@@ -111,24 +107,15 @@ def describe_drop(name: str, since: int) -> str:
 
 
 def describe_failed(timers: Sequence[FailedTimer], *, are_kept: bool) -> str:
-    """Name failed timers, and say what to do about them."""
-    causes = "; ".join(_describe_alike(list(alike)) for _, alike in groupby(timers, _cause_of))
-    if are_kept:
-        remedy = "Fix the cause, and run `paxos timers --retry`"
-    elif len(timers) == 1:
-        remedy = "It cannot be kept, so fix the cause, and call its command yourself"
-    else:
-        remedy = "They cannot be kept, so fix the cause, and call their commands yourself"
+    """Name the commands of failed timers, and say what to do about them."""
+    alike = Counter(timers)
+    causes = "; ".join(f"{timer.command} in slot {timer.slot}" for timer in alike)
+    remedy = "See `paxos timers`, fix the cause, and run `paxos timers --retry`"
+    if not are_kept:
+        remedy = (
+            "The list of failed timers is full, so find the calls with `paxos history`, fix the "
+            "cause, and make them yourself"
+        )
     if len(timers) == 1:
         return f"has a failed timer, {causes}. {remedy}"
     return f"has {len(timers)} failed timers, {causes}. {remedy}"
-
-
-def _cause_of(timer: FailedTimer) -> tuple[str, int, str]:
-    return timer.command, timer.slot, timer.reason
-
-
-def _describe_alike(timers: Sequence[FailedTimer]) -> str:
-    command, slot, reason = _cause_of(timers[0])
-    names = ", ".join(timer.name for timer in timers)
-    return f"{command} for {names} in slot {slot}: {reason}"

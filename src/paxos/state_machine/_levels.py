@@ -17,7 +17,8 @@ LEVEL_1: Final = 1
 """What releases up to 0.12.0 read and write."""
 
 LEVEL_2: Final = 2
-"""Sessions cache results of up to 1 MiB, and a change can move a key to the start of its map."""
+"""Sessions cache results of up to 1 MiB, and a change can move a key to the start of its map. The
+log has the times, callers and names of calls."""
 
 NEWEST_LEVEL: Final = LEVEL_2
 

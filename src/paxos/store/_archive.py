@@ -9,7 +9,13 @@ from paxos.durable.errors import CorruptError, FullError, LostError
 from paxos.durable.snapshot_files import SnapshotReader
 from paxos.errors import FaultError
 from paxos.log.slots import LogState
-from paxos.store._log_store import IncomingSnapshot, LogStore, SnapshotRefusedError, files_of
+from paxos.store._log_store import (
+    IncomingSnapshot,
+    LogStore,
+    SnapshotRefusedError,
+    files_of,
+    first_slot_within,
+)
 from paxos.store._memory_snapshot import MemorySnapshot
 from paxos.store._snapshot_info import SnapshotInfo
 from paxos.store._task_results import Chunks, Entries, TaskRefusedError, TaskResult
@@ -52,6 +58,9 @@ class Archive:
         self.store = store
         self._kept = kept
         self._page_bytes = page_bytes
+        self.history_bytes: Callable[[], int] = lambda: 0
+        """Returns how much of the log to keep for `paxos history`, unless the disk is tight."""
+
         self._loans: dict[str, _Loan] = {}
         self.writing: IncomingSnapshot | MemorySnapshot | None = None
         """The snapshot that this node is taking."""
@@ -225,7 +234,10 @@ class Archive:
         for recipient, loan in tuple(self._loans.items()):
             if self._is_tight and loan.info.chosen_below < snapshot_below:
                 self.end_loan(recipient)
-        keep = 0 if self._is_tight else max(self.store.tail(snapshot_below, self._kept), 0)
+        keep = 0
+        if not self._is_tight:
+            history_from = first_slot_within(self.store, self.history_bytes())
+            keep = max(self.store.tail(snapshot_below, self._kept), snapshot_below - history_from)
         # A peer that fetches an older snapshot needs all entries after it.
         for loan in self._loans.values():
             keep = max(keep, snapshot_below - loan.info.chosen_below)

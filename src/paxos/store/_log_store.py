@@ -617,6 +617,17 @@ def files_of(store: LogStore) -> WriteAheadLog:
     return store._log  # pyright: ignore[reportPrivateUsage] - same module
 
 
+def first_slot_within(store: LogStore, size: int) -> int:
+    """Return the first slot to keep, so that the full segments take at most this many bytes."""
+    files = files_of(store)
+    segment_bytes = files.file_bytes // (len(files.segments) + 1)  # one segment is spare
+    count = size // segment_bytes
+    if count <= 0:
+        return store.chosen_below
+    index = store._index  # pyright: ignore[reportPrivateUsage] - same module
+    return index.highest_before(files.segments[-1] - count) + 1
+
+
 def _after_snapshot(snapshot: SnapshotInfo, state: LogState[bytes]) -> LogState[bytes]:
     """Return the state after installing a snapshot that is ahead of it."""
     first = max(state.first, snapshot.chosen_below)

@@ -221,15 +221,18 @@ def test_an_exception_in_a_query_is_logged_and_truncated_in_the_reply():
     node.requests.answer(ask(1, Brittle.break_query.call().payload))
     (note,) = node.out.notes
     assert note.text.startswith("caught an exception in a query: ")
-    assert "out of tea" in note.text
-    assert node.out.replies == [("a client", Declined(1, str(note.error)[:1000]))]
+    assert "out of tea" not in note.text
+    ((client, reply),) = node.out.replies
+    assert (client, type(reply)) == ("a client", Declined)
+    assert "out of tea" in reply.reason
+    assert len(reply.reason) <= 1000
 
 
 def test_an_exception_in_a_command_is_logged_with_its_error():
     node = Node()
     node.requests.chosen(0, Commands((request(Brittle.break_command.call()),)))
     ((text, error),) = node.out.notes  # a released program may unpack a note
-    assert text == f"caught an exception in a command: {error}"
+    assert text == f"caught an exception in a command: {error}".replace(": out of tea", "")
 
 
 def test_a_slow_query_is_logged():

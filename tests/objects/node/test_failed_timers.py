@@ -17,7 +17,6 @@ from paxos.state_machine import (
     UnknownCommandError,
     command,
 )
-from paxos.state_machine._incidents import MAX_RECORD_LENGTH
 from paxos.testing import LocalCluster
 from state_machine.replicas import logged, replica_of, restarted, run
 
@@ -77,9 +76,10 @@ def test_it_survives_a_snapshot_and_a_failed_retry_and_then_runs_once(error):
 
 
 @pytest.mark.parametrize(("objects", "remedy"), [(6, "yourself"), (7, "--retry")])
-def test_each_key_is_logged_without_the_arguments(objects, remedy):
+def test_the_command_is_logged_without_the_keys_and_arguments(objects, remedy):
     (record,) = logged(after_failures(["ann", 7], objects=objects))
-    assert "timers['ann'], timers[7]" in record
+    assert "has 2 failed timers, renew in slot" in record
+    assert "ann" not in record
     assert remedy in record
     assert "hunter2" not in record
 
@@ -109,7 +109,7 @@ def test_timers_beyond_the_limits_are_only_logged(count, size):
     users = [f"{number}{'é' * 200}" for number in range(count + 1)]
     replica = after_failures(users, note="x" * size)
     assert len(kept(replica)) == count
-    assert "cannot be kept" in logged(replica)[-1]
+    assert "is full" in logged(replica)[-1]
 
 
 class ClassicBilling(Billing):
@@ -136,15 +136,9 @@ def test_a_node_names_a_few_kept_timers_and_counts_the_rest(seconds, caplog):
     assert len(errors) < 10
 
 
-def test_a_classic_node_names_every_timer_that_is_not_kept_in_a_few_records(caplog):
+def test_a_classic_node_counts_every_timer_that_is_not_kept_in_a_few_records(caplog):
     errors = errors_of_a_node(MAX_FAILED + 500, caplog, machine=ClassicBilling)
-    lost = [text for text in errors if "cannot be kept" in text]
-    keys = re.findall(r"timers\[(\d+)\]", "".join(lost))
-    assert sorted(map(int, keys)) == list(range(MAX_FAILED, MAX_FAILED + 500))
+    lost = [text for text in errors if "is full" in text]
+    counts = re.findall(r"has (a|\d+) failed timer", "".join(lost))
+    assert sum(1 if count == "a" else int(count) for count in counts) == 500
     assert len(lost) <= 10
-
-
-def test_a_record_of_timers_with_long_keys_stays_short():
-    records = logged(after_failures([f"{number}{'x' * 500}" for number in range(90)], objects=6))
-    assert "".join(records).count("timers[") == 90
-    assert max(map(len, records)) < MAX_RECORD_LENGTH + 500

@@ -184,7 +184,7 @@ async def test_commands_of_one_loop_iteration_share_an_entry(log_of_one: LogLoop
             replies = [await speaker.hear() for _ in asked]
     assert [reply.number for reply in replies] == list(range(50))
     (entry,) = [e.proposal.value for e in chosen if isinstance(e.proposal.value, Commands)]
-    assert len(entry.commands) == 50
+    assert len(entry.commands) == 1 + 50  # the first has the time
 
 
 @in_event_loop

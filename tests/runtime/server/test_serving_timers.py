@@ -49,7 +49,7 @@ async def test_a_failed_timer_is_logged_and_counted(one, tmp_path, caplog):
         await until(lambda: "paxos timers" in caplog.text)
         _, body = await get(one, "/metrics")
     assert {"paxos_timers 1.0", "paxos_timer_failures_total 1.0"} <= set(body.splitlines())
-    assert re.search(r"has a failed timer, overdue for .*red.*: no\.", caplog.text)
+    assert re.search(r"has a failed timer, overdue in slot \d+\. See", caplog.text)
 
 
 @in_event_loop

@@ -29,6 +29,7 @@ from paxos.state_machine._replica.snapshots import decode_description
 from sqlite.test_migrations import STORED_REQUEST
 from state_machine.history import ENTRIES, REQUESTS, written
 from state_machine.machines import Inventory
+from state_machine.replica.test_trail import LABELS
 
 FROZEN: dict[str, str] = json.loads(
     (Path(__file__).parents[1] / "fixtures" / "format-1.json").read_text(encoding="utf-8")
@@ -59,6 +60,7 @@ def test_encoding_matches_the_fixture(name: str) -> None:
 
 def test_the_fixture_covers_every_type() -> None:
     requests = [*REQUESTS.values(), *OF_RECORDS.values(), decode_request(STORED_REQUEST)]
+    requests += LABELS.values()
     assert {type(each) for each in requests} == set(get_args(Request))
     assert written().keys() == FROZEN.keys()
 

@@ -36,12 +36,12 @@ def test_a_pause_during_a_command_is_only_reported(kind):
     assert [type(error) for error in paused.mistakes] == [SlowCommandError]
 
 
-def test_each_slow_command_without_a_name_is_reported_by_its_first_bytes():
+def test_each_slow_command_without_a_name_is_reported_by_its_size():
     replica = Replica(Journal, clock=count().__next__)
     replica.apply(0, plain(b"x" * 100, b"y", b"y"))
     first, second = map(str, replica.mistakes)
-    assert f"command 0: {b'x' * 40!r} took 1.0 s" in first
-    assert "command 1: b'y' took 1.0 s" in second
+    assert "command 0: a call of 100 bytes took 1.0 s" in first
+    assert "command 1: a call of 1 bytes took 1.0 s" in second
 
 
 @pytest.mark.parametrize(("seconds", "reports"), [(SLOW / 2, 0), (SLOW, 1)])

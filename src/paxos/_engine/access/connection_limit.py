@@ -118,7 +118,7 @@ class ConnectionLimit:
     def admit_call(self, client: ConnectedClient, call: rpc.LogCall) -> bool:
         """Return whether to serve a log client's request. If not, it has been answered."""
         need = need_of(call)
-        is_handshake = is_identify(call) or isinstance(call, rpc.Recall)
+        is_handshake = is_identify(call) or isinstance(call, (rpc.Recall, rpc.Introduce))
         needs_place = client.place is None and not is_handshake
         if needs_place and not self._take_place(client, need):
             client.is_turned_away = True

@@ -13,7 +13,7 @@ from paxos._engine.calls.class_queries import ClassQueries
 from paxos._engine.calls.fair_queue import MAX_QUEUE_DELAY, FairQueue
 from paxos._engine.calls.long_poll import LongPolls, Query
 from paxos._engine.calls.waiting import REQUEST_BYTES, WaitingClients
-from paxos._engine.events import Client, Note, Outputs
+from paxos._engine.events import Client, Note, Outputs, failed_query_note
 from paxos._engine.pacing.budget import Clock, TimeBudget, stopped_clock
 from paxos._engine.pacing.delay_window import REQUEST_COST
 from paxos._engine.reports.calls import stats_for
@@ -32,6 +32,8 @@ from paxos.log.entries import Commands, Entry
 from paxos.state_machine._calls.journals import incidents_of
 from paxos.state_machine._calls.sessions import Outcome, Sessions
 from paxos.state_machine._errors import MachineError
+from paxos.state_machine._inspection.logged_calls import name_of_call
+from paxos.state_machine._privacy import for_log
 from paxos.state_machine._replica.executor import SlowCommandError
 from paxos.state_machine._replica.replica import Replica, executor_of
 
@@ -383,7 +385,8 @@ class PendingRequests(WaitingClients):
         try:
             return Answered(query.number, self.run_query(query))
         except MachineError as error:
-            self._out.notes.append(Note(f"caught an exception in a query: {error}", error))
+            name = name_of_call(query.payload)
+            self._out.notes.append(failed_query_note(name, error, query.client))
             return Declined(query.number, str(error)[:1000])
         finally:
             if self.replica.mistakes:
@@ -399,7 +402,7 @@ class PendingRequests(WaitingClients):
                 text = f"was blocked by a slow command or query: {error}"
             else:
                 text = f"caught an exception in a command: {error}"
-            self._out.notes.append(Note(text, error))
+            self._out.notes.append(Note(for_log(text, error), error))
         self._incident_log.flush(self.now)
 
     def _finish_entry(self) -> None:

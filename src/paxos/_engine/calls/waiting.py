@@ -39,6 +39,10 @@ class WaitingClients:
         """Whether a client is waiting for this command."""
         return request in self._commands
 
+    def first_for(self, request: bytes) -> Client:
+        """Return the first client that waits for this command, or None."""
+        return next((client for client, _ in self._commands.get(request, ())), None)
+
     def wait_for(self, request: bytes, client: Client, number: int) -> bool:
         """Reply to this client once the request is applied. Return False for a duplicate."""
         clients = self._commands.get(request)

@@ -19,6 +19,7 @@ from paxos.heartbeat import NEVER
 from paxos.state_machine._disk.stored import is_ahead, is_export_late
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._inspection.checksums import Checksummer
+from paxos.state_machine._privacy import for_log
 from paxos.state_machine._replica.replica import Replica, read_state, reads_beside_snapshots
 from paxos.state_machine._replica.snapshots import SnapshotStream
 
@@ -168,7 +169,8 @@ class Markers:
             read.step()
         except MachineError as error:
             read.end(Stage.FAILED)
-            self._world.error(f"{self._service.node.node_id} cannot compare its state: {error}")
+            text = f"{self._service.node.node_id} cannot compare its state: {error}"
+            self._world.error(for_log(text, error))
         if read.stage is Stage.DONE:
             self._comparison.add_scan(Sample(read.marked_below, read.checksummer.completed()))
         if read.stage is not Stage.RUNNING:  # this may be within a step of the service

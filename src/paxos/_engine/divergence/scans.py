@@ -13,6 +13,7 @@ from paxos._engine.log_service import LogService
 from paxos.state_machine._calls.composite import OBJECTS
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._inspection.checksums import DATABASE
+from paxos.state_machine._privacy import for_log
 from paxos.state_machine._replica.replica import is_at_rest
 
 
@@ -85,4 +86,5 @@ class Scans:
         try:
             yield
         except MachineError as error:
-            self._world.error(f"{self._node_id} cannot compare its database: {error}")
+            text = f"{self._node_id} cannot compare its database: {error}"
+            self._world.error(for_log(text, error))

@@ -8,6 +8,7 @@ time, but an idle cluster writes nothing.
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
+from paxos._engine.leadership.labels import Labels
 from paxos._engine.leadership.wall_clocks import MajorityClock
 from paxos._engine.pacing.budget import stopped_clock
 from paxos._history.rolling_upgrade import usable_version
@@ -117,6 +118,7 @@ class Preface:
         self, unix_time: Callable[[], float] = stopped_clock, clocks: MajorityClock | None = None
     ) -> None:
         self._clocks = clocks
+        self.labels = Labels(unix_time)
         self.unix_time = unix_time
         """The node's wall clock. It may jump in either direction."""
 

@@ -88,7 +88,7 @@ class ServingRule(NamedTuple):
                 return SERVE
             case rpc.Submit() | rpc.AskToCompare():
                 return self.commands
-            case rpc.Poll() | rpc.AskAppliedBelow():
+            case rpc.Poll() | rpc.AskAppliedBelow() | rpc.AskForHistory():
                 return self.reads
             case rpc.Ask():
                 return self.stale_reads if call.stale else self.reads

@@ -15,6 +15,7 @@ from paxos.state_machine._calls.sessions import ClientRequest, RecordPart, Reque
 from paxos.state_machine._evaluation.schema import SCHEMA
 from paxos.state_machine._fenced_calls import without_fences
 from paxos.state_machine._inspection.logged_calls import typed_name_of
+from paxos.state_machine._once.applier import name_of_cause
 from paxos.state_machine._once.records import RecordStep, decode_record
 from paxos.state_machine._types.versions import OBJECTS_MARK
 
@@ -63,11 +64,15 @@ def _described_request(request: Request | str) -> dict[str, Any]:
 
 
 def _described_step(step: RecordStep) -> dict[str, object]:
-    """The log has the effects of a call that ran once, but neither its name nor its arguments."""
+    """The log has the effects of a call that ran once, but not its arguments."""
     changes: list[Any] = msgpack.decode(step.changes) if step.changes else []
     keys = {change[1][0] for change in changes} - {SCHEMA}
     names = sorted(str(msgpack.decode(key)) for key in keys)
-    return {"outcome": step.verdict.name.lower(), "changed": names}
+    return {
+        "command": name_of_cause(step.cause),
+        "outcome": step.verdict.name.lower(),
+        "changed": names,
+    }
 
 
 def _described(command: bytes) -> dict[str, Any]:

@@ -277,7 +277,8 @@ class HistoryStore(ObjectState):
         if number % VIEW_CHANGES == 0:
             self._views.drop_idle()
         self.changes[number] = RawChange(number, name, key, value)
-        self.change_bytes += size_of(name, key, value)
+        # As `size_of`, without the cost of a call.
+        self.change_bytes += ITEM_BYTES + len(name) + len(key or b"") + len(value or b"")
 
         if self.active_version < TRIMS_IN_BATCHES:  # an override would slow down every write
             max_count, max_bytes = history_limits(self)
@@ -300,6 +301,7 @@ class HistoryStore(ObjectState):
         while self.change_bytes > max_bytes:
             dropped.append(changes.pop(self._dropped + 1))
             self.change_bytes -= _change_size(dropped[-1])
+        self.trimmed.extend(dropped)
         latest_dropped = dict(map(attrgetter("name", "number"), dropped))
         for name, number in latest_dropped.items():
             index.drop_through(name, number)

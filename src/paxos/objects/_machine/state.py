@@ -1,7 +1,8 @@
 """The replicated state of all objects, and what its subjects share."""
 
 from abc import abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Sized
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, MutableSequence, Sized
 from hashlib import blake2b
 from itertools import chain, islice
 from operator import attrgetter
@@ -96,7 +97,7 @@ class ObjectState(TypedStateMachine):
     """All fields. Their order is the layout of a snapshot, so a new field goes last."""
 
     # These are not in `vars`, so they are not replicated.
-    __slots__ = ("_index", "_takers", "_touched", "_views", "local_clock", "sizes")
+    __slots__ = ("_index", "_takers", "_touched", "_views", "local_clock", "sizes", "trimmed")
     if TYPE_CHECKING:
         _index: ChangeIndex
         _takers: Takers
@@ -106,6 +107,8 @@ class ObjectState(TypedStateMachine):
         _views: Views
         local_clock: LocalClock
         sizes: Sizes
+        trimmed: MutableSequence[RawChange]
+        """Gets the changes that are dropped, for the trail."""
 
     _is_inspected_late: ClassVar[bool] = True
     max_changes: ClassVar[int] = 4096
@@ -275,6 +278,7 @@ class ObjectState(TypedStateMachine):
         store._touched = Touched()
         store._views = Views()
         store.local_clock = LocalClock()
+        store.trimmed = deque(maxlen=0)
         changes: Changes = vars(store)[Changes.KEY]
         changes.journal.untrack = untracker()
         for attribute in changes.settled.values():

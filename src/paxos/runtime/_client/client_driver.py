@@ -4,7 +4,9 @@
 # pyright: reportPrivateUsage=false
 
 import asyncio
+import os
 import random
+import socket
 import ssl
 from collections.abc import Iterable
 from contextlib import suppress
@@ -36,6 +38,7 @@ from paxos.codec._decision import MalformedError
 from paxos.codec._log_limits import MAX_ENTRY_BYTES
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
+from paxos.messages import MAX_NAME_LENGTH
 from paxos.runtime._client.call_timers import CallTimers
 from paxos.runtime._config.address import Address
 from paxos.runtime._config.cluster_file import Cluster
@@ -112,6 +115,7 @@ class NodeConnection(asyncio.Protocol):
     def __init__(self, client: ClientDriver, *, has_tls: bool) -> None:
         self.transport: asyncio.Transport | None = None
         self._client = client
+        self._is_introduced = False
         self._frames = Frames(MAX_ENTRY_BYTES + wire.CALL_OVERHEAD)
         self._close_reason = NO_REASON
         if not has_tls:
@@ -170,6 +174,13 @@ class NodeConnection(asyncio.Protocol):
         if self.transport is not None and not self.transport.is_closing():
             frames = map(protocol.encode, calls)
             self.transport.write(b"".join(frames))
+
+    def introduce(self) -> None:
+        """Tell the node, once, what the history should call this process."""
+        if not self._is_introduced:
+            self._is_introduced = True
+            host = socket.gethostname().encode(errors="replace").decode()[:MAX_NAME_LENGTH]
+            self.send([rpc.Introduce(UNNUMBERED, host, os.getpid())])
 
     def abort(self) -> None:
         """Close the connection immediately."""
@@ -427,6 +438,8 @@ class ClientDriver:
             self.receiving(connection)
         elif isinstance(reply, rpc.Identified) and self._pin.mismatch(target):
             self._relay_unless_configured(target)
+        elif isinstance(reply, rpc.Identified) and reply.node.level >= LEVEL_2:
+            connection.introduce()
         self._perform_soon(is_alone=reply.number > 0 and len(self._answers) == 1)
 
     def receiving(self, connection: NodeConnection) -> None:

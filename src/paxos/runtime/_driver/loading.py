@@ -29,6 +29,7 @@ from paxos.state_machine._classes.application import StateMachine, TypedStateMac
 from paxos.state_machine._disk.machine import DiskStateMachine
 from paxos.state_machine._disk.stored import rows_of
 from paxos.state_machine._errors import MachineError, causes_of, is_from_signal, words
+from paxos.state_machine._privacy import for_log
 from paxos.state_machine._replica.executor import stream_of
 from paxos.state_machine._replica.replica import Make, Replica, Restored, executor_of
 from paxos.state_machine._replica.snapshots import Description, SnapshotError, digest_of
@@ -147,7 +148,7 @@ def restored[M: StateMachine](
     except SnapshotError as error:
         if any(isinstance(cause, MemoryError) for cause in causes_of(error)):
             raise
-        reason = str(error)  # a log record must not keep the failed machine alive
+        reason = for_log(str(error), error)  # a record must not keep the failed machine alive
     log.info("restoring a snapshot on the event loop, because on a worker thread %s", reason)
     return on_the_loop(load)
 

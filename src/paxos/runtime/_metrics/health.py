@@ -25,6 +25,7 @@ from paxos.runtime._sockets.dial import abort
 from paxos.runtime._sockets.http import TEXT, Page, encode_page
 from paxos.runtime._sockets.listen import listen_at, stop_listening
 from paxos.state_machine._errors import words
+from paxos.state_machine._privacy import for_log
 lazy from paxos.runtime._metrics.prometheus import Metrics
 
 TIMEOUT = 5.0
@@ -77,7 +78,7 @@ class Health:
             if self._server is not None:
                 self._server.world.raise_if_failed()
         except Exception as error:  # noqa: BLE001 - the application handles it
-            return f"the node has failed: {words(error)}"
+            return f"the node has failed: {for_log(words(error), error)}"
         return ""
 
     @property

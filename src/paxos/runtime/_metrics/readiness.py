@@ -9,6 +9,7 @@ from paxos.runtime._client.inquiries import ask_metrics
 from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._config.cluster_file import Cluster
 from paxos.state_machine._errors import words
+from paxos.state_machine._privacy import for_log
 
 MAX_REASON: Final = 1000
 """How many characters of the reason are sent."""
@@ -22,7 +23,7 @@ def reason_from(not_ready_reason: Callable[[], str]) -> str:
     try:
         return not_ready_reason()
     except Exception as error:  # noqa: BLE001 - it becomes the reason
-        return f"the node has failed: {words(error)}"
+        return f"the node has failed: {for_log(words(error), error)}"
 
 
 def reason_to_report(not_ready_reason: Callable[[], str]) -> str:

@@ -14,10 +14,11 @@ from paxos._wire import rpc
 from paxos._wire.grants import Grant
 from paxos.codec._decision import MalformedError
 from paxos.heartbeat import NEVER
+from paxos.messages import MAX_NAME_LENGTH
 from paxos.runtime._config.address import Address
 from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._config.network import IN_PROCESS, SENDER, Listening
-from paxos.runtime._config.tls import TLS
+from paxos.runtime._config.tls import CLIENT, TLS, attribute_of
 from paxos.runtime._config.tokens import grant_of
 from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.hooks import Handshake, PeerHandshake, ServerHooks
@@ -196,6 +197,7 @@ class Connections:
         now = asyncio.get_running_loop().time()
         connection.grant = self._authenticator.admit(handshake, credentials, members, now)
         if not isinstance(handshake, PeerHandshake):
+            connection.proven_name = self._proven_name(connection.grant, transport)
             if not transport.get_extra_info(IN_PROCESS):
                 self.last_client_at = now
             if access is not None:
@@ -204,6 +206,14 @@ class Connections:
                 )
             return self.hooks.call_bytes
         return self.hooks.peer_bytes
+
+    def _proven_name(self, grant: Grant | None, transport: asyncio.Transport) -> str:
+        """The certificate of a node does not count, because that node may only relay a client."""
+        if grant is not None:
+            return grant.token_id
+        name = attribute_of(transport.get_extra_info("peercert") or {}, "subject", "commonName")
+        is_shared = name in {"", CLIENT} or name in self.hooks.members()
+        return "" if is_shared else name[:MAX_NAME_LENGTH]
 
     def admit_peer(self, connection: Connection, handshake: PeerHandshake) -> None:
         """Make this the connection of a peer that has passed `admit`."""

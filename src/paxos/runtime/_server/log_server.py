@@ -70,6 +70,7 @@ from paxos.runtime._monitors.class_monitor import ClassMonitor
 from paxos.runtime._monitors.clock_exchange import ClockExchange
 from paxos.runtime._monitors.file_watch import FileWatch
 from paxos.runtime._monitors.headroom_driver import HeadroomDriver
+from paxos.runtime._monitors.history_driver import HistoryDriver
 from paxos.runtime._monitors.monitor_driver import MonitorDriver
 from paxos.runtime._monitors.slow_queries import SlowQueries
 from paxos.runtime._net.access_control import AccessControl, trust_of
@@ -306,7 +307,7 @@ class LogServer[M: StateMachine = StateMachine](Embedding[M]):
         return service
 
     def _start_checks(self, found: Recovered) -> None:
-        """Start checking this node's identity, replica and files."""
+        """Start checking this node's identity, replica and files, and keeping its history."""
         self._address_check = OwnAddressCheck(
             self.cluster,
             self._service,
@@ -330,6 +331,7 @@ class LogServer[M: StateMachine = StateMachine](Embedding[M]):
         )
         self._standing = self._standing_driver.standing
         self._standing.start()
+        self._history = HistoryDriver(self.world, self._service, found, self.cluster.history_bytes)
         self._file_watch = FileWatch(self.world, self._service, self._store)
         self._helpers.push_async_callback(self._file_watch.finish)
         self._monitor.start()
@@ -623,6 +625,8 @@ class LogServer[M: StateMachine = StateMachine](Embedding[M]):
         if standing.may_refuse() and (refusal := standing.refusal(call, self.world.now())):
             client.reply(refusal)
         elif isinstance(call, rpc.Submit):
+            if not call.request.startswith(client.named_sessions):
+                self._history.name_caller(client, call.request)
             self.world.feed_soon(Called(client, call), is_alone=client.has_sent_one)
         elif isinstance(call, rpc.Ask) and call.stale:
             # Reply immediately, so that a client that does not read is detected early.
@@ -641,6 +645,8 @@ class LogServer[M: StateMachine = StateMachine](Embedding[M]):
         elif isinstance(call, rpc.Recall):
             client.position = partial(position_of, self.replica)
             client.reply(recall(call, self.replica, self._monitor))
+        elif isinstance(call, rpc.Introduce | rpc.AskForHistory):
+            self._history.serve(client, call)
         elif isinstance(call, rpc.Echo):
             client.reply(rpc.Echoed(call.number, call.padding))
         elif isinstance(call, rpc.AskForFindings):

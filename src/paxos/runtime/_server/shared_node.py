@@ -22,6 +22,7 @@ from paxos.runtime._driver.cleanup import run_to_completion
 from paxos.runtime._driver.disk_thread import off_the_loop
 from paxos.runtime._server.log_server import LogServer
 from paxos.state_machine._errors import words
+from paxos.state_machine._privacy import for_log, stand_in
 
 POLL_INTERVAL: Final = 0.25
 """Seconds between two attempts to get the lock."""
@@ -131,7 +132,7 @@ class SharedNode:
             self.server = None
 
     def _report(self, error: Exception, delay: float) -> None:
-        self.failure = words(error)
+        self.failure = for_log(words(error), error)
         is_expected = isinstance(error, PaxosError) and error.__cause__ is None
         log.error(
             "node %s cannot run: %s. Process %d uses the other nodes, and retries in %g s",
@@ -139,7 +140,7 @@ class SharedNode:
             self.failure,
             os.getpid(),
             delay,
-            exc_info=None if is_expected else error,
+            exc_info=None if is_expected else stand_in(error),
         )
 
 

@@ -13,22 +13,23 @@ every node evicts the same session at the same slot.
 
 import re
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from enum import Enum
-from itertools import islice
+from itertools import islice, repeat
 from math import inf
-from typing import Final, NamedTuple, TypeAlias
+from operator import gt, itemgetter
+from typing import Annotated, Final, NamedTuple, TypeAlias
 
 import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from paxos.codec._decision import MAX_VALUE_BYTES, UNREADABLE, MalformedError, Wire
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError, PaxosError
 from paxos.immutable import Encodable
-from paxos.messages import Number
+from paxos.messages import MAX_NAME_LENGTH, Number
 from paxos.state_machine._calls.error_details import describe_error, rebuild_error
 from paxos.state_machine._errors import (
     MAX_REASON_LENGTH,
@@ -62,6 +63,9 @@ ORIGIN_MARK: Final = b"\xc1"
 KEEPS_CALLS: Final = ORIGIN_MARK * 2
 """The snapshot part of a log that has applied `KeepCalls`."""
 
+LABELS_MARK: Final = KEEPS_CALLS + b"L"
+"""Begins a snapshot part with the effects of `Stamp` and `NameCaller`."""
+
 MAX_POSITION: Final = 1 << 48
 """The limit of `Origin.position`. When encoded, the next four bits hold `Origin.objects`."""
 
@@ -88,6 +92,24 @@ class Origin(NamedTuple):
     but becomes part of the state only with the first write to an object. Until then, code without
     shared objects can still apply the log.
     """
+
+
+ShortText: TypeAlias = Annotated[str, Meta(max_length=MAX_NAME_LENGTH)]
+
+
+class CallerName(NamedTuple):
+    """Who uses a session."""
+
+    name: ShortText
+    """That of its token or certificate, if it has one of its own."""
+
+    host: ShortText
+    pid: Number
+    """What the client says of itself. Otherwise, its address and 0."""
+
+    def __str__(self) -> str:
+        process = f"{self.host} (pid {self.pid})" if self.pid else self.host
+        return " on ".join(filter(None, (self.name, process))) or "an unknown caller"
 
 
 class ClientRequest(Wire, tag="request", frozen=True):
@@ -179,6 +201,20 @@ class Seal(Wire, tag="seal", frozen=True):
     digest: bytes
 
 
+class Stamp(Wire, tag="time", frozen=True):
+    """The history shows this time for the next calls. It needs format level 2."""
+
+    unix_time: Number
+    """The leader's clock in milliseconds, or 0 if that is invalid."""
+
+
+class NameCaller(Wire, tag="caller", frozen=True):
+    """The history shows this caller for the next calls of a session. It needs format level 2."""
+
+    session: SessionID
+    caller: CallerName
+
+
 class StepID(NamedTuple):
     """Names one run of a command: the ballot of its leader, and a number that it never reuses."""
 
@@ -199,13 +235,19 @@ class RecordPart(Wire, tag="record", frozen=True):
 ModeRequest: TypeAlias = StartRecords | AddClass | KeepCalls | Boundary | Seal
 """A request that decides whether the log carries calls or records."""
 
+Label: TypeAlias = Stamp | NameCaller
+"""A request that only serves the history."""
+
 ControlRequest: TypeAlias = (
-    OpenSession | CloseSession | ActivateVersion | Migrate | ModeRequest | RecordPart
+    OpenSession | CloseSession | ActivateVersion | Migrate | ModeRequest | RecordPart | Label
 )
 """A request that has no command for the machine."""
 
 Request: TypeAlias = ClientRequest | ControlRequest
 
+_MIN_BATCH: Final = 8
+
+_without_version = itemgetter(slice(len(REQUEST_VERSION), None))
 _encode = msgspec.msgpack.Encoder().encode
 _decode_request: Callable[[bytes], Request] = msgpack_decoder(Request).decode
 
@@ -261,8 +303,36 @@ def command_in(data: bytes) -> bytes | None:
     return request.command
 
 
-def decode_requests(commands: Iterable[bytes]) -> list[Request | str]:
+def session_in(data: bytes) -> SessionID | None:
+    """Return the session of a client's command, or None for any other request."""
+    (request,) = decode_requests((data,))
+    return request.session if isinstance(request, ClientRequest) else None
+
+
+def prefix_of(session: SessionID) -> bytes:
+    """Return the first bytes of all commands of a session."""
+    rest = _encode(0) + _encode(0) + _encode(b"")
+    return encode_request(ClientRequest(session, 0, 0, b"")).removesuffix(rest)
+
+
+def _decode_batch(commands: Sequence[bytes]) -> list[Request | str] | None:
+    """Decode many commands without a loop in Python, unless one of them may be invalid."""
+    has_version = all(map(bytes.startswith, commands, repeat(REQUEST_VERSION)))
+    if not has_version or max(map(len, commands)) > MAX_VALUE_BYTES:
+        return None
+    try:
+        requests = [*map(_decode_request, map(_without_version, commands))]
+    except UNREADABLE:
+        return None
+    acknowledged = map(getattr, requests, repeat("acknowledged_below"), repeat(0))
+    sequences = map(getattr, requests, repeat("sequence"), repeat(0))
+    return None if any(map(gt, acknowledged, sequences)) else [*requests]
+
+
+def decode_requests(commands: Sequence[bytes]) -> list[Request | str]:
     """Decode the commands of an entry. An invalid command yields an error message instead."""
+    if len(commands) >= _MIN_BATCH and (batch := _decode_batch(commands)):
+        return batch
     requests: list[Request | str] = []
     for data in commands:
         decoded: Request | str
@@ -480,6 +550,11 @@ class _Session(Struct, array_like=True, forbid_unknown_fields=True):
 _parts: msgspec.msgpack.Decoder[list[_Session]] = msgpack_decoder(list[_Session])
 
 
+_labels: msgspec.msgpack.Decoder[tuple[int, list[tuple[SessionID, CallerName]]]] = msgpack_decoder(
+    tuple[Number, list[tuple[SessionID, CallerName]]]
+)
+
+
 class CachedResults(NamedTuple):
     """What a session has cached. Each new command of its client changes this."""
 
@@ -499,6 +574,10 @@ class Sessions:
 
         self.level = LEVEL_1
         """The format level of the log. A snapshot has it in its description."""
+
+        self.unix_time = 0
+        self.callers: dict[SessionID | None, CallerName] = {}
+        """What the labels have said. A caller is kept for a while after its session has ended."""
 
         self._result_limits = limits
         self._share: float = inf
@@ -541,6 +620,18 @@ class Sessions:
             full_window = limits.window * (limits.answer_bytes + ANSWER_OVERHEAD)
             self._result_limits = WHOLE_RESULTS
             self._share = max(limits.kept_bytes // 4, full_window)
+
+    def label(self, label: Label) -> None:
+        """Remember the time, or the caller of a session."""
+        if isinstance(label, Stamp):
+            self.unix_time = label.unix_time
+        elif label.session in self._sessions:
+            if len(self.callers) > 2 * len(self._sessions) + SESSIONS_PER_PART:
+                self.callers = dict(self._callers_of(self._sessions))
+            self.callers[label.session] = label.caller
+
+    def _callers_of(self, ids: Iterable[SessionID]) -> list[tuple[SessionID, CallerName]]:
+        return [(id, self.callers[id]) for id in ids if id in self.callers]
 
     def open(self, id: SessionID, number: int) -> Outcome:
         """Open a session with this ID, unless a request with this number has already opened one."""
@@ -631,9 +722,13 @@ class Sessions:
             yield ORIGIN_MARK + _encode(self.origin)
         if self.keeps_calls:
             yield KEEPS_CALLS
+        if self.unix_time:
+            yield LABELS_MARK + _encode((self.unix_time, []))
         sessions = iter(self._sessions.values())
         while part := list(islice(sessions, SESSIONS_PER_PART)):
             yield _encode(part)
+            if callers := self._callers_of(session.id for session in part):
+                yield LABELS_MARK + _encode((self.unix_time, callers))
 
     @classmethod
     def of_parts(cls, parts: Iterable[bytes], limits: SessionLimits) -> Sessions:
@@ -644,6 +739,10 @@ class Sessions:
                 sessions.keeps_calls = True
                 continue
             try:
+                if part.startswith(LABELS_MARK):
+                    sessions.unix_time, callers = _labels.decode(part.removeprefix(LABELS_MARK))
+                    sessions.callers.update(callers)
+                    continue
                 if part.startswith(ORIGIN_MARK):
                     sessions.origin = msgpack_decoder(Origin).decode(part[1:])
                     continue
@@ -676,15 +775,22 @@ class Sessions:
         self._detailed.setdefault(session.id, {})[outcome.sequence] = outcome
 
     def _forget(self, session: _Session, below: int) -> None:
-        """Drop the results below this sequence number.
+        """Drop the results below this sequence number."""
+        answers = session.answers
+        if session.first + 1 == below and session.first in answers and not self._detailed:
+            # Most clients have one request at a time.
+            freed_bytes = len(answers.pop(session.first).answer) + ANSWER_OVERHEAD
+        else:
+            freed_bytes = self._drop_below(session, below)
+        session.first = below
+        session.kept -= freed_bytes
+        self._kept -= freed_bytes
 
-        The range may be much larger than the number of results, because a client can skip numbers.
-        """
+    def _drop_below(self, session: _Session, below: int) -> int:
+        """Return the freed bytes. A client can skip numbers, so the range may be very large."""
         answers = session.answers
         acknowledged: Iterable[int]
-        if session.first + 1 == below:  # most clients have one request at a time
-            acknowledged = (session.first,)
-        elif below - session.first <= len(answers):
+        if below - session.first <= len(answers):
             acknowledged = range(session.first, below)
         else:
             acknowledged = [sequence for sequence in answers if sequence < below]
@@ -694,9 +800,7 @@ class Sessions:
                 freed_bytes += len(answers.pop(sequence).answer) + ANSWER_OVERHEAD
         if self._detailed and session.id in self._detailed:
             self._forget_details(session.id, acknowledged)
-        session.first = below
-        session.kept -= freed_bytes
-        self._kept -= freed_bytes
+        return freed_bytes
 
     def _forget_details(self, id: SessionID, acknowledged: Iterable[int]) -> None:
         detailed = self._detailed[id]

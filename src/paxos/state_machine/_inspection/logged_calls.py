@@ -1,7 +1,5 @@
 """Looks at the calls in a log without running them."""
 
-from contextlib import suppress
-
 import msgspec
 
 from paxos.codec._decision import UNREADABLE
@@ -59,20 +57,24 @@ def names_in(entry: Entry[bytes]) -> dict[int, str]:
 
 
 def name_of_call(call: bytes) -> str:
-    """Return the name of a typed call, or else its first bytes."""
-    return typed_name_of(call) or repr(call[:40])
+    """Return the name of a typed call, or else its size. Nodes log this, so it has no argument."""
+    return typed_name_of(call) or f"a call of {len(call)} bytes"
 
 
 def typed_name_of(call: bytes) -> str:
     """Return the name of a typed call, or else ""."""
-    payload = without_fences(call).removeprefix(OBJECTS_MARK)
-    name: object = ""
-    with suppress(*UNREADABLE):
-        if payload[:1] == NAMED:
-            (name,) = split_map(payload)
+    name: object
+    try:
+        if call.startswith(NAMED):
+            (name,) = split_map(call)
+            return name[:MAX_NAME_LENGTH] if name.isprintable() else ""
+        if (inner := without_fences(call).removeprefix(OBJECTS_MARK)).startswith(NAMED):
+            (name,) = split_map(inner)
         else:
-            first, *_ = items_of(payload)
+            first, *_ = items_of(inner)
             name = msgspec.msgpack.decode(first)
+    except UNREADABLE:
+        return ""
     return name[:MAX_NAME_LENGTH] if isinstance(name, str) and name.isprintable() else ""
 
 

@@ -14,9 +14,10 @@ from paxos.state_machine._calls.sessions import (
 )
 from paxos.state_machine._fenced_calls import Fences
 from paxos.state_machine._incidents import FailedTimer, Incidents
-from paxos.state_machine._inspection.logged_calls import name_of_call
+from paxos.state_machine._inspection.logged_calls import name_of_call, typed_name_of
 from paxos.state_machine._once.recorded import Recorded
 from paxos.state_machine._once.records import (
+    Cause,
     ClientCall,
     DueTimer,
     Migration,
@@ -40,6 +41,7 @@ class Applier:
     """Applies the part of a record that one slot holds."""
 
     _step: RecordStep
+    _replaced: dict[int, bytes]
     _fences: Fences
     """Those of the call that a session is deciding on."""
 
@@ -53,10 +55,13 @@ class Applier:
         self._has_taken_effect = False
         """Whether the current step has."""
 
+        self.replaced: list[dict[int, bytes] | None] = []
+        """For the trail, what each step has overwritten. None if it had no effect."""
+
     def apply(self, part: RecordPart) -> StepOutcomes:
         """Apply a record, if this is its last part. Raises `MalformedError` for damaged data."""
         recorded = self._recorded
-        data = self._complete(part)
+        data = joined_record(recorded.parts, part)
         if data is None:
             return []
         record = decode_record(data)
@@ -68,8 +73,13 @@ class Applier:
         count = len(record.steps)
         for step in record.steps:
             self._has_taken_effect = False
+            self._replaced = {}
             outcomes.append(self._apply_step(step))
-            if not self._has_taken_effect and (step.changes or step.statements):
+            if self._has_taken_effect:
+                self.replaced.append(self._replaced)
+            elif not (step.changes or step.statements):
+                self.replaced.append(None)
+            else:
                 count = len(outcomes) - 1
                 break  # the later steps have seen these changes
         if count:
@@ -79,22 +89,6 @@ class Applier:
     def _follows(self, base: StepID) -> bool:
         """Whether a record was evaluated on the present state."""
         return base == self._recorded.last
-
-    def _complete(self, part: RecordPart) -> bytes | None:
-        """Collect a part. Return the data of its record, if no part is missing."""
-        parts = self._recorded.parts
-        if part.index == 0:
-            parts.clear()  # a leader has not finished its record
-            if part.count == 1:
-                return part.data
-        elif part.index != len(parts) or part.first != parts[0].first:
-            return None
-        parts.append(part)
-        if len(parts) < part.count:
-            return None
-        data = b"".join([each.data for each in parts])
-        parts.clear()
-        return data
 
     def _apply_step(self, step: RecordStep) -> Outcome | None:
         if step.effects and not self._recorded.host.may_store(step.effects):
@@ -129,9 +123,8 @@ class Applier:
             return None
         self._take_effect(step)
         if step.verdict is not _ANSWERED:
-            name = self._recorded.host.keep_failed(timer, step.answer)
-            reason = step.answer.decode(errors="ignore")
-            failed = FailedTimer(name, name_of_call(timer.call), self._slot, reason)
+            self._recorded.host.keep_failed(timer, step.answer)
+            failed = FailedTimer(name_of_call(timer.call), self._slot)
             self._incidents.record_failed_timer(failed, is_kept=True)
         return _DONE
 
@@ -147,7 +140,7 @@ class Applier:
         self._has_taken_effect = True
         recorded = self._recorded
         if step.changes:
-            changes = recorded.tree.apply(step.changes)
+            changes = recorded.tree.apply(step.changes, self._replaced)
             if recorded.on_changes is not None:
                 recorded.on_changes(changes)
         if step.effects:
@@ -156,3 +149,32 @@ class Applier:
             if step.statements:
                 recorded.append_statements(step.statements, recorded.receipts.migrated)
             recorded.receipts.is_scan_requested |= step.wants_scan
+
+
+def joined_record(parts: list[RecordPart], part: RecordPart) -> bytes | None:
+    """Add a part to these. Return the data of its record, if no part is missing."""
+    if part.index == 0:
+        parts.clear()  # a leader has not finished its record
+        if part.count == 1:
+            return part.data
+    elif part.index != len(parts) or part.first != parts[0].first:
+        return None
+    parts.append(part)
+    if len(parts) < part.count:
+        return None
+    data = b"".join([each.data for each in parts])
+    parts.clear()
+    return data
+
+
+def name_of_cause(cause: Cause) -> str:
+    """Return the name of a step's command, or "" if the log does not have it."""
+    match cause:
+        case ClientCall(name=name):
+            return name
+        case DueTimer(call=call):
+            return typed_name_of(call)
+        case Migration(last=version):
+            return f"migration {version}"
+        case _:
+            return "on_new_cluster"

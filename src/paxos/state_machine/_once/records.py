@@ -37,6 +37,8 @@ class ClientCall(_Stored, tag=0, frozen=True):
     sequence: Number
     acknowledged_below: Number
     fences: Fences = []
+    name: str = ""
+    """The name of the command, for the history. It needs format level 2."""
 
 
 class DueTimer(_Stored, tag=1, frozen=True):

@@ -5,7 +5,7 @@ that may be specific to one node stops that node, because its state could diverg
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, MutableSequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain
@@ -35,6 +35,7 @@ from paxos.state_machine._calls.sessions import (
     KeepCalls,
     Migrate,
     ModeRequest,
+    NameCaller,
     OpenSession,
     Origin,
     Outcome,
@@ -44,6 +45,7 @@ from paxos.state_machine._calls.sessions import (
     SessionID,
     SessionLimits,
     Sessions,
+    Stamp,
     StartRecords,
     Verdict,
     answered,
@@ -77,6 +79,7 @@ from paxos.state_machine._levels import LEVEL_1, NEWEST_LEVEL, split_level
 from paxos.state_machine._once.applier import Applier, RecordListener
 from paxos.state_machine._once.recorded import CallAmongRecordsError, recorded_of
 from paxos.state_machine._once.switch import Switch, SwitchError, is_own_active
+from paxos.state_machine._once.trail import ChangeSource, FiredTimer, NoObjects, Trail
 from paxos.state_machine._replica.snapshots import PartKind, Savepoint, SnapshotStream, chunks_of
 from paxos.state_machine._replica.tracing import RunningCall, Tracer
 from paxos.state_machine._trust import Trust
@@ -106,7 +109,7 @@ SWITCHES: Final = (StartRecords, AddClass, Boundary)
 """The requests after which no call of the user's class runs."""
 
 _SWITCHED: Final = Outcome(None, 0, Verdict.ACTIVATED)
-"""The outcome of a `ModeRequest` or a switch of formats, even of one that changes nothing."""
+"""The outcome of a `ModeRequest`, a `Label` or a switch of formats, even if nothing changes."""
 
 
 class ReplicaObserver(Protocol):
@@ -151,6 +154,10 @@ class Executor[M: StateMachine]:
         """The highest format level that this node may apply."""
 
         self.incidents = Incidents()
+        self.trail: Trail | None = None
+        self._marks: MutableSequence[int] = deque(maxlen=0)
+        """Those of the trail, if there is one."""
+
         self._follow_log()
         self.savepoint = None if self.machine.undoes_failures else Savepoint(make)
         self.mistakes: deque[MachineError] = deque(maxlen=MAX_MISTAKES)
@@ -201,6 +208,23 @@ class Executor[M: StateMachine]:
 
     def _follow_log(self) -> None:
         follow_log(self.machine, self.sessions.origin, self.incidents)
+        self.follow_machine()
+
+    def keep_trail(self, trail: Trail) -> None:
+        """Note what each entry does. Call this before the first."""
+        self.trail = trail
+        self._marks = trail.marks
+        self.follow_machine()
+
+    def follow_machine(self) -> None:
+        """Look at the machine again, after it may have been replaced."""
+        self._may_meet_old_calls = self.switch.blueprint is not None
+        machine: object = self.machine
+        self._objects: ChangeSource = NoObjects()
+        if isinstance(machine, Composite):
+            self._objects = machine.objects
+        if self.trail is not None:
+            self.trail.follow(self._objects)
 
     def check_alive(self) -> None:
         """Raise the error that has made the state unusable, if there is one."""
@@ -217,14 +241,15 @@ class Executor[M: StateMachine]:
         Return whether all have run.
         """
         outcomes = self._outcomes
-        if outcomes and len(outcomes) == len(commands):
-            return self.has_run_entry or self._run_timers(must_pause)
         if not outcomes:
             self.fired = []
             self._slot = slot
             self._requests = decode_requests(commands)
+        elif len(outcomes) == len(commands):
+            return self.has_run_entry or self._run_timers(must_pause)
         apply_once = self.sessions.apply
-        if self.switch.blueprint is not None and recorded_of(self.machine) is None:
+        if self._may_meet_old_calls:
+            self._may_meet_old_calls = recorded_of(self.machine) is None
             apply_once = self._apply_without_replay
         run = self._run if self.tracer is None else self._run_traced
         is_cached = self._is_cached
@@ -246,6 +271,7 @@ class Executor[M: StateMachine]:
                 self._report_slow(self._where, "command", call, ended - started)
             started = ended
             outcomes.append(outcome)
+            self._marks.append(self._objects.last)
             if must_pause is not None and must_pause():
                 break
         return len(outcomes) == len(commands) and self._run_timers(must_pause)
@@ -271,9 +297,11 @@ class Executor[M: StateMachine]:
         machine: object = self.machine
         if not isinstance(machine, Composite):
             return True
-        while (command := machine.take_due()) is not None:
+        while machine.objects.due_calls and (command := machine.take_due()) is not None:
             self._require_replay()
             outcome = self._run_timer(command)
+            if self.trail is not None:
+                self.trail.add_timer(FiredTimer(machine.describe_taken(), command))
             if outcome.verdict is not Verdict.ANSWERED:
                 self._on_failed_timer(machine, command, outcome)
             if must_pause is not None and must_pause():
@@ -299,16 +327,14 @@ class Executor[M: StateMachine]:
         """Report a failure that no client learns of, and keep the timer unless it was rejected."""
         machine.count_failure()
         name = name_of_call(command)
-        timer = machine.describe_taken()
-        reason = outcome.answer.decode(errors="ignore")
-        text = f"{name} failed, and is not retried: {reason} ({timer})"
+        text = f"{name} failed, and is not retried: `paxos history --command {name}` shows its call"
         self._report_once(
             f"slot {self._slot}, a timer", ("timer", name, outcome.verdict.name), text
         )
         # Only the outcome may decide, because a database replays nothing else of a failure.
         if outcome.verdict is not Verdict.REJECTED or is_crash(outcome):
             is_kept = machine.keep_taken(command, outcome.answer)
-            failed = FailedTimer(timer, name, self._slot, reason)
+            failed = FailedTimer(name, self._slot)
             self.incidents.record_failed_timer(failed, is_kept=is_kept)
 
     def end_entry(self) -> tuple[list[Outcome], list[Outcome]]:
@@ -378,11 +404,11 @@ class Executor[M: StateMachine]:
         match request:
             case RecordPart():
                 return self._apply_record(request)
+            case Stamp() | NameCaller():
+                self.sessions.label(request)
+                return _SWITCHED
             case StartRecords() | AddClass() | KeepCalls() | Boundary() | Seal():
-                try:
-                    return self._apply_mode(request)
-                except SwitchError as error:
-                    self._stop(error)
+                return self._apply_mode_or_stop(request)
             case str():  # the result must not quote this error, whose text may change with msgspec
                 return NO_REQUEST
             case Migrate():
@@ -411,6 +437,12 @@ class Executor[M: StateMachine]:
             raise self._failure
         self.sessions.raise_level(level)
         return _SWITCHED
+
+    def _apply_mode_or_stop(self, request: ModeRequest) -> Outcome:
+        try:
+            return self._apply_mode(request)
+        except SwitchError as error:
+            self._stop(error)
 
     def _apply_mode(self, request: ModeRequest) -> Outcome:
         match request:
@@ -451,12 +483,15 @@ class Executor[M: StateMachine]:
         recorded = recorded_of(self.machine)
         if recorded is None:
             return NO_REQUEST
+        applier = Applier(recorded, self.sessions, self.incidents, self._slot)
         try:
             if recorded.receipts is not None:
                 recorded.receipts.rows.is_deferred = self.defers_rows
-            outcomes = Applier(recorded, self.sessions, self.incidents, self._slot).apply(part)
+            outcomes = applier.apply(part)
         except BaseException as error:  # noqa: BLE001 - an interrupt also leaves half a change
             self._fail(error)
+        if self.trail is not None:
+            self.trail.add_steps(outcomes, applier.replaced, self.sessions)
         if self.on_record is not None:
             self.on_record(part, outcomes)
         return Outcome(None, len(outcomes), Verdict.ANSWERED)
@@ -565,9 +600,11 @@ class Executor[M: StateMachine]:
         text = f"{words(error)} ({where})" if where else words(error)
         if ambiguous:
             text = f"{text}. {AMBIGUOUS}"
-            self._report_once(self._where, ("ambiguous", *mistake), text, AmbiguousCommandError)
+            self._report_once(
+                self._where, ("ambiguous", *mistake), text, AmbiguousCommandError, error
+            )
         else:
-            self._report_once(self._where, mistake, text)
+            self._report_once(self._where, mistake, text, cause=error)
 
     def _report_slow(self, where: str, kind: str, call: bytes, seconds: float) -> None:
         name = name_of_call(call)
@@ -577,7 +614,7 @@ class Executor[M: StateMachine]:
         )
         if explanation := why_slow(self.machine, call):
             text = f"{text}. {explanation}"
-        self._report_once(where, ("slow", name), text, SlowCommandError)
+        self._report_once(where, ("slow", kind, name), text, SlowCommandError)
 
     def _report_once(
         self,
@@ -585,6 +622,7 @@ class Executor[M: StateMachine]:
         mistake: tuple[str, ...],
         text: str,
         kind: type[MachineError] = MachineError,
+        cause: BaseException | None = None,
     ) -> None:
         """Add an error to `mistakes`, unless it was reported before."""
         if mistake in self._reported:
@@ -594,6 +632,7 @@ class Executor[M: StateMachine]:
         if len(mistakes) == MAX_MISTAKES and isinstance(mistakes[0], AmbiguousCommandError):
             del mistakes[1]  # a long replay must not push out the warning of lost data
         mistakes.append(kind(f"{where}: {text}"))
+        mistakes[-1].__cause__ = cause
 
     def _migrate(self, request: Migrate) -> Outcome:
         def activate(version: int) -> None:

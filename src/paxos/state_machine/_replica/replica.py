@@ -187,29 +187,35 @@ class Replica[M: StateMachine]:
             OutdatedError: The machine's code is too old. The node must stop.
             MisuseError: The slot is out of order, or a snapshot in progress blocks commands.
         """
-        self._check_ready_to_apply(slot)
         executor = self._executor
+        if not executor.has_run_entry or slot != self.applied_below:  # or `apply_part` has checked
+            self._check_ready_to_apply(slot)
         cached: list[Outcome] = []
         outcomes: list[Outcome] = []
-        digest_input: tuple[object, ...] = (self.digest, slot)
+        digest_input: tuple[object, ...]
+        commands: tuple[bytes, ...] = ()
         if isinstance(entry, Commands):
+            commands = entry.commands
             if not executor.has_run_entry:  # `apply_part` may have run some or all
-                executor.run_entry(slot, entry.commands)
+                executor.run_entry(slot, commands)
             cached, outcomes = executor.end_entry()
             executor.finisher = None
             self.is_blank = False
-            digest_input = (self.digest, slot, entry.commands, cached)
-            if ACKNOWLEDGMENT in entry.commands:
-                digest_input = (slot, entry.commands, cached)
+            digest_input = (self.digest, slot, commands, cached)
+            if ACKNOWLEDGMENT in commands:
+                digest_input = (slot, commands, cached)
         elif isinstance(entry, Change):
             self._change(slot, entry)
-            digest_input = (*digest_input, entry.configuration)
+            digest_input = (self.digest, slot, entry.configuration)
         else:
             _skip_slot(executor.machine)
+            digest_input = (self.digest, slot)
         self.digest = _hash(digest_input)
         self.applied_below = slot + 1
         if slot % SAVEPOINT_CHECK_INTERVAL == 0:
             executor.shorten_savepoint(MAX_STEPS)
+        if executor.trail is not None:
+            executor.trail.add_entry(commands, cached, executor.sessions)
         if executor.observer is not None:
             executor.observer.on_entry(slot, entry, cached)
         return outcomes
@@ -266,6 +272,7 @@ class Replica[M: StateMachine]:
         self._executor.check_alive()
         self._check_no_snapshot()
         self.finish_entry()
+        seal_trail(self)  # no replay will repeat these entries
         savepoint = self._executor.savepoint
         step_count = 0 if savepoint is None else len(savepoint.steps)
         checksummer = self._new_checksummer(self.machine)
@@ -344,6 +351,7 @@ class Replica[M: StateMachine]:
         self.finish_entry()
         description = restored.description
         self._check_fits(description)
+        seal_trail(self)
         self._executor.sessions = restored.sessions
         stored.close(self.machine)
         self.machine = restored.machine
@@ -353,6 +361,9 @@ class Replica[M: StateMachine]:
         self.configurations = description.configurations
         self.applied_below = description.chosen_below
         self.digest = description.log_digest
+        self._executor.follow_machine()
+        if self._executor.trail is not None:
+            self._executor.trail.continue_at(self.applied_below)
         # The state is blank only if it comes straight from a backup, with no command run since.
         is_from_backup = self.applied_below >= RESTORED_FROM
         is_at_start = self.applied_below == self.configurations.start
@@ -521,6 +532,16 @@ def level_of[M: StateMachine](replica: Replica[M]) -> int:
 def supported_level_of[M: StateMachine](replica: Replica[M]) -> int:
     """Return the highest format level that a replica's code supports."""
     return executor_of(replica).supported_level
+
+
+def seal_trail[M: StateMachine](replica: Replica[M]) -> int:
+    """Seal the trail, unless an entry is partly applied. Return the first slot that it lacks."""
+    executor = executor_of(replica)
+    if executor.trail is None:
+        return 0
+    if executor.finisher is None:
+        executor.trail.seal()
+    return executor.trail.sealed_below
 
 
 def is_at_rest[M: StateMachine](replica: Replica[M]) -> bool:

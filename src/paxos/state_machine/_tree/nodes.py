@@ -36,6 +36,9 @@ _MAP_HEADERS: Final = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
 """The size of a map's header, by its first byte."""
 
 _ARRAY_STARTS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
+CONTAINER_STARTS: Final = frozenset({*_MAP_HEADERS, *_ARRAY_STARTS})
+"""The first bytes of encoded maps and arrays."""
+
 _ONLY_LEAVES: Final = frozenset({bytes})
 
 _decode_items: Final = msgpack_decoder(list[Raw]).decode

@@ -13,7 +13,13 @@ from msgspec import msgpack
 from paxos.codec._decision import UNREADABLE, MalformedError
 from paxos.state_machine._tree.changes import DELETE, MOVE_FIRST, SET, SPLICE, Change
 from paxos.state_machine._tree.chunks import chunks_of, root_of
-from paxos.state_machine._tree.nodes import Root, is_node
+from paxos.state_machine._tree.nodes import CONTAINER_STARTS, Node, Root, is_node
+
+MAX_REPLACED: Final = 1000
+"""How many overwritten leaves `Tree.apply` reports for one command."""
+
+LARGE: Final = b""
+"""What it reports for an overwritten branch."""
 
 _decode: Final = msgpack.decode
 _child: Final[Callable[[Any, Any], Any]] = getitem
@@ -61,19 +67,24 @@ class Tree:
         other._shares = [Shared({})]
         return other
 
-    def apply(self, changes: bytes) -> list[Change]:
+    def apply(self, changes: bytes, replaced: dict[int, bytes] | None = None) -> list[Change]:
         """Apply the encoded changes of one command, and return them.
 
+        `replaced` gets the overwritten maps and arrays, by the index of the change.
         Raises `MalformedError` if they do not fit this tree, which is then unusable.
         """
         if not changes:
             return []
         try:
             decoded: list[Change] = _decode(changes)
-            for change in decoded:
+            for index, change in enumerate(decoded):
                 path = change[1]
                 if change[0] == SET and (type(change[2]) is bytes or is_node(change[2])):
-                    self._writable(path[:-1])[path[-1]] = change[2]
+                    branch = self._writable(path[:-1])
+                    step = path[-1]
+                    if replaced is not None and (type(step) is int or step in branch):
+                        _keep_container(replaced, index, branch[step])
+                    branch[step] = change[2]
                 elif change[0] == DELETE:
                     del self._writable(path[:-1])[path[-1]]
                 elif change[0] == MOVE_FIRST:
@@ -157,3 +168,12 @@ class Tree:
     def restore(cls, chunks: Iterable[bytes]) -> Self:
         """Load the chunks of `snapshot`. Raises `MalformedError` if they are damaged."""
         return cls(root_of(chunks))
+
+
+def _keep_container(replaced: dict[int, bytes], index: int, node: Node) -> None:
+    if len(replaced) >= MAX_REPLACED:
+        return
+    if not isinstance(node, bytes):
+        replaced[index] = LARGE
+    elif node[0] in CONTAINER_STARTS:
+        replaced[index] = node

@@ -1,0 +1,1 @@
+"""`paxos history`: who has changed what, and when."""
