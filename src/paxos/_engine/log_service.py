@@ -8,6 +8,7 @@ nodes catch up.
 
 from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import batched
 from typing import Any, NamedTuple, assert_never
 
 from msgspec.structs import replace
@@ -59,6 +60,7 @@ from paxos._engine.events import (
 from paxos._engine.leadership.fitness import Fitness
 from paxos._engine.leadership.heartbeat_pace import HeartbeatPace
 from paxos._engine.leadership.host_health import HostHealth
+from paxos._engine.leadership.labels import Labels
 from paxos._engine.leadership.leader_transfer import LeaderTransfer
 from paxos._engine.leadership.preface import (
     Preface,
@@ -190,6 +192,7 @@ class Controls(NamedTuple):
     candidacy: Candidacy
     fitness: Fitness
     pipeline: Pipeline | None
+    labels: Labels
 
 
 class LogService[M: StateMachine]:
@@ -387,6 +390,7 @@ class LogService[M: StateMachine]:
             self._candidacy,
             self._fitness,
             self._pipeline,
+            self._preface.labels,
         )
 
     # Properties for the driver.
@@ -802,19 +806,21 @@ class LogService[M: StateMachine]:
             events = tuple([event for event in events if not isinstance(event, Stopped)])
         for event in events:
             self._on_event(event)
-        self._schedule.advance(self._now)
+        now = self._now
+        requests = self._requests
+        self._schedule.advance(now)
         if self._lost_leadership:
             self._give_up_calls()
-        if self._requests.polls.is_in_use or self._requests.class_queries.has_work:
-            self._requests.poll(self._election_timeout, self._now)
-        if self._requests.answered:
+        if requests.polls.is_in_use or requests.class_queries.has_work:
+            requests.poll(self._election_timeout, now)
+        if requests.answered:
             heartbeats = self.node.heartbeats
             round_trip = heartbeats.timeout + heartbeats.disk_lag
-            self._admission.applied(self._requests.answered, self._now, max_round_trip=round_trip)
-            self._requests.answered = 0
+            self._admission.applied(requests.answered, now, max_round_trip=round_trip)
+            requests.answered = 0
 
-        send = self._thrifty.filter(ready.send, self._now)
-        if self._now >= self._members.heartbeat_due and self._machine.stopped is None:
+        send = self._thrifty.filter(ready.send, now)
+        if now >= self._members.heartbeat_due and self._machine.stopped is None:
             send = (*send, *self._members.extra_heartbeat(self.node, self._now))
         effects = Ready(
             ready.persist,
@@ -1189,10 +1195,9 @@ class LogService[M: StateMachine]:
         is_full = len(commands) >= limits.batch
         replica = self._requests.replica
         preface = self._preface.commands(replica, self._may_activate, is_full=is_full)
-        commands = preface + commands
-        size = limits.queue
-        for start in range(0, len(commands), size):
-            part = tuple(commands[start : start + size])
+        if self._now >= self._preface.labels.due:
+            preface += self._preface.labels.take(self._requests.sessions, self._now)
+        for part in batched(preface + commands, limits.queue, strict=False):
             self._machine.receive(Append(part), self._now)
 
     def _hold_deadline(self, *, is_preparing: bool) -> float:

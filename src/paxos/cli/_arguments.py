@@ -24,6 +24,7 @@ from paxos.cli._shell.argument_types import (
     file_to_read,
     file_to_write,
     files_on_stdout,
+    moment,
     node_range,
     number_list,
     positive_duration,
@@ -38,7 +39,7 @@ IN_THE_FILE = "(default: machine in the cluster file)"
 SEPARATE_STORE = "To share data with Python programs, use `paxos objects` instead."
 
 GROUPS = {
-    "use a cluster": "objects call state sql timers lock locks decide",
+    "use a cluster": "objects call state sql history timers lock locks decide",
     "operate a cluster": (
         "node init status members transfer activate backup restore inspect secret certs tokens"
     ),
@@ -71,6 +72,7 @@ def program(command: str | None = None) -> Command:
         _add_client_commands: "status decide put get watch members transfer activate",
         _add_call: "call",
         _add_state_commands: "state sql",
+        _add_history: "history",
         _add_timers: "timers",
         _add_objects: "objects",
         _add_lock_commands: "locks lock",
@@ -425,6 +427,24 @@ def _add_state_commands(commands: Subparsers) -> None:
         _add(command, "--from DIR|FILE", text, dest="source", type=file_name)
         _add(command, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration, default=10.0)
     _add_connection(state, sql)
+
+
+def _add_history(commands: Subparsers) -> None:
+    text = "print who has changed what, and when, as far back as the log reaches"
+    history = _command(commands, "history", "_history.command:history", text, "orders 1042")
+    history.takes_text = True
+    text = "only the changes of this attribute, shared object or table, and then of these keys"
+    _add(history, "PATH", text, nargs="*", default=[])
+    text = "only the calls of this command; may be repeated"
+    _add(history, "--command NAME", text, dest="commands", action="append", default=[])
+    text = "only from this time on, such as '2027-01-09 18:00', or 10m for ten minutes ago"
+    _add(history, "--since TIME", text, type=moment)
+    _add(history, "--until TIME", "only up to this time", type=moment)
+    _add_flag(history, "--all", "also print the calls that changed nothing, and those of locks")
+    _add_flag(history, "--follow", "go on printing new calls, until Ctrl-C")
+    _add_number(history, "--from-slot", 0, "begin at this slot, or fail if the log has dropped it")
+    _add(history, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration, default=10.0)
+    _add_connection(history)
 
 
 def _add_timers(commands: Subparsers) -> None:

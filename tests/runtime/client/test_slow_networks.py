@@ -392,6 +392,7 @@ COMMANDS = [
     "objects delete numbers --all {timeout}",
     "objects load hits.jsonl {timeout}",
     "timers {timeout}",
+    "history {timeout}",
     "locks {timeout}",
     "lock report {session_ttl} -- true",
     "lock report --timeout 0 --once-per 1w {session_ttl} -- true",

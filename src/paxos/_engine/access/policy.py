@@ -7,7 +7,7 @@ CA, or has reached a node that is open to everybody, and so has all rights.
 import re
 from collections.abc import Collection, Iterable
 from hashlib import blake2b
-from typing import Final, assert_never
+from typing import Final
 
 from paxos._engine.pacing.timeouts import stretched
 from paxos._wire import rpc
@@ -26,6 +26,15 @@ TOKEN_ID: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,54}-[0-9a-f]{8}")
 """A token's ID: the name that it was issued for, and a random number. It is not secret."""
 
 
+_ADMINISTRATION: Final[dict[type, str]] = {
+    rpc.AskForMembers: "changing the members",
+    rpc.AskForTransfer: "transferring the leadership",
+    rpc.AskForSnapshot: "taking a backup",
+    rpc.AskForHistory: "reading the history",
+    rpc.AskToAcknowledge: "acknowledging a difference",
+}
+
+
 def requirement_of(call: rpc.LogCall, migrations: Collection[str] = ()) -> tuple[Role, str]:
     """Return the role that a request needs, and what the request does."""
     match call:
@@ -37,18 +46,10 @@ def requirement_of(call: rpc.LogCall, migrations: Collection[str] = ()) -> tuple
             return Role.READER, "reading"
         case rpc.AskToCompare():
             return Role.WRITER, "comparing the states"
-        case rpc.AskForMembers():
-            return Role.ADMIN, "changing the members"
-        case rpc.AskForTransfer():
-            return Role.ADMIN, "transferring the leadership"
-        case rpc.AskForSnapshot():
-            return Role.ADMIN, "taking a backup"
-        case rpc.AskToAcknowledge():
-            return Role.ADMIN, "acknowledging a difference"
         case rpc.AskToActivate():
             return _role_to_activate(call.version), "activating this version"
         case _:
-            assert_never(call)
+            return Role.ADMIN, _ADMINISTRATION[type(call)]
 
 
 def _requirement_of_command(call: rpc.Submit, migrations: Collection[str]) -> tuple[Role, str]:

@@ -15,7 +15,7 @@ from paxos._engine.calls.query_job import Observation, RunQueries
 from paxos._engine.calls.readings import Readings
 from paxos._engine.calls.waiting import REQUEST_BYTES
 from paxos._engine.calls.watched_results import WatchedResults
-from paxos._engine.events import Abandon, Client, Note, Outputs
+from paxos._engine.events import Abandon, Client, Outputs, failed_query_note
 from paxos._engine.pacing.defaults import DEFAULT_QUERY_SECONDS
 from paxos._engine.pacing.delay_window import REQUEST_COST
 from paxos._engine.reports.calls import CallStats
@@ -34,6 +34,7 @@ from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import Outcome, Verdict
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._evaluation.evaluator import Evaluator
+from paxos.state_machine._inspection.logged_calls import name_of_call
 from paxos.state_machine._once.recorded import Recorded, recorded_of
 from paxos.state_machine._operator.calls import READ_HEAD
 from paxos.state_machine._replica.replica import Replica
@@ -431,7 +432,8 @@ class ClassQueries:
         if isinstance(error.__cause__, MisuseError) and (leader := self.redirection.leader()):
             reply_to = partial(NotLeader, node_id=leader, address="")  # its code may fit the state
         else:
-            self._out.notes.append(Note(f"caught an exception in a query: {error}", error))
+            name = name_of_call(query.payload)
+            self._out.notes.append(failed_query_note(name, error, query.client))
         if query.call is not None:
             self._polls.deliver(query.payload, None, reply_to)
         if query.client is not _RERUNS:

@@ -5,7 +5,7 @@ before the evaluation, because it may reorder or refuse calls, which would break
 """
 
 import itertools
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -43,6 +43,7 @@ from paxos.state_machine._evaluation.schema import SchemaError
 from paxos.state_machine._fenced_calls import FENCE_MARK, Fences, is_for_objects, split_fences
 from paxos.state_machine._inspection.logged_calls import typed_name_of
 from paxos.state_machine._inspection.migration_methods import migration_limits
+from paxos.state_machine._levels import LEVEL_2
 from paxos.state_machine._once.applier import StepOutcomes
 from paxos.state_machine._once.handles import names_in_force
 from paxos.state_machine._once.recorded import Recorded, recorded_of
@@ -271,7 +272,7 @@ class Pipeline:
         self.admission.applied(self._answered, self._requests.now, max_round_trip=round_trip)
         self._answered = 0
 
-    def on_refused(self, commands: Iterable[bytes]) -> None:
+    def on_refused(self, commands: Sequence[bytes]) -> None:
         """Handle commands that the log has refused. Without a part, no later record can apply."""
         if any(isinstance(request, RecordPart) for request in decode_requests(commands)):
             self.give_up()
@@ -294,6 +295,7 @@ class Pipeline:
 
     def _admit(self, batches: Iterable[list[bytes]]) -> None:
         requests = [*itertools.chain.from_iterable(batches)]
+        has_names = self._executor.sessions.level >= LEVEL_2
         for data, request in zip(requests, decode_requests(requests), strict=True):
             if not isinstance(request, ClientRequest):  # it is too large, which the log answers
                 self._forward(data)
@@ -302,7 +304,8 @@ class Pipeline:
             fences: Fences = []
             if command.startswith(FENCE_MARK):
                 fences, command = split_fences(command)
-            cause = ClientCall(session, sequence, acknowledged_below, fences)
+            name = typed_name_of(command) if has_names else ""
+            cause = ClientCall(session, sequence, acknowledged_below, fences, name)
             task = Task(cause, command, data)
             if self._migration_limits:
                 task.migration_seconds = self._migration_limits.get(typed_name_of(command), 0.0)
@@ -433,6 +436,10 @@ class Pipeline:
         for client, number in self._clients.pop(request):
             self._outlets.propose(client, Submit(number, request))
             self._answered += 1
+
+    def client_of(self, task: Task) -> Client:
+        """Return a client that waits for a task, or None."""
+        return self._clients.first_for(task.request)
 
     def answer(self, task: Task, outcome: Outcome) -> None:
         """Reply with the outcome that the log has given a task."""

@@ -4,7 +4,7 @@ from collections import deque
 from operator import attrgetter
 from typing import Final, Protocol
 
-from paxos._engine.events import Abandon, Note, Outputs
+from paxos._engine.events import Abandon, Client, Note, Outputs
 from paxos._engine.once.bug_log import BugLog
 from paxos._engine.once.chain import Chain, Proposed
 from paxos._engine.once.evaluate import OUT_OF_MEMORY, Evaluate, Run, Task, failed_run
@@ -27,6 +27,9 @@ _command_of: Final = attrgetter("command")
 
 class Callers(Protocol):
     """Those who wait for the tasks."""
+
+    def client_of(self, task: Task) -> Client:
+        """Return a client that waits for a task, or None."""
 
     def answer(self, task: Task, outcome: Outcome) -> None:
         """Reply with the outcome that the log has given a task."""
@@ -184,7 +187,7 @@ class Runner:
                 f"{name_of_task(task)}: {words(error)}. This node is stopping, and the next leader "
                 "runs the call. Fix the cause, and restart it"
             ) from error
-        self._bugs.record(name_of_task(task), error, now)
+        self._bugs.record(name_of_task(task), error, self._callers.client_of(task), now)
 
     def on_part(self, part: RecordPart, outcomes: StepOutcomes) -> None:
         """Answer the callers of a record that was applied, and run its void steps again."""

@@ -22,7 +22,7 @@ from paxos.cli._status.replies import status_as_json
 from paxos.durable import write_ahead_log
 from paxos.durable.disk import real_disk
 from paxos.durable.errors import LostError
-from paxos.errors import MisuseError
+from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.messages import NOTHING_ACCEPTED
 from paxos.runtime import Cluster, LogServer, read_cluster_file, serve, serve_log
 from paxos.runtime._backup.format import read_backup, regular_path
@@ -45,8 +45,11 @@ from paxos.runtime._process.event_loop import new_event_loop
 from paxos.runtime._sockets.protocol import text
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._classes.key_values import KeyValues
+from paxos.state_machine._privacy import for_log
 lazy from paxos.cli._host.backup import show
 lazy from paxos.objects._node.combined import with_objects
+
+_MESSAGE_OMITTED = "A node omits messages that may quote data: `paxos try-deploy` shows them"
 
 
 def default_data_dir(cluster: Cluster, options: argparse.Namespace) -> Path:
@@ -63,7 +66,17 @@ def default_data_dir(cluster: Cluster, options: argparse.Namespace) -> Path:
 
 
 def run_node(options: argparse.Namespace, out: Output) -> Answer:
-    """Run a node until SIGTERM or SIGINT, or until it fails."""
+    """Run a node until SIGTERM or SIGINT, or until it fails. Its last error is logged too."""
+    try:
+        return _run_node(options, out)
+    except PaxosError as error:
+        reason = for_log(str(error), error)
+        if reason == str(error) or not isinstance(error, FaultError):  # such as an import error
+            raise
+        return FAILED, {"error": f"{reason}. {_MESSAGE_OMITTED}"}
+
+
+def _run_node(options: argparse.Namespace, out: Output) -> Answer:
     begin_log(options.log_format)
     real_disk()  # fail at once on a platform that cannot run nodes
     if options.log_format == "json" and not options.json:

@@ -14,8 +14,10 @@ import re
 import stat
 import sys
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from pathlib import Path
 from typing import IO, Final
+lazy from datetime import UTC, datetime, timedelta
 
 from paxos.errors import MisuseError
 
@@ -97,6 +99,18 @@ def positive_duration(argument: str) -> float:
     if seconds <= 0:
         raise argparse.ArgumentTypeError(f"{argument!r} is not a number above 0, such as 0.5 or 60")
     return seconds
+
+
+def moment(argument: str) -> datetime:
+    """Parse a duration before now, or a time in ISO 8601, which is local by default."""
+    with suppress(argparse.ArgumentTypeError, OverflowError, ValueError):
+        if argument[-1:] in "Z0123456789":
+            return datetime.fromisoformat(argument).astimezone()
+        return datetime.now(UTC) - timedelta(seconds=_seconds(argument))
+    raise argparse.ArgumentTypeError(
+        f"{argument!r} is not a time: write one such as '2027-01-09 18:00', or 10m for ten "
+        "minutes ago"
+    )
 
 
 def gibibytes(argument: str) -> float:

@@ -6,7 +6,6 @@ from operator import itemgetter
 from typing import override
 
 from paxos.objects._machine.calls import LATEST_TIME
-from paxos.objects._machine.failed_calls import timer_text
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import SAFE_DEFAULTS, Timer
 from paxos.objects._machine.timers import CALL
@@ -155,11 +154,10 @@ class ObjectsHost(RecordHost):
             objects.failed_bytes += len(new) - len(old)
 
     @override
-    def keep_failed(self, timer: DueTimer, reason: bytes) -> str:
+    def keep_failed(self, timer: DueTimer, reason: bytes) -> None:
         objects = self._objects
         change(objects, objects.count_failed_call)
         change(objects, objects.add_failed_call, _stored(timer), timer.call, reason)
-        return timer_text(_stored(timer))
 
 
 def _stored(timer: DueTimer) -> Timer:

@@ -185,6 +185,8 @@ class Cluster:
 
     machine: str | None = None
     """The class for the `paxos` command, such as `app.py:Shop`, relative to the cluster file."""
+    history_bytes: int = 0
+    """How much of its log a node keeps for `paxos history`, even if a snapshot covers it."""
 
     def __post_init__(self) -> None:
         if isinstance(self.value_bytes, DefaultBytes):
@@ -370,10 +372,11 @@ class _Limits(_Section):
     object_bytes: Annotated[int, Meta(ge=0)] | None = None
     max_query_seconds: Annotated[float, Meta(gt=0)] | None = None
     max_command_seconds: Annotated[float, Meta(gt=0)] = DEFAULT_COMMAND_SECONDS
+    history_bytes: Annotated[int, Meta(ge=0)] = 0
 
 
 _TOP_LEVEL_FIELDS = ("machine", "secret_file", "insecure")
-_SIZE_FIELDS = ("value_bytes", "object_bytes")
+_SIZE_FIELDS = ("value_bytes", "object_bytes", "history_bytes")
 
 
 class _TLS(_Section):
@@ -523,6 +526,7 @@ def _file_of(cluster: Cluster) -> _File:
             cluster.object_bytes,
             cluster.max_query_seconds,
             cluster.max_command_seconds,
+            cluster.history_bytes,
         ),
     )
     if cluster.lease is not None:
@@ -683,6 +687,7 @@ def _cluster(file: _File, directory: Path) -> Cluster:
         max_query_seconds=file.limits.max_query_seconds,
         max_command_seconds=file.limits.max_command_seconds,
         machine=file.machine,
+        history_bytes=file.limits.history_bytes,
         secret_file=_secret_file(file.secret_file, directory),
         insecure=file.insecure,
         tls=_tls(file.tls, directory),

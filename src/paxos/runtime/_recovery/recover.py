@@ -29,6 +29,7 @@ from paxos.runtime._data_dir.machine import machine_for, place_in
 from paxos.runtime._data_dir.node_ids import code_ids, directory_ids
 from paxos.runtime._data_dir.revocations import Revocations
 from paxos.runtime._data_dir.running import CrashWatch
+from paxos.runtime._data_dir.trail_files import TrailFiles
 from paxos.runtime._driver.loading import made_on_the_loop
 from paxos.runtime._recovery.checked_replay import CheckedReplay
 from paxos.runtime._recovery.classic_state import (
@@ -47,10 +48,11 @@ from paxos.state_machine._disk import stored
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._once.edits import check_edits
 from paxos.state_machine._once.recorded import recorded_of
+from paxos.state_machine._once.trail import Trail
 from paxos.state_machine._replica.replica import Make, Replica, executor_of, level_of
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES
 from paxos.store._archive import Archive
-from paxos.store._disk_tasks import DiskTask
+from paxos.store._disk_tasks import DiskTask, FinishSnapshot, InstallFetched
 from paxos.store._log_store import LogStore, files_of
 
 log = logging.getLogger("paxos.runtime")
@@ -95,12 +97,15 @@ class Recovered:
 
     revocations: Revocations
     keep_classic_state: Callable[[KeepClassicState], None]
+    trail_files: TrailFiles
 
     def perform(self, task: DiskTask) -> object:
         """Run a disk task. This call blocks."""
         self.checked_replay.before_task(task)
         if isinstance(task, KeepClassicState):
             self.keep_classic_state(task)
+        elif isinstance(task, FinishSnapshot | InstallFetched):
+            self.trail_files.save(self.archive.store.first_kept)
         return self.archive.perform(task)
 
     def commit(self) -> None:
@@ -153,6 +158,7 @@ def recover(
         ids = directory_ids(data_dir) | code_ids(replica.machine)
         check = _replay_checker(store, data_dir, cluster, disk)
         checked_replay = check(replica)
+        trail_files = _keep_trail(replica, store, data_dir, disk)
         crash_watch = None
         if disk is None:
             crash_watch = CrashWatch(replica, data_dir, store.snapshot)
@@ -184,7 +190,16 @@ def recover(
         ids,
         Revocations(data_dir),
         partial(keep_classic_state, disk or real_disk(), data_dir.absolute(), store.owner.node_id),
+        trail_files,
     )
+
+
+def _keep_trail(
+    replica: Replica[StateMachine], store: LogStore, data_dir: Path, disk: Disk | None
+) -> TrailFiles:
+    files = TrailFiles(disk or real_disk(), data_dir, store.owner.incarnation)
+    executor_of(replica).keep_trail(Trail(files.add))
+    return files
 
 
 def _new_replica(

@@ -90,6 +90,5 @@ class RecordHost:
         """Replace the call of each pending or failed timer, in steps."""
         return iter(())
 
-    def keep_failed(self, timer: DueTimer, reason: bytes) -> str:
-        """Keep a timer whose command has failed, for the operator. Return its name."""
-        return ""
+    def keep_failed(self, timer: DueTimer, reason: bytes) -> None:
+        """Keep a timer whose command has failed, for the operator."""

@@ -181,7 +181,7 @@ class Outline:
         text = ""
         outline = self
         for step in path:
-            form = outline._form_with(step)
+            form = outline.form_with(step)
             text += form.text_of(step)
             outline = form.child(step)
         return text.removeprefix("."), outline
@@ -190,13 +190,13 @@ class Outline:
         """Whether a path is the one that these words name, or lies above or below that."""
         outline = self
         for word, step in zip(words, path, strict=False):
-            form = outline._form_with(step)
+            form = outline.form_with(step)
             if step not in form.steps_for(word):
                 return False
             outline = form.child(step)
         return True
 
-    def _form_with(self, step: Step) -> Form:
+    def form_with(self, step: Step) -> Form:
         """A path has no tags, so in a union, this is the first record that has such a field."""
         forms = [*self.forms, *self.at(_ANYWHERE).forms]
         return next(form for form in forms if form.has(step))
